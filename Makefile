@@ -66,7 +66,7 @@ test-lab:
 # Packages that use concurrency.
 RACE = ./cluster/... ./store/... ./smtpd/... ./frontend/... ./deliver/... ./admin/... ./member/...
 # These tests run thousands of iterations, so we skip them under the race detector.
-REPEATED = TestCheckFindsEachFlip|TestCrashEverywhere|TestFailEverywhere|TestFlippedBit|TestJournalAtEveryCrash|TestDamagedJournal|TestFullDisk$$|TestHostileSessions|TestAFloodOfRejections|TestOldDataDirectories|TestDamagedRowsAreNotOverlooked
+REPEATED = TestCheckFindsEachFlip|TestCrashEverywhere|TestFailEverywhere|TestFlippedBit|TestJournalAtEveryCrash|TestCorruptJournal|TestFullDisk$$|TestHostileSessions|TestRejectionFlood|TestOldDataDirectories|TestCorruptRowsAreNotOverlooked
 # This test triggers a race in hashicorp/raft 1.7.3. When a peer's address changes,
 # the leader rewrites the peer's (unchanged) ID while updateLastAppended reads it.
 RACY_LIBRARY = TestTwoMembersSwapTheirAddresses
@@ -116,11 +116,11 @@ SOAKTIME ?= 1h
 # each partial failure ROUNDS times and reports the longest mail delays.
 ## Simulate a cluster in virtual time, with disk, network and clock failures.
 sim:
-	SIM_SEEDS=$(SEEDS) SIM_ROUNDS=$(ROUNDS) go -C lab test -count=1 -timeout 30m -v -run 'TestSeeds$$|TestEpisodes$$|TestHostFaults$$' ./simulation
+	SIM_SEEDS=$(SEEDS) SIM_ROUNDS=$(ROUNDS) go -C lab test -count=1 -timeout 30m -v -run 'TestSeeds$$|TestScenarios$$|TestHostFaults$$' ./simulation
 
 ## Run sim for SOAKTIME=1h, then growth with five million messages. Takes hours and 75 GB.
 soak:
-	SIM_TIME=$(SOAKTIME) SIM_ROUNDS=20 SIM_FIRST=$$(date +%s) go -C lab test -count=1 -timeout 0 -v -run 'TestSeeds$$|TestEpisodes$$|TestHostFaults$$|TestDamageStorms' ./simulation
+	SIM_TIME=$(SOAKTIME) SIM_ROUNDS=20 SIM_FIRST=$$(date +%s) go -C lab test -count=1 -timeout 0 -v -run 'TestSeeds$$|TestScenarios$$|TestHostFaults$$|TestCorruptionStorms' ./simulation
 	$(MAKE) growth HELD=$(HELD),5000000
 
 ##@ Integration tests (require root)
@@ -130,11 +130,11 @@ e2e:
 	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 60m -skip 'TestMatrix$$|TestCyrus$$|TestMailboxServerDies|TestPairUnder|TestShape' $(E2E)
 
 # The key scenarios for mail safety: member crashes, disk loss, and mailbox server failover or corruption.
-GUARDS = TestKillEachMember|TestKillAllAtOnce|TestLostDisk|TestDamagedDisk|TestIsolatedPrimary|TestFailoverAndBack|TestWalkOfTheReadme
+GUARDS = TestKillEachMember|TestKillAllAtOnce|TestLostDisk|TestDamagedDisk|TestIsolatedPrimary|TestFailoverAndBack|TestReadmeWalkthrough
 GUARDS := $(GUARDS)|TestMemberDiesWithItsMailboxServer|TestPostfixOnBothSides|TestDovecotDiscardsOnly|TestDovecotSyncNeverSpreadsDamage
 GUARDS := $(GUARDS)|TestDovecotSyncRemovesDuplicates|TestDovecotCopyIsEmpty|TestDovecotMovesFromTheReplicator|TestUsersGetTheSameAsFromPostfixAlone
 # Scenarios that use real-world configurations, which differ between Dovecot versions.
-SITE_SETTINGS = TestDovecotTakesNoSharedMessage|TestDovecotRuns|TestDovecotLeavesTheRules|TestDovecotGivesRules
+SITE_SETTINGS = TestDovecotDoesNotMistakeASharedMessage|TestDovecotRuns|TestDovecotLeavesTheRules|TestDovecotGivesRules
 SITE_SETTINGS := $(SITE_SETTINGS)|TestDovecotFindsAStamp|TestDovecotSetupRefusesAPair|TestDovecotLocks|TestDovecotBehavesTheSame
 
 ## Run the e2e tests that matter most for mail safety.
@@ -147,7 +147,7 @@ matrix:
 
 ## Delete, truncate or corrupt each of a member's files, then remove its partner's disk.
 damage:
-	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 30m -run TestDamagedFiles ./e2e -all-files
+	go -C lab test -tags e2e -vet=off -v -count=1 -parallel 6 -timeout 30m -run TestCorruptFiles ./e2e -all-files
 
 SHAPES ?= 3 2+witness 2x2+witness
 TORTURETIME ?= 10m
@@ -335,7 +335,7 @@ pictures:
 ## Save a data directory, the encoded fields and the API as a compatibility baseline for later versions.
 freeze:
 	@[ ! -e $(FROZEN) ] || { echo "$(FROZEN) exists; delete it only if $(RELEASE) was never published"; exit 1; }
-	go test -count=1 ./admin -run 'TestOpenAPIDocument|TestAPIKeeps'
+	go test -count=1 ./admin -run 'TestOpenAPIDocument|TestAPIIsBackwardCompatible'
 	go test -count=1 ./member -run TestOldDataDirectories -freeze $(CURDIR)/$(FROZEN)/data.tar.gz
 	go test -count=1 ./fsm -run TestNewEncodedFields -freeze $(CURDIR)/$(FROZEN)/fields.txt
 	cp docs/reference/openapi.json $(FROZEN)

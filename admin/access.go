@@ -11,45 +11,52 @@ import (
 	"mailraft/admin/api"
 )
 
-// Most replies of the API can contain personal data. After the theft of a certificate, the operator must be able to
-// tell which data the thief has read. So the router logs the requests, and a new route cannot forget it. The few routes
-// for monitors and for the reports of mailbox servers return no personal data, and are not logged.
+// This file implements the API's access log. Most responses can contain
+// personal data, and if a client certificate is stolen, the administrator needs
+// to know what the attacker read. Logging is done in the router so that new
+// routes are covered automatically. The few routes that serve monitoring and
+// mailbox server reports return no personal data and aren't logged.
 
 const (
-	// repeatPause is how long an equal request is not logged again, because the console repeats its requests every few seconds.
-	repeatPause   = 10 * time.Minute
-	rememberedMax = 1000 // requests
+	// accessLogWindow is how long duplicate requests are left out of the log.
+	// The console polls every few seconds and would otherwise flood it.
+	accessLogWindow   = 10 * time.Minute
+	maxRecentRequests = 1000 // capacity of recentRequests
 )
 
-// logAccess returns the handler of a route, which first logs the request with the name of the administrator. The line
-// is written at every log level, because it is the only record of the request. Each download of mail is logged.
+// logAccess wraps rt's handler to log each request along with the
+// administrator's name. Recent duplicates are skipped, except for mail
+// downloads. The entry is written regardless of the log level, since it's the
+// only record of the request.
 func (s *Server) logAccess(rt route) http.HandlerFunc {
 	return s.serve(func(c *call) error {
-		o := api.Order{By: c.r.Header.Get(api.HeaderAdministrator)}
-		setRequester(&o, c.r)
+		requester := api.ChangeRequest{By: c.r.Header.Get(api.HeaderAdministrator)}
+		setRequester(&requester, c.r)
 		request := c.r.Method + " " + c.r.URL.RequestURI()
-		isDownload := rt.media != ""
-		if isDownload || s.logged.add(o.By+"\n"+request) {
+		isDownload := rt.mediaType != ""
+		if isDownload || s.logged.add(requester.By+"\n"+request) {
 			level := max(hclog.Info, s.Logger.GetLevel())
-			s.Logger.Log(level, "admin request", "by", o.By, "request", request)
+			s.Logger.Log(level, "admin request", "by", requester.By, "request", request)
 		}
 		return rt.handler(c)
 	})
 }
 
-// recentRequests remembers requests for at most repeatPause.
+// recentRequests is a set of recently logged requests. It's cleared when it
+// fills up or is older than accessLogWindow. The zero value is ready to use.
 type recentRequests struct {
-	mu     sync.Mutex
-	since  time.Time // hashes was last emptied at this time
-	hashes map[[sha256.Size]byte]bool
+	mu        sync.Mutex
+	clearedAt time.Time // when hashes was last cleared
+	hashes    map[[sha256.Size]byte]bool
 }
 
-// add remembers a request, and reports whether it is new.
+// add adds request to the set and reports whether it's new. It's safe for
+// concurrent use.
 func (l *recentRequests) add(request string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if time.Since(l.since) > repeatPause || len(l.hashes) >= rememberedMax {
-		l.since, l.hashes = time.Now(), map[[sha256.Size]byte]bool{}
+	if time.Since(l.clearedAt) > accessLogWindow || len(l.hashes) >= maxRecentRequests {
+		l.clearedAt, l.hashes = time.Now(), map[[sha256.Size]byte]bool{}
 	}
 	hash := sha256.Sum256([]byte(request))
 	isNew := !l.hashes[hash]

@@ -19,8 +19,8 @@ type emptyBackup struct{}
 
 func (emptyBackup) Save(context.Context, io.Writer) error { return nil }
 
-// The test of personal data in package member checks that every route is logged.
-func TestRequestsAreLoggedButNotTheirRepetitions(t *testing.T) {
+// The personal data test in package member checks that every route is logged.
+func TestRepeatedRequestsAreLoggedOnce(t *testing.T) {
 	var out bytes.Buffer
 	s := newServer(admintest.New(t))
 	s.Logger = hclog.New(&hclog.LoggerOptions{Output: &out, Level: hclog.Error})
@@ -48,7 +48,7 @@ func TestRequestsAreLoggedButNotTheirRepetitions(t *testing.T) {
 			t.Errorf("%s: logged %t, want %t: %s", c.name, got, c.isLogged, line)
 		}
 	}
-	s.logged.since = s.logged.since.Add(-2 * repeatPause)
+	s.logged.clearedAt = s.logged.clearedAt.Add(-2 * accessLogWindow)
 	if send("ann", "GET", "/v1/messages?state=all") == "" {
 		t.Error("a request is not logged again after the pause")
 	}

@@ -19,181 +19,196 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// activateCopy carries out a failover by hand: it activates another copy of a database. The new copy may lack recent
-// mail, so an activation also creates a resubmit request, which sends that mail again from the Safety Net.
-func activateCopy(c *call, order api.ActivateOrder) (api.Activation, error) {
+// activateCopy handles an administrator's request to make a database copy the
+// active one. The copy may be missing recent mail, so the activation also
+// creates a resubmit request that delivers that mail again from the Safety Net.
+//
+// If a reboot has already moved the users to the copy and req has no
+// data-through time, nothing is resubmitted. The copy just becomes the
+// designated copy, which cancels the pending failback. See
+// failover.IsDesignation.
+func activateCopy(c *call, req api.ActivateRequest) (api.Activation, error) {
 	if err := c.openCurrentView(); err != nil {
 		return api.Activation{}, err
 	}
-	reply, activate, err := planActivation(c, order)
-	if err != nil || order.DryRun {
-		return reply, err
+	resp, activate, err := planActivation(c, req)
+	if err != nil || req.DryRun {
+		return resp, err
 	}
-	if reply.IsDesignation {
-		item := api.ChangeItem{Kind: ops.Database, Name: reply.Database, Action: ops.Set, To: "designated copy " + reply.Copy}
-		done, err := c.propose(command.KindActivate, activate, item)
-		reply.Index = done.Index
-		return reply, err
+	if resp.IsDesignation {
+		item := api.ChangeItem{Kind: ops.Database, Name: resp.Database, Action: ops.Set, To: "designated copy " + resp.Copy}
+		result, err := c.propose(command.KindActivate, activate, item)
+		resp.Index = result.Index
+		return resp, err
 	}
 
-	if err := c.prepareSwitchover(activate, urgency{isForced: order.Force}); err != nil {
-		return reply, err
+	if err := c.prepareSwitchover(activate, urgency{isForced: req.Force}); err != nil {
+		return resp, err
 	}
-	err = c.commitActivation(&reply, activate)
-	return reply, err
+	err = c.commitActivation(&resp, activate)
+	return resp, err
 }
 
-// planActivation returns the reply for an activation, and the command for it. The plan of the
-// resubmit request is included only for a dry run.
+// planActivation validates an activation and returns the response and the
+// command to propose. For a dry run, the response also includes the plan for
+// the resubmit request.
 //
-// Two times matter. DataThrough is the time up to which the new copy has all mail. It comes from the
-// administrator, or else from the reports of the replication. Start is the time from which mail is sent again.
+// The response contains two related times. DataThrough is the time up to which
+// the copy has all mail, according to the administrator or, by default, the
+// replication reports. Start is where resubmission begins.
 //
-// The command names the copy that is active now, and the number of its activation, which rises with each
-// failover. So the command is refused if another failover comes first.
-func planActivation(c *call, order api.ActivateOrder) (reply api.Activation, activate command.Activate, err error) {
-	d, err := c.findDatabase()
+// The command works like a compare-and-swap. It names the active copy and its
+// activation number, so the state machine rejects it if another failover
+// happens first.
+func planActivation(c *call, req api.ActivateRequest) (resp api.Activation, activate command.Activate, err error) {
+	d, err := c.requestedDatabase()
 	if err != nil {
-		return reply, activate, err
+		return resp, activate, err
 	}
 
 	activate = command.Activate{
 		Database:    d.Name,
-		Copy:        order.Copy,
-		DataThrough: order.DataThrough.Of(c.now),
-		Reason:      order.Reason,
-		By:          order.By,
-		From:        cmp.Or(order.From, d.Active),
-		Activation:  cmp.Or(order.FromActivation, d.Activation),
+		Copy:        req.Copy,
+		DataThrough: req.DataThrough.Resolve(c.now),
+		Reason:      req.Reason,
+		By:          req.By,
+		From:        cmp.Or(req.From, d.Active),
+		Activation:  cmp.Or(req.FromActivation, d.Activation),
 	}
-	if refusal := failover.CheckActivation(d, activate, c.now); refusal != nil {
-		problem := problemFromReply(refusal)
-		if refusal.Temporary() { // another copy was activated meanwhile, so repeating the request would not help
+	if rejection := failover.CheckActivation(d, activate, c.now); rejection != nil {
+		problem := problemFromReply(rejection)
+		if rejection.Temporary() { // another activation won the race, so retrying won't help
 			problem.Status = http.StatusConflict
 		}
-		return reply, activate, problem
+		return resp, activate, problem
 	}
 
-	reply = api.Activation{
+	resp = api.Activation{
 		AsOf:           c.asOf,
-		DryRun:         order.DryRun,
+		DryRun:         req.DryRun,
 		Database:       d.Name,
 		From:           d.Active,
 		FromActivation: d.Activation,
-		Copy:           order.Copy,
+		Copy:           req.Copy,
 		Activation:     d.Activation,
 		IsDesignation:  failover.IsDesignation(d, activate),
 	}
-	if reply.IsDesignation {
-		return reply, activate, nil
+	if resp.IsDesignation {
+		return resp, activate, nil
 	}
 
-	start := failover.MissingSince(c.v.Tables, d, order.Copy, activate.DataThrough, c.now)
-	reply.Activation++
-	reply.DataThrough, reply.Start, reply.StartReason, reply.End = start.Through, start.Earliest, start.Text, c.now+1
+	start := failover.MissingSince(c.v.Tables, d, req.Copy, activate.DataThrough, c.now)
+	resp.Activation++
+	resp.DataThrough, resp.Start, resp.StartReason, resp.End = start.Through, start.Earliest, start.Text, c.now+1
 
-	reply.Warnings = listRatingWarnings(c.v, d, *d.Copy(order.Copy), c.now)
-	if x := d.ReplicationOf(order.Copy).Exceptions; x != nil {
-		reply.Warnings = append(reply.Warnings, "copy "+order.Copy+": "+api.DescribeExceptions(x))
+	resp.Warnings = ratingWarnings(c.v, d, *d.Copy(req.Copy), c.now)
+	if x := d.ReplicationOf(req.Copy).Exceptions; x != nil {
+		resp.Warnings = append(resp.Warnings, "copy "+req.Copy+": "+api.DescribeExceptions(x))
 	}
 
-	// The administrator may claim that the copy is more complete than the reports of its replication say.
-	known := failover.MissingSince(c.v.Tables, d, order.Copy, 0, c.now).Through // 0: ignore the claim
+	// Warn if the administrator's data-through time is later than the one that
+	// replication has reported.
+	known := failover.MissingSince(c.v.Tables, d, req.Copy, 0, c.now).Through // 0: use only the reports
 	claimsMore := known != 0 && known < activate.DataThrough
-	if order.Copy != d.Active && claimsMore {
-		reply.Warnings = append(reply.Warnings, fmt.Sprintf("copy %s is only known to be in sync as of %s; "+
-			"activate it with that time unless it has since been synced from the active copy", order.Copy, known))
+	if req.Copy != d.Active && claimsMore {
+		resp.Warnings = append(resp.Warnings, fmt.Sprintf("copy %s is only known to be in sync as of %s; "+
+			"activate it with that time unless it has since been synced from the active copy", req.Copy, known))
 	}
 
-	if !order.DryRun {
-		return reply, activate, nil
+	if !req.DryRun {
+		return resp, activate, nil
 	}
 
-	isOver, cancel := limitPlanning(c.ctx)
+	timedOut, cancel := limitPlanning(c.ctx)
 	defer cancel()
-	request := safetynet.RequestOfActivation(c.v.Tables, d, start.Earliest, start.Spared, c.now)
-	p, refused := safetynet.PlanActivation(c.v.Tables, request, c.now, isOver)
-	if refused != nil {
-		return reply, activate, problemFromReply(refused)
+	resubmit := safetynet.NewActivationRequest(c.v.Tables, d, start.Earliest, start.Exemption, c.now)
+	p, rejected := safetynet.PlanActivation(c.v.Tables, resubmit, c.now, timedOut)
+	if rejected != nil {
+		return resp, activate, problemFromReply(rejected)
 	}
 
-	reply.Plan = view.Plan(c.v, p, c.asOf)
-	if reply.Plan.Start < reply.Start {
-		reply.Start = reply.Plan.Start
-		reply.StartReason += ", including mail still pending from an earlier activation"
+	resp.Plan = view.Plan(c.v, p, c.asOf)
+	if resp.Plan.Start < resp.Start {
+		resp.Start = resp.Plan.Start
+		resp.StartReason += ", including mail still pending from an earlier activation"
 	}
-	return reply, activate, nil
+	return resp, activate, nil
 }
 
-// listRatingWarnings returns a sentence about each fault that users would meet on a copy.
-func listRatingWarnings(v *tables.View, d tables.Database, c api.Copy, now mail.Time) (warnings []string) {
+// ratingWarnings returns a warning for each problem that users would run into
+// if c became active.
+func ratingWarnings(v *tables.View, d tables.Database, c api.Copy, now mail.Time) (warnings []string) {
 	for _, f := range failover.RateCopy(v.Tables, d, c, now) {
 		if f.Grade != failover.Ready {
-			warnings = append(warnings, f.Describe(failover.NameServer(c.Name)))
+			warnings = append(warnings, f.Describe(failover.DefaultServerName(c.Name)))
 		}
 	}
 	return warnings
 }
 
-// isKnownHealthy reports whether the members have checked a copy, and have found it healthy.
+// isKnownHealthy reports whether the named copy has been checked by the members
+// and found healthy.
 func isKnownHealthy(v *tables.View, d tables.Database, copy string) bool {
 	described := view.Database(v, d)
-	return described.FindCopy(copy).IsHealthy()
+	return described.LookupCopy(copy).IsHealthy()
 }
 
-// commitActivation activates the copy, and adds the results to the reply.
-func (c *call) commitActivation(reply *api.Activation, activate command.Activate) error {
-	done, err := c.propose(command.KindActivate, activate)
+// commitActivation proposes activate and fills in resp with the log index and
+// the resubmit request that was created.
+func (c *call) commitActivation(resp *api.Activation, activate command.Activate) error {
+	result, err := c.propose(command.KindActivate, activate)
 	if err != nil {
 		return err
 	}
-	reply.Index = done.Index
+	resp.Index = result.Index
 
 	c.openView()
-	for row := range c.v.BoundaryEvents(done.Index - 1) {
-		event := row.Events[0] // an activation is the first event of its entry
-		if request, ok := c.v.Request(uint64(event.Count)); ok && row.Index == done.Index {
-			reply.Request = request.Name()
-			reply.Start, reply.End = request.Start, request.End
-			reply.StartReason = event.Detail
+	for row := range c.v.BoundaryEvents(result.Index - 1) {
+		event := row.Events[0] // the activation is always the entry's first event
+		if request, ok := c.v.Request(uint64(event.Count)); ok && row.Index == result.Index {
+			resp.Request = request.Name()
+			resp.Start, resp.End = request.Start, request.End
+			resp.StartReason = event.Detail
 		}
 	}
 
-	c.logChanges(reply.Index, api.ChangeItem{
+	c.logChanges(resp.Index, api.ChangeItem{
 		Kind:   ops.Database,
-		Name:   reply.Database,
+		Name:   resp.Database,
 		Action: ops.Activate,
-		From:   fmt.Sprintf("copy %s, activation %d", reply.From, reply.FromActivation),
-		To:     fmt.Sprintf("copy %s, activation %d, request %s", reply.Copy, reply.Activation, reply.Request),
+		From:   fmt.Sprintf("copy %s, activation %d", resp.From, resp.FromActivation),
+		To:     fmt.Sprintf("copy %s, activation %d, request %s", resp.Copy, resp.Activation, resp.Request),
 	})
 	return nil
 }
 
-// planTime limits the time for planning a resubmit request.
-const planTime = 20 * time.Second
+// planTimeout limits the time spent planning a resubmit request.
+const planTimeout = 20 * time.Second
 
-// limitPlanning returns a function that reports when the time for planning is over.
-func limitPlanning(ctx context.Context) (isOver func() bool, cancel func()) {
-	ctx, cancel = context.WithTimeout(ctx, planTime)
+// limitPlanning returns a function that reports whether planTimeout has elapsed
+// or ctx is done. The caller must call cancel when it has finished planning.
+func limitPlanning(ctx context.Context) (timedOut func() bool, cancel func()) {
+	ctx, cancel = context.WithTimeout(ctx, planTimeout)
 	return func() bool { return ctx.Err() != nil }, cancel
 }
 
 const (
-	pollTimeMax  = 5 * time.Minute
-	pollInterval = 100 * time.Millisecond // the state may change thousands of times a second
+	maxPollTime  = 5 * time.Minute
+	pollInterval = 100 * time.Millisecond // minimum time between checks; the state can change thousands of times a second
 )
 
-// pollActiveCopy lets programs that read mailboxes follow a failover without delay. It replies at once if the
-// activation number is higher than the parameter "after". Otherwise it waits for the next activation, for at
-// most the time in the parameter "wait".
+// pollActiveCopy is a long poll that lets programs that read mailboxes follow a
+// failover immediately. It returns the active copy as soon as the activation
+// number exceeds the "after" query parameter, or when the "wait" duration has
+// elapsed.
 func pollActiveCopy(c *call) (active api.ActiveCopy, err error) {
 	after, err := strconv.ParseUint(cmp.Or(c.query.Get("after"), "0"), 10, 64)
 	if err != nil {
 		return active, api.BadRequestf("after: %q is not an activation number", c.query.Get("after"))
 	}
 	wait, err := mail.ParseDuration(cmp.Or(c.query.Get("wait"), "0"))
-	if err != nil || wait > pollTimeMax {
-		return active, api.BadRequestf("wait: %q is not a duration of at most %s", c.query.Get("wait"), mail.FormatDuration(pollTimeMax))
+	if err != nil || wait > maxPollTime {
+		return active, api.BadRequestf("wait: %q is not a duration of at most %s", c.query.Get("wait"), mail.FormatDuration(maxPollTime))
 	}
 
 	waiting, stopWaiting := context.WithTimeout(c.ctx, wait)
@@ -201,7 +216,7 @@ func pollActiveCopy(c *call) (active api.ActiveCopy, err error) {
 	defer context.AfterFunc(c.running, stopWaiting)()
 	for {
 		isLast := waiting.Err() != nil
-		changed := c.State.Changed() // before the state is read, so that no change is missed
+		changed := c.State.Changed() // subscribe before reading so that we can't miss a change
 		active, err := c.readActiveCopy()
 		if err != nil || active.Activation > after || isLast {
 			return active, err
@@ -218,7 +233,7 @@ func pollActiveCopy(c *call) (active api.ActiveCopy, err error) {
 func (c *call) readActiveCopy() (a api.ActiveCopy, err error) {
 	c.openView()
 	defer c.closeView()
-	d, err := c.findDatabase()
+	d, err := c.requestedDatabase()
 	if err != nil {
 		return a, err
 	}

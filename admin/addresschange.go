@@ -13,40 +13,45 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// This file is the part of a directoryPlan that deals with mailboxes and groups. Their changes depend on each
-// other, because an address can move from one object to another, and groups refer to addresses. So the plan
-// first collects all changes, then checks them together, and last divides them into log entries.
+// This file contains the part of directoryPlan that handles mailboxes and
+// groups. These changes can't be planned one at a time, because an address can
+// move between objects and groups refer to other addresses. Instead, we collect
+// all the changes, check them together (checkAddresses), and then split them
+// into log entries (addEntries).
 //
-// A change that would do harm, such as the removal of an address that a group still contains, is carried out only
-// if the order has "force". An import is a named list of addresses that is loaded again and again.
+// A harmful change, such as removing an address that's still a member of a
+// group, requires "force" in the request.
 
-// addressChange adds, changes or removes a mailbox or a group. The key of an address is the normalized form
-// by which the directory finds it.
+// addressChange is a planned addition, update or removal of a mailbox or group.
+// Addresses are identified by their keys, the normalized form used for
+// directory lookups.
 type addressChange struct {
 	item   api.ChangeItem
-	key    string                   // main address, by which the object is stored
-	before []string                 // keys of its present addresses
+	key    string                   // key of the object's main address
+	before []string                 // keys of its addresses before the change
 	after  []string                 // keys of its addresses after the change
-	size   int                      // it counts for this many objects in a log entry
-	write  func(*command.Directory) // adds the change to a log entry
+	size   int                      // how much it counts toward objectsPerEntry
+	write  func(*command.Directory) // appends the change to a command
 }
 
-// The size of a log entry is limited by its number of objects. Members of groups count less.
+// These limit the size of a log entry. A group member counts as a fraction of
+// an object, so membersPerEntry members fill an entry.
 const (
 	objectsPerEntry = 200
 	membersPerEntry = 5000
 )
 
-// putMailbox plans to add or change a mailbox by hand, that is, not as part of a repeated import.
+// putMailbox plans a manual addition or update of a mailbox, as opposed to one
+// made by an import with a source.
 func (d *directoryPlan) putMailbox(x api.Mailbox) {
-	old, ok := d.findMailbox(x.Address)
+	old, ok := d.existingMailbox(x.Address)
 	if d.writeMailbox(old, ok, x.KeepSources(old)) {
 		d.warnImported(old.SourceNames(), ops.Mailbox, x.Address)
 	}
 }
 
-// writeMailbox plans to replace a mailbox by another one with the same address. It returns false if
-// both are the same.
+// writeMailbox plans to store next, replacing old if it exists. Both have the
+// same address. It reports whether anything changes.
 func (d *directoryPlan) writeMailbox(old api.Mailbox, exists bool, next api.Mailbox) bool {
 	next.Database = d.canonicalDatabase(next.Database)
 	c := addressChange{
@@ -60,13 +65,13 @@ func (d *directoryPlan) writeMailbox(old api.Mailbox, exists bool, next api.Mail
 	}
 	item := api.ChangeItem{Kind: ops.Mailbox, Name: next.Address, From: formatMailbox(old), To: formatMailbox(next)}
 	c.item = d.checkChange(item, exists, next.Validate(), next.Database)
-	if next.Validate() == nil { // without valid addresses, no other check makes sense
+	if next.Validate() == nil { // the remaining checks need valid addresses
 		d.changes = append(d.changes, c)
 	}
 	return isChange(c.item)
 }
 
-// putGroup plans to add or change a group by hand.
+// putGroup plans a manual addition or update of a group.
 func (d *directoryPlan) putGroup(x api.AddressGroup) {
 	old, ok := d.v.Group(x.Key(), directory.CurrentVersion)
 	x.Sources = old.Sources
@@ -75,10 +80,10 @@ func (d *directoryPlan) putGroup(x api.AddressGroup) {
 	}
 }
 
-// writeGroup plans to replace a group by another one with the same address. It returns false if both
-// are the same.
+// writeGroup plans to store next, replacing old if it exists. Both have the
+// same address. It reports whether anything changes.
 func (d *directoryPlan) writeGroup(old api.AddressGroup, exists bool, next api.AddressGroup) bool {
-	next.Version = 0 // the state machine numbers the versions
+	next.Version = 0 // assigned by the state machine
 	c := addressChange{
 		key:   next.Key(),
 		after: []string{next.Key()},
@@ -95,7 +100,7 @@ func (d *directoryPlan) writeGroup(old api.AddressGroup, exists bool, next api.A
 		d.changes = append(d.changes, c)
 	}
 
-	if domain := d.findHome(next.Address); next.IsCatchAll() && !domain.RefusesUnlisted() {
+	if domain := d.domainOf(next.Address); next.IsCatchAll() && !domain.RejectsUnlisted() {
 		d.warnf("catch-all %s will not receive mail while its domain uses --any-mailbox or --verify, "+
 			"because the directory cannot tell which addresses exist", next.Address)
 	}
@@ -104,19 +109,20 @@ func (d *directoryPlan) writeGroup(old api.AddressGroup, exists bool, next api.A
 }
 
 func (d *directoryPlan) removeMailbox(name string) {
-	x, ok := d.findMailbox(name)
+	x, ok := d.existingMailbox(name)
 	d.removeObject(ops.Mailbox, name, ok, formatMailbox(x), x.Keys())
 	d.warnImported(x.SourceNames(), ops.Mailbox, name)
 }
 
 func (d *directoryPlan) removeGroup(name string) {
-	x, ok := lookUpGroup(d.v, name)
+	x, ok := lookupGroup(d.v, name)
 	d.removeObject(ops.Group, name, ok, formatGroup(x), []string{x.Key()})
 	d.warnImported(x.Sources, ops.Group, name)
 }
 
-// removeObject plans to remove a mailbox or group. from describes the object, and keys are those of its
-// addresses, with the main address first.
+// removeObject plans the removal of a mailbox or group. from describes the
+// object for display, and keys lists its address keys, starting with the main
+// address.
 func (d *directoryPlan) removeObject(kind ops.Object, name string, exists bool, from string, keys []string) {
 	if !exists {
 		d.fail(http.StatusNotFound, kind, name, "%s %q not found", kind, name)
@@ -133,8 +139,9 @@ func (d *directoryPlan) removeObject(kind ops.Object, name string, exists bool, 
 	})
 }
 
-// findMailbox returns the mailbox with an address that is not an alias.
-func (d *directoryPlan) findMailbox(address string) (api.Mailbox, bool) {
+// existingMailbox returns the mailbox that currently has the given main
+// address. It doesn't match aliases.
+func (d *directoryPlan) existingMailbox(address string) (api.Mailbox, bool) {
 	key := directory.AddressKey(address)
 	m, ok := d.v.Mailbox(key)
 	if !ok || m.Key() != key {
@@ -143,26 +150,30 @@ func (d *directoryPlan) findMailbox(address string) (api.Mailbox, bool) {
 	return m, true
 }
 
-// findHome returns the domain of an address as it is after the plan, or the zero value if there is none.
-func (d *directoryPlan) findHome(address string) api.Domain {
+// domainOf returns the domain of address as it will be once the plan is
+// applied, or the zero value if there won't be one.
+func (d *directoryPlan) domainOf(address string) api.Domain {
 	key := directory.DomainKey(address[strings.LastIndexByte(address, '@')+1:])
 	domain, _ := fsm.DomainsAfter(d.v.Tables, d.domains)(key)
 	return domain
 }
 
-// warnImported warns an administrator who changes an imported object.
+// warnImported warns that the next import may undo a manual change to an
+// object. It does nothing if sources is empty.
 func (d *directoryPlan) warnImported(sources []string, kind ops.Object, name string) {
 	if len(sources) > 0 {
 		d.warnf("%s %s was imported from %s; the next import may undo this change", kind, name, strings.Join(sources, ", "))
 	}
 }
 
-// checkAddresses finds addresses that would belong to two objects, that are in domains without
-// mailboxes, or that are removed although they are members of groups.
+// checkAddresses validates the mailbox and group changes as a whole and fills
+// in d.removed. It looks for addresses that would belong to two objects,
+// addresses in domains that can't have mailboxes, and removed addresses that
+// are still members of a group.
 func (d *directoryPlan) checkAddresses() {
 	var all command.Directory
-	kept := map[string]bool{}                // keys of the addresses that the changed objects have afterwards
-	changed := map[command.ObjectName]bool{} // kinds and keys of the changed objects
+	kept := map[string]bool{}                // address keys that the changed objects will have
+	changed := map[command.ObjectName]bool{} // changed objects, by kind and key
 	domains := fsm.DomainsAfter(d.v.Tables, d.domains)
 
 	for _, c := range d.changes {
@@ -170,14 +181,15 @@ func (d *directoryPlan) checkAddresses() {
 		changed[command.ObjectName{Kind: c.item.Kind, Name: c.key}] = true
 		for _, k := range c.after {
 			kept[k] = true
-			if err := directory.CheckHome(domains, k); err != nil && isChange(c.item) {
+			if err := directory.CheckAddressDomain(domains, k); err != nil && isChange(c.item) {
 				d.failObject(c.item.Kind, c.item.Name, err.Error())
 			}
 		}
 
-		_, isMailbox := d.findMailbox(c.key)
-		// A mailbox keeps its address when the group of the same name, which forwards its mail, is removed.
-		// changed already has all mailboxes here, because they are planned before groups.
+		_, isMailbox := d.existingMailbox(c.key)
+		// A mailbox can share its address with a group that forwards its mail.
+		// Removing that group doesn't remove the address. Mailboxes are planned
+		// before groups, so changed already includes all of them.
 		mailboxStays := isMailbox && !changed[command.ObjectName{Kind: ops.Mailbox, Name: c.key}]
 		if c.item.Kind == ops.Group && mailboxStays {
 			kept[c.key] = true
@@ -188,7 +200,7 @@ func (d *directoryPlan) checkAddresses() {
 		d.failObject(conflict.Object.Kind, conflict.Object.Name, conflict.Reason)
 	}
 
-	// An address is removed if a changed object had it before, and none has it afterwards.
+	// An address that merely moves to another object doesn't count as removed.
 	for _, c := range d.changes {
 		for _, k := range c.before {
 			if !kept[k] {
@@ -197,23 +209,26 @@ func (d *directoryPlan) checkAddresses() {
 		}
 	}
 
-	d.findMemberships(all.Groups, changed, domains)
+	d.checkMemberships(all.Groups, changed, domains)
 }
 
 func (d *directoryPlan) failObject(kind ops.Object, name, reason string) {
 	d.fail(http.StatusUnprocessableEntity, kind, name, "%s %s: %s", kind, name, reason)
 }
 
-// findMemberships finds groups that would still contain a removed address, because the senders of mail to such
-// a group would get a bounce. written are the groups that the plan writes.
-// A removed address does no harm if its domain also accepts addresses that the directory does not list: all of
-// them (AnyMailbox), or those that the mailbox server knows (Verify).
-func (d *directoryPlan) findMemberships(written []api.AddressGroup, changed map[command.ObjectName]bool,
+// checkMemberships requires "force" if a group would still contain a removed
+// address, since anyone writing to the group would get a bounce. written
+// contains the groups that the plan stores.
+//
+// It ignores domains that accept addresses not listed in the directory, whether
+// unconditionally (AnyMailbox) or after checking with the mailbox server
+// (Verify).
+func (d *directoryPlan) checkMemberships(written []api.AddressGroup, changed map[command.ObjectName]bool,
 	domains func(string) (api.Domain, bool)) {
-	rejected := map[string][]string{} // removed addresses, with the groups that contain them
+	rejected := map[string][]string{} // removed address key -> groups that contain it
 	for _, k := range d.removed {
 		domain, ok := domains(k[strings.LastIndexByte(k, '@')+1:])
-		if ok && domain.RefusesUnlisted() {
+		if ok && domain.RejectsUnlisted() {
 			rejected[k] = nil
 		}
 	}
@@ -238,29 +253,34 @@ func (d *directoryPlan) findMemberships(written []api.AddressGroup, changed map[
 	}
 	for _, k := range d.removed {
 		if groups := rejected[k]; len(groups) > 0 {
-			names := mail.Truncate(strings.Join(groups, ", "), namesMax)
+			names := mail.Truncate(strings.Join(groups, ", "), maxNameListBytes)
 			d.requireForce(ops.Mailbox, k, "%s is a member of %s; senders to the group would get a bounce", k, names)
 		}
 	}
 }
 
-// namesMax limits the bytes for the names of groups in an error.
-const namesMax = 200
+// maxNameListBytes limits the length of a list of addresses in an error or warning.
+const maxNameListBytes = 200
 
-// addEntries divides the changes of mailboxes and groups into log entries. If a later entry fails, the earlier
-// entries stay committed, and the request can be repeated. So an address that moves from one object to
-// another must do so within one entry. Otherwise mail for the address would be rejected in between.
+// addEntries splits the mailbox and group changes into log entries and adds a
+// step for each.
+//
+// Entries are committed separately, and if one fails, the earlier ones remain
+// in effect until the request is retried. An address that moves between objects
+// must therefore do so within a single entry, or its mail would be rejected in
+// the meantime.
 func (d *directoryPlan) addEntries() {
 	b, _ := d.v.Boundary()
 	var entry command.Directory
 	size := 0
 	nextGroupVersion := b.LastGroupVersion + 1
 
-	endEntry := func() {
+	flush := func() {
 		if size > 0 {
 			if len(d.removed) > 0 && !d.force {
-				// Each written group gets the next version number. With GroupsAsOf, the state machine can tell
-				// whether another command has written a group since findMemberships, and then refuses the entry.
+				// Have the state machine reject this entry if another command has
+				// written a group since checkMemberships ran. Every group write
+				// increments the version, so we count our own earlier entries too.
 				entry.GroupsAsOf = nextGroupVersion
 			}
 			nextGroupVersion += uint64(len(entry.Groups))
@@ -270,8 +290,9 @@ func (d *directoryPlan) addEntries() {
 		entry, size = command.Directory{}, 0
 	}
 
-	// A set is never split. If it does not fit into the current entry, it begins the next one.
-	for _, set := range connectChanges(d.changes) {
+	// Never split a set of related changes. If it doesn't fit in the current
+	// entry, start a new one.
+	for _, set := range partitionChanges(d.changes) {
 		n := 0
 		for _, c := range set {
 			if isChange(c.item) {
@@ -279,7 +300,7 @@ func (d *directoryPlan) addEntries() {
 			}
 		}
 		if size+n > objectsPerEntry {
-			endEntry()
+			flush()
 		}
 
 		for _, c := range set {
@@ -290,13 +311,14 @@ func (d *directoryPlan) addEntries() {
 		}
 		size += n
 	}
-	endEntry()
+	flush()
 }
 
-// connectChanges returns the changes in sets. Changes are in the same set if an address moves from
-// one of their objects to the other.
-func connectChanges(changes []addressChange) [][]addressChange {
-	parent := make([]int, len(changes)) // union-find: the root of a set is its first change
+// partitionChanges groups changes into sets that must be committed together.
+// Two changes are in the same set if they involve the same address, for example
+// because it moves from one object to the other.
+func partitionChanges(changes []addressChange) [][]addressChange {
+	parent := make([]int, len(changes)) // union-find; each set's root is its first change
 	find := func(i int) int {
 		for parent[i] != i {
 			parent[i] = parent[parent[i]]
@@ -305,7 +327,7 @@ func connectChanges(changes []addressChange) [][]addressChange {
 		return i
 	}
 
-	first := map[string]int{} // the first change that concerns an address, by the key of the address
+	first := map[string]int{} // address key -> index of the first change involving it
 	for i, c := range changes {
 		parent[i] = i
 		for _, k := range slices.Concat(c.before, c.after) {
@@ -318,7 +340,7 @@ func connectChanges(changes []addressChange) [][]addressChange {
 		}
 	}
 
-	sets := make([][]addressChange, len(changes)) // by their roots
+	sets := make([][]addressChange, len(changes)) // indexed by root
 	for i, c := range changes {
 		root := find(i)
 		sets[root] = append(sets[root], c)

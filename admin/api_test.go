@@ -136,7 +136,7 @@ func TestErrors(t *testing.T) {
 	b := admintest.New(t)
 	_, _, ready, _ := b.AcceptSamples()
 	c := newClient(t, b)
-	all := api.MessageOrder{All: true}
+	all := api.MessageRequest{All: true}
 	for _, tt := range []struct {
 		path   string
 		q      url.Values
@@ -159,10 +159,10 @@ func TestErrors(t *testing.T) {
 		{"/v1/messages/x", nil, nil, 400, "queue ID"},
 		{"/v1/messages/" + mail.NewID(1, 1, 0).String(), nil, nil, 404, "not found: it was never accepted"},
 		{"/v1/messages/" + ready.String() + "/content", nil, nil, 503, "no peer has"},
-		{"/v1/messages/retry", nil, api.MessageOrder{}, 400, "--all"},
-		{"/v1/messages/remove", query("database", ""), api.MessageOrder{}, 400, "empty"},
-		{"/v1/queues/resume", nil, api.QueueOrder{Keys: []mail.QueueKey{""}}, 400, "empty"},
-		{"/v1/messages/retry", query("limit", "3"), api.MessageOrder{}, 400, "--all"},
+		{"/v1/messages/retry", nil, api.MessageRequest{}, 400, "--all"},
+		{"/v1/messages/remove", query("database", ""), api.MessageRequest{}, 400, "empty"},
+		{"/v1/queues/resume", nil, api.QueueRequest{Keys: []mail.QueueKey{""}}, 400, "empty"},
+		{"/v1/messages/retry", query("limit", "3"), api.MessageRequest{}, 400, "--all"},
 		{"/v1/messages/retry", query("sender", "x@y"), all, 400, "combined"},
 		{"/v1/messages/burn", nil, all, 404, "burn"},
 		{"/v1/messages/retry", nil, map[string]any{"al": true}, 400, "al"},
@@ -170,29 +170,29 @@ func TestErrors(t *testing.T) {
 		{"/v1/track", query("message_id", "x"), nil, 404, "Message-ID"},
 		{"/v1/track", query("id", "x"), nil, 400, "id"},
 		{"/v1/queues/summary", query("by", "mood"), nil, 400, "mood"},
-		{"/v1/queues/suspend", nil, api.QueueOrder{Keys: []mail.QueueKey{"DB9"}}, 404, "DB9"},
-		{"/v1/queues/suspend", nil, api.QueueOrder{Keys: []mail.QueueKey{"x/y"}}, 400, "x/y"},
-		{"/v1/queues/suspend", nil, api.QueueOrder{}, 400, "--all"},
-		{"/v1/parameters", nil, api.ParameterOrder{}, 400, "NAME=VALUE"},
-		{"/v1/parameters", nil, api.ParameterOrder{Set: map[string]string{"x": "1"}}, 404, "x"},
-		{"/v1/parameters", nil, api.ParameterOrder{Set: map[string]string{"min-voters": "99"}}, 422, "between"},
-		{"/v1/parameters", nil, api.ParameterOrder{Preset: "sendmail"}, 404, "sendmail"},
+		{"/v1/queues/suspend", nil, api.QueueRequest{Keys: []mail.QueueKey{"DB9"}}, 404, "DB9"},
+		{"/v1/queues/suspend", nil, api.QueueRequest{Keys: []mail.QueueKey{"x/y"}}, 400, "x/y"},
+		{"/v1/queues/suspend", nil, api.QueueRequest{}, 400, "--all"},
+		{"/v1/parameters", nil, api.ParameterRequest{}, 400, "NAME=VALUE"},
+		{"/v1/parameters", nil, api.ParameterRequest{Set: map[string]string{"x": "1"}}, 404, "x"},
+		{"/v1/parameters", nil, api.ParameterRequest{Set: map[string]string{"min-voters": "99"}}, 422, "between"},
+		{"/v1/parameters", nil, api.ParameterRequest{Preset: "sendmail"}, 404, "sendmail"},
 		{"/v1/domains/no.test", nil, nil, 404, "no.test"},
 		{"/v1/resolve", nil, nil, 400, "address"},
 		{"/v1/resolve", query("address", "@"), nil, 400, "address"},
-		{"/v1/directory", nil, api.DirectoryOrder{Mode: "add", Domains: []api.Domain{{Name: "example.test", Kind: 1, Database: "DB1"}}}, 409, "already"},
-		{"/v1/directory", nil, api.DirectoryOrder{Mode: "set", Domains: []api.Domain{{Name: "new.test", Kind: 1, Database: "DB1"}}}, 404, "new.test"},
-		{"/v1/directory", nil, api.DirectoryOrder{Domains: []api.Domain{{Name: "new.test", Kind: 1, Database: "DB9"}}}, 422, "DB9"},
-		{"/v1/directory", nil, api.DirectoryOrder{Mailboxes: []api.Mailbox{{Address: "x"}}}, 422, "address"},
-		{"/v1/directory", nil, api.DirectoryOrder{Remove: []api.ObjectName{{Kind: "group", Name: "g@example.test"}}}, 404, "g@example.test"},
-		{"/v1/databases", nil, api.DatabaseOrder{Op: "add", Name: "DB1", Verify: new(true)}, 409, "already"},
-		{"/v1/databases", nil, api.DatabaseOrder{Op: "add", Name: "DB 2"}, 422, "DB 2"},
-		{"/v1/databases", nil, api.DatabaseOrder{Op: "remove", Name: "DB1"}, 409, "used by"},
-		{"/v1/databases", nil, api.DatabaseOrder{Op: "remove", Name: "DB9"}, 404, "DB9"},
-		{"/v1/databases", nil, api.DatabaseOrder{Op: "copy-set", Name: "DB1", Copies: []api.Copy{{Name: "z"}}}, 404, "z"},
-		{"/v1/databases", nil, api.DatabaseOrder{Op: "copy-add", Name: "DB1", Copies: []api.Copy{{Name: "b", Addr: "pop3://x"}}}, 422, "pop3"},
-		{"/v1/tokens", nil, api.TokenOrder{Role: "king"}, 400, "king"},
-		{"/v1/tokens", nil, api.TokenOrder{Uses: 1000}, 400, "1000"},
+		{"/v1/directory", nil, api.DirectoryRequest{Mode: "add", Domains: []api.Domain{{Name: "example.test", Kind: 1, Database: "DB1"}}}, 409, "already"},
+		{"/v1/directory", nil, api.DirectoryRequest{Mode: "set", Domains: []api.Domain{{Name: "new.test", Kind: 1, Database: "DB1"}}}, 404, "new.test"},
+		{"/v1/directory", nil, api.DirectoryRequest{Domains: []api.Domain{{Name: "new.test", Kind: 1, Database: "DB9"}}}, 422, "DB9"},
+		{"/v1/directory", nil, api.DirectoryRequest{Mailboxes: []api.Mailbox{{Address: "x"}}}, 422, "address"},
+		{"/v1/directory", nil, api.DirectoryRequest{Remove: []api.ObjectName{{Kind: "group", Name: "g@example.test"}}}, 404, "g@example.test"},
+		{"/v1/databases", nil, api.DatabaseRequest{Op: "add", Name: "DB1", Verify: new(true)}, 409, "already"},
+		{"/v1/databases", nil, api.DatabaseRequest{Op: "add", Name: "DB 2"}, 422, "DB 2"},
+		{"/v1/databases", nil, api.DatabaseRequest{Op: "remove", Name: "DB1"}, 409, "used by"},
+		{"/v1/databases", nil, api.DatabaseRequest{Op: "remove", Name: "DB9"}, 404, "DB9"},
+		{"/v1/databases", nil, api.DatabaseRequest{Op: "copy-set", Name: "DB1", Copies: []api.Copy{{Name: "z"}}}, 404, "z"},
+		{"/v1/databases", nil, api.DatabaseRequest{Op: "copy-add", Name: "DB1", Copies: []api.Copy{{Name: "b", Addr: "pop3://x"}}}, 422, "pop3"},
+		{"/v1/tokens", nil, api.TokenRequest{Role: "king"}, 400, "king"},
+		{"/v1/tokens", nil, api.TokenRequest{Uses: 1000}, 400, "1000"},
 	} {
 		var err error
 		if tt.body == nil {
@@ -251,14 +251,14 @@ func TestShowAndTrack(t *testing.T) {
 	}
 }
 
-// checkQuarantined checks a message that a milter changed and put into quarantine.
+// checkQuarantined checks a message that a milter has modified and quarantined.
 func checkQuarantined(t *testing.T, b *admintest.Boundary, c *api.Client) {
 	t.Helper()
 	b.Content[mail.ContentID{15: 9}] = "Bcc: y\r\nSubject: x\r\n\r\nbody\r\n"
 	id := b.Must(command.KindAccept, command.Accept{Submission: mail.Submission{
 		Content:  mail.Content{ID: mail.ContentID{15: 9}, Size: 28, NotAfter: b.Now.Add(10 * time.Minute)},
 		Envelope: mail.Envelope{Recipients: []string{"eve@example.test"}}, Primary: admintest.M1, Holders: []mail.MemberID{admintest.M1, admintest.M2},
-		Overlay:    &mail.Overlay{Added: "X-Spam: yes\r\nX-Score: 9\r\n", Omit: []string{"Bcc"}, Grown: 17},
+		Overlay:    &mail.Overlay{Added: "X-Spam: yes\r\nX-Score: 9\r\n", Omit: []string{"Bcc"}, SizeDelta: 17},
 		Quarantine: "looks odd", Filtered: []string{"rspamd: 2 header changes"},
 	}}).ID
 	m := get[api.OneMessage](t, c, "/v1/messages/"+id.String())
@@ -282,26 +282,26 @@ func TestChangeMessages(t *testing.T) {
 	b := admintest.New(t)
 	delivered, deferred, ready, suspended := b.AcceptSamples()
 	c := newClient(t, b)
-	order := func(op string, q url.Values, o api.MessageOrder) api.Change {
+	order := func(op string, q url.Values, o api.MessageRequest) api.Change {
 		t.Helper()
 		return post[api.Change](t, c, "/v1/messages/"+op, q, o)
 	}
 	state := func(id mail.ID) api.State { return get[api.OneMessage](t, c, "/v1/messages/"+id.String()).State }
 
-	if got := order("delete", query("state", "deferred"), api.MessageOrder{Order: api.Order{DryRun: true}}); got.Count != 1 || got.Index != 0 || state(deferred) != api.StateDeferred {
+	if got := order("delete", query("state", "deferred"), api.MessageRequest{ChangeRequest: api.ChangeRequest{DryRun: true}}); got.Count != 1 || got.Index != 0 || state(deferred) != api.StateDeferred {
 		t.Errorf("dry run: %+v", got)
 	}
-	if got := order("retry", query("state", "deferred"), api.MessageOrder{}); got.Count != 1 || got.Index != b.Index || state(deferred) != api.StateReady {
+	if got := order("retry", query("state", "deferred"), api.MessageRequest{}); got.Count != 1 || got.Index != b.Index || state(deferred) != api.StateReady {
 		t.Errorf("retry: %+v", got)
 	}
-	if got := order("suspend", nil, api.MessageOrder{All: true}); got.Count != 2 || state(ready) != api.StateSuspended {
+	if got := order("suspend", nil, api.MessageRequest{All: true}); got.Count != 2 || state(ready) != api.StateSuspended {
 		t.Errorf("suspend: %+v", got)
 	}
-	got := order("resume", nil, api.MessageOrder{IDs: []mail.ID{suspended, delivered}})
+	got := order("resume", nil, api.MessageRequest{IDs: []mail.ID{suspended, delivered}})
 	if got.Count != 1 || got.Items[1].Action != "skip" || !strings.HasPrefix(got.Items[1].Reason, "finished") {
 		t.Errorf("resume: %+v", got)
 	}
-	order("delete", nil, api.MessageOrder{IDs: []mail.ID{suspended}, Order: api.Order{By: "op", Reason: "spam"}})
+	order("delete", nil, api.MessageRequest{IDs: []mail.ID{suspended}, ChangeRequest: api.ChangeRequest{By: "op", Reason: "spam"}})
 	m := get[api.OneMessage](t, c, "/v1/messages/"+suspended.String())
 	if r := m.Detail.Recipients[0]; r.State != "deleted" || r.Reply.Text != "deleted by op: spam" {
 		t.Errorf("deleted: %+v", r)
@@ -323,16 +323,16 @@ func TestQueues(t *testing.T) {
 			t.Errorf("by %s: %+v", by, list)
 		}
 	}
-	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueOrder{Keys: []mail.QueueKey{"db1"}, Order: api.Order{Reason: "upgrade", By: "op"}})
-	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueOrder{All: true})
+	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueRequest{Keys: []mail.QueueKey{"db1"}, ChangeRequest: api.ChangeRequest{Reason: "upgrade", By: "op"}})
+	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueRequest{All: true})
 	list = get[api.List[api.Queue]](t, c, "/v1/queues").Items
 	if len(list) != 2 || list[0].Name != api.AllQueues || !list[1].Suspended || list[1].Reason != "upgrade" || list[1].SuspendedBy != "op" {
 		t.Errorf("suspended: %+v", list)
 	}
-	if got := post[api.Change](t, c, "/v1/queues/resume", nil, api.QueueOrder{All: true}); got.Count != 2 {
+	if got := post[api.Change](t, c, "/v1/queues/resume", nil, api.QueueRequest{All: true}); got.Count != 2 {
 		t.Errorf("resumed: %+v", got)
 	}
-	if got := post[api.Change](t, c, "/v1/queues/resume", nil, api.QueueOrder{Keys: []mail.QueueKey{"DB1"}}); got.Count != 0 || got.Items[0].Action != "skip" {
+	if got := post[api.Change](t, c, "/v1/queues/resume", nil, api.QueueRequest{Keys: []mail.QueueKey{"DB1"}}); got.Count != 0 || got.Items[0].Action != "skip" {
 		t.Errorf("resumed twice: %+v", got)
 	}
 }
@@ -348,19 +348,19 @@ func TestParameters(t *testing.T) {
 		}
 		return ""
 	}
-	got := post[api.Change](t, c, "/v1/parameters", nil, api.ParameterOrder{Preset: "exchange"})
+	got := post[api.Change](t, c, "/v1/parameters", nil, api.ParameterRequest{Preset: "exchange"})
 	if value("shadow-resubmit-time-span") != "3h" || value("message-size-max") != "10MiB" || value("reject-message-on-shadow-failure") != "true" || got.Count == 0 {
 		t.Errorf("preset: %+v", got)
 	}
-	got = post[api.Change](t, c, "/v1/parameters", nil, api.ParameterOrder{Set: map[string]string{"failover-after": "1m"}, Order: api.Order{DryRun: true}})
+	got = post[api.Change](t, c, "/v1/parameters", nil, api.ParameterRequest{Set: map[string]string{"failover-after": "1m"}, ChangeRequest: api.ChangeRequest{DryRun: true}})
 	if got.Items[0].From != "30s" || got.Items[0].To != "1m" || value("failover-after") != "30s" {
 		t.Errorf("dry run: %+v", got)
 	}
-	post[api.Change](t, c, "/v1/parameters", nil, api.ParameterOrder{Set: map[string]string{"message-size-max": ""}})
+	post[api.Change](t, c, "/v1/parameters", nil, api.ParameterRequest{Set: map[string]string{"message-size-max": ""}})
 	if value("message-size-max") != "150MiB" {
 		t.Error("an empty value is not the default")
 	}
-	got = post[api.Change](t, c, "/v1/parameters", nil, api.ParameterOrder{Set: map[string]string{"safety-net-hold-time": "2h", "replication-slack": "3h"}})
+	got = post[api.Change](t, c, "/v1/parameters", nil, api.ParameterRequest{Set: map[string]string{"safety-net-hold-time": "2h", "replication-slack": "3h"}})
 	if len(got.Warnings) != 1 || !strings.Contains(got.Warnings[0], "copy a") {
 		t.Errorf("warnings: %q", got.Warnings)
 	}
@@ -369,21 +369,21 @@ func TestParameters(t *testing.T) {
 func TestDatabases(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
-	add := func(o api.DatabaseOrder) api.Change {
+	add := func(o api.DatabaseRequest) api.Change {
 		t.Helper()
 		return post[api.Change](t, c, "/v1/databases", nil, o)
 	}
-	add(api.DatabaseOrder{Op: "add", Name: "DB2", Copies: []api.Copy{{Name: "x", Addr: "maildir:/x"}}})
-	add(api.DatabaseOrder{Op: "copy-add", Name: "db2", Copies: []api.Copy{{Name: "y", Addr: "maildir:/y", Lag: mail.Duration(time.Hour.Milliseconds()), Live: true}}})
-	got := add(api.DatabaseOrder{Op: "copy-set", Name: "DB2", Copies: []api.Copy{{Name: "y", Addr: "maildir:/z"}}})
+	add(api.DatabaseRequest{Op: "add", Name: "DB2", Copies: []api.Copy{{Name: "x", Addr: "maildir:/x"}}})
+	add(api.DatabaseRequest{Op: "copy-add", Name: "db2", Copies: []api.Copy{{Name: "y", Addr: "maildir:/y", Lag: mail.Duration(time.Hour.Milliseconds()), Live: true}}})
+	got := add(api.DatabaseRequest{Op: "copy-set", Name: "DB2", Copies: []api.Copy{{Name: "y", Addr: "maildir:/z"}}})
 	if got.Items[0].From != "maildir:/y lag=1h replication=live" || got.Items[0].To != "maildir:/z" || got.Items[0].Name != "DB2/y" {
 		t.Errorf("set: %+v", got.Items)
 	}
 	if d := get[api.One[api.Database]](t, c, "/v1/databases/db2").Item; d.Name != "DB2" || d.Active != "x" || d.Copies[1].Addr != "maildir:/z" {
 		t.Errorf("show: %+v", d)
 	}
-	add(api.DatabaseOrder{Op: "copy-remove", Name: "DB2", Copies: []api.Copy{{Name: "y"}}})
-	add(api.DatabaseOrder{Op: "remove", Name: "DB2"})
+	add(api.DatabaseRequest{Op: "copy-remove", Name: "DB2", Copies: []api.Copy{{Name: "y"}}})
+	add(api.DatabaseRequest{Op: "remove", Name: "DB2"})
 	if list := get[api.List[api.Database]](t, c, "/v1/databases").Items; len(list) != 1 {
 		t.Errorf("list: %+v", list)
 	}
@@ -399,7 +399,7 @@ func TestDirectoryAndImport(t *testing.T) {
 		Mailboxes: []api.DocumentMailbox{{Address: "ann@example.test", Database: "db2", Aliases: []string{"a@example.test", "z@example.test"}}},
 		Groups:    []api.DocumentGroup{{Address: "all@example.test", Members: []string{"ann@example.test", "far@away.test"}}},
 	}
-	order := api.ImportOrder{Document: doc, Force: true, Order: api.Order{DryRun: true}}
+	order := api.ImportRequest{Document: doc, Force: true, ChangeRequest: api.ChangeRequest{DryRun: true}}
 	if got := post[api.Change](t, c, "/v1/import", nil, order); got.Count != 8 || got.Index != 0 {
 		t.Errorf("dry run: %+v", got)
 	}
@@ -412,7 +412,7 @@ func TestDirectoryAndImport(t *testing.T) {
 	if len(out.Mailboxes) != 1 || out.Mailboxes[0].Database != "DB2" || len(out.Domains) != 2 || len(out.Databases) != 2 || len(out.Groups) != 1 {
 		t.Errorf("export: %+v", out)
 	}
-	if got := post[api.Change](t, c, "/v1/import", nil, api.ImportOrder{Document: out}); got.Count != 0 {
+	if got := post[api.Change](t, c, "/v1/import", nil, api.ImportRequest{Document: out}); got.Count != 0 {
 		t.Errorf("importing an export changes %+v", got)
 	}
 	if list := get[api.List[api.Mailbox]](t, c, "/v1/mailboxes").Items; len(list) != 1 {
@@ -427,27 +427,27 @@ func TestDirectoryAndImport(t *testing.T) {
 		t.Errorf("resolved %q", to)
 	}
 	g := get[api.One[api.AddressGroup]](t, c, "/v1/groups/all@example.test").Item
-	post[api.Change](t, c, "/v1/directory", nil, api.DirectoryOrder{Mode: "set", Groups: []api.AddressGroup{g}})
+	post[api.Change](t, c, "/v1/directory", nil, api.DirectoryRequest{Mode: "set", Groups: []api.AddressGroup{g}})
 	if again := get[api.One[api.AddressGroup]](t, c, "/v1/groups/all@example.test").Item; again.Version != g.Version {
 		t.Error("an unchanged group has a new version")
 	}
 	var inUse *api.Problem
 	domain := api.ObjectName{Kind: "domain", Name: "example.test"}
-	err := c.Post(t.Context(), "/v1/directory", nil, api.DirectoryOrder{Order: api.Order{DryRun: true}, Remove: []api.ObjectName{domain}}, new(any))
+	err := c.Post(t.Context(), "/v1/directory", nil, api.DirectoryRequest{ChangeRequest: api.ChangeRequest{DryRun: true}, Remove: []api.ObjectName{domain}}, new(any))
 	if !errors.As(err, &inUse) || inUse.Status != 409 || !strings.Contains(inUse.Text, "ann@example.test") {
 		t.Errorf("removing a domain with a mailbox: got %v, want a conflict that names the mailbox", err)
 	}
 	all := []api.ObjectName{domain, {Kind: "group", Name: "all@example.test"}, {Kind: "mailbox", Name: "ann@example.test"}}
-	err = c.Post(t.Context(), "/v1/directory", nil, api.DirectoryOrder{Order: api.Order{DryRun: true}, Remove: all}, new(any))
+	err = c.Post(t.Context(), "/v1/directory", nil, api.DirectoryRequest{ChangeRequest: api.ChangeRequest{DryRun: true}, Remove: all}, new(any))
 	if err != nil {
 		t.Errorf("removing a domain together with its addresses: %v", err)
 	}
 	added := []api.Mailbox{{Address: "new@example.test", Database: "DB1"}}
-	err = c.Post(t.Context(), "/v1/directory", nil, api.DirectoryOrder{Order: api.Order{DryRun: true}, Remove: all, Mailboxes: added}, new(any))
+	err = c.Post(t.Context(), "/v1/directory", nil, api.DirectoryRequest{ChangeRequest: api.ChangeRequest{DryRun: true}, Remove: all, Mailboxes: added}, new(any))
 	if !errors.As(err, &inUse) || !strings.Contains(inUse.Text, "new@example.test") {
 		t.Errorf("removing a domain while a mailbox is added: got %v, want a conflict that names the mailbox", err)
 	}
-	post[api.Change](t, c, "/v1/directory", nil, api.DirectoryOrder{Remove: []api.ObjectName{{Kind: "group", Name: "ALL@example.test"}, {Kind: "mailbox", Name: "ann@example.test"}}})
+	post[api.Change](t, c, "/v1/directory", nil, api.DirectoryRequest{Remove: []api.ObjectName{{Kind: "group", Name: "ALL@example.test"}, {Kind: "mailbox", Name: "ann@example.test"}}})
 	if get[api.One[api.Domain]](t, c, "/v1/domains/EXAMPLE.test").Item.AnyMailbox {
 		t.Error("the domain was not changed")
 	}
@@ -457,7 +457,7 @@ func TestDirectoryAndImport(t *testing.T) {
 	}
 }
 
-func TestLargeChangesAreDivided(t *testing.T) {
+func TestLargeChangesAreSplitIntoBatches(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
 	var doc api.Document
@@ -465,19 +465,20 @@ func TestLargeChangesAreDivided(t *testing.T) {
 		doc.Mailboxes = append(doc.Mailboxes, api.DocumentMailbox{Address: "u" + strconv.Itoa(i) + "@example.test", Database: "DB1"})
 	}
 	before := b.Index
-	if got := post[api.Change](t, c, "/v1/import", nil, api.ImportOrder{Document: doc}); got.Count != len(doc.Mailboxes) || b.Index != before+2 {
+	if got := post[api.Change](t, c, "/v1/import", nil, api.ImportRequest{Document: doc}); got.Count != len(doc.Mailboxes) || b.Index != before+2 {
 		t.Errorf("%d changed in %d entries", got.Count, b.Index-before)
 	}
 }
 
-// An address that moves to another mailbox must never be unknown, even if the list is long.
+// An address must never be unknown while it moves to another mailbox, however
+// long the list is.
 func TestAddressesMoveInOneLogEntry(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
 	box := func(name string, aliases ...string) api.DocumentMailbox { // without aliases, the existing ones stay
 		return api.DocumentMailbox{Address: name + "@example.test", Database: "DB1", Aliases: aliases}
 	}
-	post[api.Change](t, c, "/v1/import", nil, api.ImportOrder{Source: "hr", Document: api.Document{Mailboxes: []api.DocumentMailbox{
+	post[api.Change](t, c, "/v1/import", nil, api.ImportRequest{Source: "hr", Document: api.Document{Mailboxes: []api.DocumentMailbox{
 		box("leaves", "one@example.test", "six@example.test"), box("loses", "two@example.test"), box("swaps", "three@example.test"), box("too", "four@example.test"),
 		box("first", "five@example.test")}}})
 	doc := api.Document{Mailboxes: []api.DocumentMailbox{
@@ -493,14 +494,14 @@ func TestAddressesMoveInOneLogEntry(t *testing.T) {
 			}
 		}
 	}
-	post[api.Change](t, c, "/v1/import", nil, api.ImportOrder{Source: "hr", Document: doc, Force: true})
+	post[api.Change](t, c, "/v1/import", nil, api.ImportRequest{Source: "hr", Document: doc, Force: true})
 	b.AfterEntry = nil
 	for address, want := range map[string]string{"one": "gets", "two": "gets", "three": "too", "four": "swaps", "five": "last", "six": "last"} {
 		if got := get[api.One[api.Mailbox]](t, c, "/v1/mailboxes/"+address+"@example.test").Item.Address; got != want+"@example.test" {
 			t.Errorf("%s belongs to %s, want %s", address, got, want)
 		}
 	}
-	if got := post[api.Change](t, c, "/v1/import", nil, api.ImportOrder{Source: "hr", Document: doc}); got.Count != 0 {
+	if got := post[api.Change](t, c, "/v1/import", nil, api.ImportRequest{Source: "hr", Document: doc}); got.Count != 0 {
 		t.Errorf("second import: %d changes", got.Count)
 	}
 }
@@ -508,10 +509,10 @@ func TestAddressesMoveInOneLogEntry(t *testing.T) {
 func TestImportKeepsWhatTheFileDoesNotContain(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
-	post[api.Change](t, c, "/v1/import", nil, api.ImportOrder{Document: api.Document{Mailboxes: []api.DocumentMailbox{{Address: "ann@example.test", Database: "DB1", Aliases: []string{"postmaster@example.test"}}}}})
+	post[api.Change](t, c, "/v1/import", nil, api.ImportRequest{Document: api.Document{Mailboxes: []api.DocumentMailbox{{Address: "ann@example.test", Database: "DB1", Aliases: []string{"postmaster@example.test"}}}}})
 	exported := get[api.ExportedDocument](t, c, "/v1/directory").Document
 	for _, aliases := range [][]string{nil, {}} {
-		post[api.Change](t, c, "/v1/import", nil, api.ImportOrder{Document: api.Document{Mailboxes: []api.DocumentMailbox{{Address: "ann@example.test", Database: "DB1", Aliases: aliases}}}, Force: true})
+		post[api.Change](t, c, "/v1/import", nil, api.ImportRequest{Document: api.Document{Mailboxes: []api.DocumentMailbox{{Address: "ann@example.test", Database: "DB1", Aliases: aliases}}}, Force: true})
 		err := c.Get(t.Context(), "/v1/mailboxes/postmaster@example.test", nil, new(any))
 		if (err == nil) != (aliases == nil) {
 			t.Errorf("aliases %#v: %v", aliases, err)
@@ -519,17 +520,17 @@ func TestImportKeepsWhatTheFileDoesNotContain(t *testing.T) {
 	}
 	// If an alias becomes a mailbox, the other aliases must stay.
 	for _, ann := range [][]string{nil, {"b@example.test"}} {
-		post[api.Change](t, c, "/v1/import", nil, api.ImportOrder{Document: api.Document{Mailboxes: []api.DocumentMailbox{{Address: "ann@example.test", Database: "DB1", Aliases: []string{"a@example.test", "postmaster@example.test"}}}}})
-		post[api.Change](t, c, "/v1/import", nil, api.ImportOrder{Document: api.Document{Mailboxes: []api.DocumentMailbox{{Address: "ann@example.test", Database: "DB1", Aliases: ann}, {Address: "a@example.test", Database: "DB1", Aliases: nil}}}, Force: true})
+		post[api.Change](t, c, "/v1/import", nil, api.ImportRequest{Document: api.Document{Mailboxes: []api.DocumentMailbox{{Address: "ann@example.test", Database: "DB1", Aliases: []string{"a@example.test", "postmaster@example.test"}}}}})
+		post[api.Change](t, c, "/v1/import", nil, api.ImportRequest{Document: api.Document{Mailboxes: []api.DocumentMailbox{{Address: "ann@example.test", Database: "DB1", Aliases: ann}, {Address: "a@example.test", Database: "DB1", Aliases: nil}}}, Force: true})
 		if m := get[api.One[api.Mailbox]](t, c, "/v1/mailboxes/a@example.test").Item; m.Address != "a@example.test" || len(m.Aliases) > 0 {
 			t.Errorf("%+v", m)
 		}
-		post[api.Change](t, c, "/v1/directory", nil, api.DirectoryOrder{Remove: []api.ObjectName{{Kind: "mailbox", Name: "a@example.test"}}})
+		post[api.Change](t, c, "/v1/directory", nil, api.DirectoryRequest{Remove: []api.ObjectName{{Kind: "mailbox", Name: "a@example.test"}}})
 	}
 
 	// The file never determines up to which time a copy is complete.
 	through := func(at mail.Time) mail.Time {
-		post[api.Change](t, c, "/v1/import", nil, api.ImportOrder{Document: api.Document{Databases: []api.DocumentDatabase{{Name: "DB1", Copies: []api.Copy{{Name: "b", Addr: "maildir:/b", DataThrough: at}}}}}})
+		post[api.Change](t, c, "/v1/import", nil, api.ImportRequest{Document: api.Document{Databases: []api.DocumentDatabase{{Name: "DB1", Copies: []api.Copy{{Name: "b", Addr: "maildir:/b", DataThrough: at}}}}}})
 		for _, x := range get[api.One[api.Database]](t, c, "/v1/databases/DB1").Item.Copies {
 			if x.Name == "b" {
 				return x.DataThrough
@@ -555,7 +556,7 @@ func TestImportKeepsWhatTheFileDoesNotContain(t *testing.T) {
 func TestBoundaryEndpoints(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
-	if got := post[api.Token](t, c, "/v1/tokens", nil, api.TokenOrder{Uses: 2}); got.Token != "token-member-2-1h0m0s" {
+	if got := post[api.Token](t, c, "/v1/tokens", nil, api.TokenRequest{Uses: 2}); got.Token != "token-member-2-1h0m0s" {
 		t.Errorf("token: %+v", got)
 	}
 	members := get[api.List[api.MemberInfo]](t, c, "/v1/members").Items
@@ -572,7 +573,7 @@ func TestBoundaryEndpoints(t *testing.T) {
 		{[]api.MemberHash{{Member: "m1", Index: 5, Hash: "aa", Error: ""}, {Member: "m2", Index: 0, Hash: "", Error: "down"}}, false},
 	} {
 		b.Hashes = tt.hashes
-		if got := post[api.Hashes](t, c, "/v1/state/hash", nil, api.Order{}); got.Equal != tt.equal {
+		if got := post[api.Hashes](t, c, "/v1/state/hash", nil, api.ChangeRequest{}); got.Equal != tt.equal {
 			t.Errorf("%+v: equal %v", tt.hashes, got.Equal)
 		}
 	}
@@ -623,7 +624,7 @@ func TestDryRunReturnsTheSameErrorAsTheChange(t *testing.T) {
 	b.AcceptSamples()
 	c := newClient(t, b)
 	remove := func(dry bool) string {
-		err := c.Post(t.Context(), "/v1/databases", nil, api.DatabaseOrder{Order: api.Order{DryRun: dry}, Op: "remove", Name: "DB1"}, new(api.Change))
+		err := c.Post(t.Context(), "/v1/databases", nil, api.DatabaseRequest{ChangeRequest: api.ChangeRequest{DryRun: dry}, Op: "remove", Name: "DB1"}, new(api.Change))
 		if err == nil {
 			return ""
 		}
@@ -638,11 +639,11 @@ func TestQueueOfRemovedDatabaseCanBeResumed(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB8", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://db8:24"}}})
-	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueOrder{Keys: []mail.QueueKey{"DB8"}})
+	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueRequest{Keys: []mail.QueueKey{"DB8"}})
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "remove", Name: "DB8"})
 	b.Must(command.KindQueue, command.QueueChange{Key: "db/DB7", Suspend: true}) // a database that was removed meanwhile
-	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueOrder{All: true})
-	if ch := post[api.Change](t, c, "/v1/queues/resume", nil, api.QueueOrder{All: true}); ch.Count != 2 {
+	post[api.Change](t, c, "/v1/queues/suspend", nil, api.QueueRequest{All: true})
+	if ch := post[api.Change](t, c, "/v1/queues/resume", nil, api.QueueRequest{All: true}); ch.Count != 2 {
 		t.Errorf("%+v", ch)
 	}
 	if st := get[api.Status](t, c, "/v1/status"); len(st.Suspensions) > 0 {
@@ -650,8 +651,8 @@ func TestQueueOfRemovedDatabaseCanBeResumed(t *testing.T) {
 	}
 }
 
-// The console asks every second, so its requests must not count the queue each time.
-func TestRecentStatusReusesNumbersOfQueue(t *testing.T) {
+// The console polls every second, so its requests mustn't rescan the queue each time.
+func TestRecentStatusUsesCachedQueueCounts(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
 	count := func(q ...string) int { return get[api.Status](t, c, "/v1/status", q...).Queue.Messages }

@@ -8,15 +8,20 @@ import (
 	"mailraft/admin/api"
 )
 
-// backupStallMax limits the time in which a client must accept each part of a backup. While a
-// backup is written, the disk space of expired mail is not freed.
-const backupStallMax = time.Minute
+// backupWriteTimeout is how long the client has to accept each write. Disk
+// space used by expired mail isn't freed during a backup, so a stalled client
+// can't be allowed to keep one open.
+const backupWriteTimeout = time.Minute
 
-// serveBackup streams a backup of this member's state and of all mail to an administrator. Unless the request
-// allows a stale backup, the member first catches up with the leader. After an error in the middle it aborts
-// the connection. The client can then tell that the backup is incomplete, because its end is missing.
+// serveBackup streams a backup of this member's state and the cluster's mail
+// (see Backup.Save). It first catches up with the leader, unless the request
+// has stale=true.
+//
+// If the backup fails partway through, it's too late to send an error, so
+// serveBackup aborts the connection. The client detects this because the end of
+// the backup is missing.
 func serveBackup(c *call) error {
-	if err := c.refuseOnWitness("has no mail to back up"); err != nil {
+	if err := c.rejectOnWitness("has no mail to back up"); err != nil {
 		return err
 	}
 
@@ -29,7 +34,7 @@ func serveBackup(c *call) error {
 
 	c.w.Header().Set("Content-Type", api.TypeBackup)
 	start := time.Now()
-	out := &backupWriter{reply: c.w, controller: http.NewResponseController(c.w)}
+	out := &backupWriter{w: c.w, controller: http.NewResponseController(c.w)}
 	buffer := bufio.NewWriterSize(out, 256<<10)
 	err := c.Backup.Save(c.ctx, buffer)
 	if err == nil {
@@ -48,17 +53,18 @@ func serveBackup(c *call) error {
 	return err
 }
 
-// backupWriter limits the time for each write instead of the time for the whole reply.
+// backupWriter applies a timeout to each write rather than to the whole
+// response, and counts the bytes written.
 type backupWriter struct {
-	reply      http.ResponseWriter
+	w          http.ResponseWriter
 	controller *http.ResponseController
 	written    int64
 }
 
 func (b *backupWriter) Write(p []byte) (int, error) {
-	_ = b.controller.SetWriteDeadline(time.Now().Add(backupStallMax)) // fails only if there is no connection, as in tests
-	n, err := b.reply.Write(p)
-	_ = b.controller.SetWriteDeadline(time.Time{}) // the connection may be used for other requests
+	_ = b.controller.SetWriteDeadline(time.Now().Add(backupWriteTimeout)) // only fails without a real connection, as in tests
+	n, err := b.w.Write(p)
+	_ = b.controller.SetWriteDeadline(time.Time{}) // the connection may be reused
 	b.written += int64(n)
 	return n, err
 }

@@ -13,37 +13,42 @@ import (
 	"mailraft/internal/mail"
 )
 
-// call is a request of the API while it is answered. It has at most one view of the state, which is closed at the
-// latest when the call ends. A call closes the view earlier if it proposes a command, or is going to wait for long.
+// call holds the state of one API request while it's being handled.
+//
+// A call has at most one open view (a snapshot of the replicated state), which
+// is closed automatically when the handler returns. It should be closed earlier
+// if the handler is about to block for a long time. propose does this itself.
 type call struct {
 	*Server
-	w      http.ResponseWriter
-	r      *http.Request
-	ctx    context.Context
-	query  url.Values
-	order  *api.Order // the common part of the body; only an orderRoute sets it
-	silent []string   // names of the members that were asked for the items of a list, and did not reply
+	w           http.ResponseWriter
+	r           *http.Request
+	ctx         context.Context
+	query       url.Values
+	req         *api.ChangeRequest // common fields of the request body; only set by actionRoute
+	unreachable []string           // members that didn't respond while a list was being collected
 
-	v    *tables.View // nil unless a view is open
-	asOf api.AsOf     // of the view that was opened last
-	now  mail.Time    // the time in asOf
+	v    *tables.View // the open view, or nil
+	asOf api.AsOf     // log index and time of the most recently opened view
+	now  mail.Time    // same as asOf.Time
 }
 
-// serve returns an HTTP handler that makes a call of each request, and replies with the error of answer, if there is one.
-func (s *Server) serve(answer func(*call) error) http.HandlerFunc {
+// serve adapts handle to an http.HandlerFunc. It creates a call for each
+// request and, if handle returns an error, writes it as the response.
+func (s *Server) serve(handle func(*call) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		c := &call{Server: s, w: w, r: r, ctx: r.Context(), query: r.URL.Query()}
 		defer c.closeView()
-		if err := answer(c); err != nil {
+		if err := handle(c); err != nil {
 			writeProblem(w, err)
 		}
 	}
 }
 
-// isTrue reports whether a query parameter is "true".
+// isTrue reports whether the named query parameter is "true".
 func (c *call) isTrue(name string) bool { return c.query.Get(name) == "true" }
 
-// openView opens the state as it is, which is good enough for information. It closes the previous view.
+// openView opens a view of this member's state, closing any previous view. The
+// state may lag behind the leader's, which is fine for read-only requests.
 func (c *call) openView() {
 	c.closeView()
 	c.v = c.State.View()
@@ -51,7 +56,9 @@ func (c *call) openView() {
 	c.now = c.asOf.Time
 }
 
-// openCurrentView opens a state that includes everything that was committed before. Changes are planned from it.
+// openCurrentView is like openView, but first waits for this member to apply
+// everything committed so far. Use it to plan changes. Without a quorum, it
+// returns an error and leaves no view open.
 func (c *call) openCurrentView() error {
 	c.closeView()
 	if err := c.CatchUp(c.ctx); err != nil {
@@ -69,10 +76,13 @@ func (c *call) closeView() {
 	}
 }
 
-// readView calls read with the state as it is, and leaves the view open. If read does not find an object, this member
-// may only be behind the leader. readView then catches up and calls read again, so that a client finds a message as
-// soon as any member has accepted it.
-func readView[T any](c *call, read answerFunc[T]) (T, error) {
+// readView opens a view and calls read, leaving the view open afterward.
+//
+// A "not found" error may only mean that this member is behind the leader, so
+// in that case readView catches up and tries again. This lets a client look up
+// a message as soon as any member has accepted it. If catching up fails, the
+// error has status 503 instead of 404.
+func readView[T any](c *call, read responseFunc[T]) (T, error) {
 	c.openView()
 	found, err := read(c)
 	problem, isProblem := errors.AsType[*api.Problem](err)
@@ -86,16 +96,18 @@ func readView[T any](c *call, read answerFunc[T]) (T, error) {
 	return read(c)
 }
 
-// propose closes the view, and returns the result of a command. If the state machine refuses the command, it returns an
-// error. items are the objects that the command changes. They are committed with it, as events of the boundary.
-func (c *call) propose(kind command.Kind, body any, items ...api.ChangeItem) (command.Answer, error) {
+// propose closes the view, commits a command and returns its result. A
+// rejection by the state machine is returned as an error. items describes what
+// the command changes, and is committed along with it as cluster events for the
+// audit trail.
+func (c *call) propose(kind command.Kind, body any, items ...api.ChangeItem) (command.Result, error) {
 	c.closeView()
-	if record := newRecord(*c.order, items); len(record.Changes) > 0 {
+	if record := newRecord(*c.req, items); len(record.Changes) > 0 {
 		body = command.Recorded{Command: body, Record: record}
 	}
-	a, err := c.Proposer.Propose(c.ctx, kind, body)
-	if err == nil && a.Refused != nil {
-		err = problemFromReply(a.Refused)
+	result, err := c.Proposer.Propose(c.ctx, kind, body)
+	if err == nil && result.Rejected != nil {
+		err = problemFromReply(result.Rejected)
 	}
-	return a, err
+	return result, err
 }

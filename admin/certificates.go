@@ -12,19 +12,25 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Members and clients prove who they are with certificates from the boundary's own certificate
-// authority (CA). A rotation replaces the CA without an outage, in three steps: all hosts begin to trust the
-// new CA, then the new CA signs their certificates, and last they stop trusting the old CA. A host that is
-// behind when the next step is taken gets locked out, so each step waits for all hosts.
-// The steps are ops.Rotate, ops.Use and ops.Finish. The order's Now takes a step without waiting. A CA is identified
-// by its pin, which is a fingerprint.
+// This file manages the credentials that members and API clients authenticate
+// with: the cluster's certificate authority (CA), client certificates and join
+// tokens.
+//
+// The CA can be rotated without downtime in three steps:
+//   - ops.Rotate: all hosts start trusting the new CA.
+//   - ops.Use: the new CA signs their certificates.
+//   - ops.Finish: they stop trusting the old CA.
+//
+// A host that hasn't completed one step when the next begins is locked out, so
+// we don't advance until all members are ready, unless the request sets Now. A
+// CA is identified by its pin, which is a fingerprint of its certificate.
 
-// showCA returns the CA, and which members are ready for the next step of its
-// rotation.
+// showCA describes the CA and, during a rotation, which members aren't ready
+// for the next step.
 func showCA(c *call) (api.CAInfo, error) {
 	b, _ := c.v.Boundary()
 	info := api.CAInfo{AsOf: c.asOf, Rotation: b.Rotation, Members: []api.CAMember{}}
-	info.Pin, info.Expires = c.CA.CAEnd(b.CA)
+	info.Pin, info.Expires = c.CA.CAExpiry(b.CA)
 	for m := range c.v.Members() {
 		if m.Retired == 0 {
 			info.Members = append(info.Members, api.CAMember{
@@ -39,8 +45,8 @@ func showCA(c *call) (api.CAInfo, error) {
 	return info, nil
 }
 
-// planCA starts a rotation of the CA, or takes its next step.
-func planCA(p *plan, order api.CAOrder) error {
+// planCA plans to start a CA rotation or advance it to its next step.
+func planCA(p *plan, req api.CARequest) error {
 	b, _ := p.v.Boundary()
 	if p.op == ops.Rotate {
 		if b.Rotation != nil {
@@ -51,7 +57,7 @@ func planCA(p *plan, order api.CAOrder) error {
 		if err != nil {
 			return err
 		}
-		c.By, c.Reason = order.By, order.Reason
+		c.By, c.Reason = req.By, req.Reason
 		p.addChange(api.ChangeItem{Kind: ops.CA, Name: c.Pin, Action: ops.Rotate, From: c.PreviousPin, To: c.Pin}, command.KindCA, c)
 		return nil
 	}
@@ -59,7 +65,7 @@ func planCA(p *plan, order api.CAOrder) error {
 	if b.Rotation == nil {
 		return api.Conflictf("no CA rotation is in progress")
 	}
-	if err := p.checkRotation(order.Now); err != nil {
+	if err := p.checkRotation(req.Now); err != nil {
 		return err
 	}
 
@@ -70,15 +76,15 @@ func planCA(p *plan, order api.CAOrder) error {
 	p.addChange(newItem(ops.CA, b.Rotation.Pin, op), command.KindCA, command.CAChange{
 		Op:     op,
 		Pin:    b.Rotation.Pin,
-		Now:    order.Now,
-		By:     order.By,
-		Reason: order.Reason,
+		Now:    req.Now,
+		By:     req.By,
+		Reason: req.Reason,
 	})
 	return nil
 }
 
-// checkRotation refuses the next step of a rotation while members are behind. If
-// now is true, it warns about them instead.
+// checkRotation returns an error if any member isn't ready for the next step of
+// the rotation. If now is set, it only adds warnings.
 func (p *plan) checkRotation(now bool) error {
 	info, err := showCA(p.call)
 	if err != nil {
@@ -97,50 +103,56 @@ func (p *plan) checkRotation(now bool) error {
 	return nil
 }
 
-// planClientRemoval plans to remove a client of the API, after which its certificate is refused.
-func planClientRemoval(p *plan, order api.PeerOrder) error {
+// planClientRemoval plans the removal of an API client, after which its
+// certificate is rejected.
+func planClientRemoval(p *plan, req api.ClientRequest) error {
 	name := p.r.PathValue("name")
-	f, ok := p.v.Peer(name)
+	client, ok := p.v.Peer(name)
 	switch {
-	case !ok && !order.Stolen:
+	case !ok && !req.Stolen:
 		return api.NotFoundf("client %q not found", name)
 	case !ok:
-		// With the stolen certificate, a thief can enroll a client under a new name and remove the old one. So a theft is
-		// recorded even for an unknown name. That deletes all tokens, and all clients that can create tokens.
-		f.Name = name
-		p.warnf("client %q not found; if you mistyped the name, the stolen certificate is still valid", f.Name)
+		// Record the theft even though the name is unknown. The attacker may
+		// have used the stolen certificate to enroll under a new name and
+		// remove the old one. Recording it deletes all tokens and every client
+		// that can create them.
+		client.Name = name
+		p.warnf("client %q not found; if you mistyped the name, the stolen certificate is still valid", client.Name)
 		p.warnf(theftWarning)
-	case order.Stolen && f.Role == tables.RoleClient:
+	case req.Stolen && client.Role == tables.RoleClient:
 		p.warnf(theftWarning)
 	}
 
-	p.addChange(api.ChangeItem{Kind: ops.Client, Name: f.Name, Action: p.op, From: f.Serial}, command.KindPeer, command.PeerChange{
-		Op:     ops.Remove,
-		Name:   f.Name,
-		Stolen: order.Stolen,
-		By:     order.By,
-		Reason: order.Reason,
+	item := api.ChangeItem{Kind: ops.Client, Name: client.Name, Action: p.op, From: client.Serial}
+	p.addChange(item, command.KindPeer, command.PeerChange{
+		Op:          ops.Remove,
+		Name:        client.Name,
+		Compromised: req.Stolen,
+		By:          req.By,
+		Reason:      req.Reason,
 	})
 	return nil
 }
 
-// theftWarning says what else an order with Stolen removes, because the thief may have created tokens and clients.
+// theftWarning explains the side effects of reporting a theft, which are needed
+// because the attacker may have created tokens and clients.
 const theftWarning = "this also removes all tokens and all clients with the client role; to see what the attacker added or changed, run: " +
 	"mailraft boundary events"
 
-// listTokens returns the tokens with which a host can still join.
+// listTokens lists the join tokens that haven't expired or been used up.
 func listTokens(c *call) (iter.Seq[api.TokenInfo], error) {
 	var list []api.TokenInfo
 	for k := range c.v.Tokens() {
-		if k.Uses > 0 && c.now < k.Until {
-			list = append(list, api.TokenInfo{ID: k.ID(), Role: k.Role, Uses: k.Uses, Until: k.Until, By: k.By})
+		if k.UsesLeft > 0 && c.now < k.Expires {
+			list = append(list, api.TokenInfo{ID: k.ID(), Role: k.Role, Uses: k.UsesLeft, Until: k.Expires, By: k.By})
 		}
 	}
 	return slices.Values(list), nil
 }
 
-// planRevocation plans to delete a token. Hosts that have joined with it keep their access.
-func planRevocation(p *plan, _ api.Order) error {
+// planRevocation plans to revoke a join token. Hosts that have already used it
+// keep their access.
+func planRevocation(p *plan, _ api.ChangeRequest) error {
 	for k := range p.v.Tokens() {
 		if k.ID() == p.r.PathValue("id") {
 			p.addChange(api.ChangeItem{Kind: ops.Token, Name: k.ID(), Action: ops.Remove, From: string(k.Role)},

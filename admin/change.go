@@ -10,24 +10,25 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// plan is a change that an administrator has asked for, and that is not committed yet. Requests first make a
-// plan from the current state, so that a dry run can show exactly what the real run would do. A large change
-// needs several log entries, so a plan can have several steps.
+// plan is a change that an administrator has requested but that hasn't been
+// committed yet. Handlers build a plan from the current state and then call
+// commit, so a dry run shows exactly what the real run would do. A large change
+// spans several log entries, with one step for each.
 type plan struct {
-	*call                         // its view has the state from which the plan is made
-	op           ops.Op           // the operation in the path, if there is one
-	items        []api.ChangeItem // what the administrator sees: one item for each object
-	steps        []step           // what the state machine gets
-	warnings     []string
-	needsConsent bool // the change would lose mail, so it is refused without the administrator's consent
-	urgency           // of its activations
+	*call                              // provides the view that the plan is based on
+	op                ops.Op           // {op} in the request path, if any
+	items             []api.ChangeItem // shown to the administrator; one per object
+	steps             []step           // commands for the state machine
+	warnings          []string
+	needsConfirmation bool // the change would lose mail, so the administrator must confirm it
+	urgency                // applies to any activations in the plan
 }
 
-// step is one command of a plan.
+// step is one command in a plan.
 type step struct {
-	kind command.Kind
-	body any
-	done int // number of the plan's items that are changed when the command is applied
+	kind     command.Kind
+	body     any
+	itemsEnd int // this step and the earlier ones cover plan.items[:itemsEnd]
 }
 
 func (p *plan) add(items ...api.ChangeItem) { p.items = append(p.items, items...) }
@@ -36,13 +37,15 @@ func (p *plan) warn(warnings ...string) { p.warnings = append(p.warnings, warnin
 
 func (p *plan) warnf(format string, a ...any) { p.warn(fmt.Sprintf(format, a...)) }
 
-// addStep adds a command that carries out the items that were added since the previous step. These items
-// are recorded with the command, and appear in the events of the boundary.
+// addStep adds a command that implements the items added since the previous
+// step. Those items are committed with the command and appear in the cluster's
+// events.
 func (p *plan) addStep(kind command.Kind, body any) {
-	p.steps = append(p.steps, step{kind: kind, body: body, done: len(p.items)})
+	p.steps = append(p.steps, step{kind: kind, body: body, itemsEnd: len(p.items)})
 }
 
-// addChange adds an item, and the command that carries it out unless the item changes nothing.
+// addChange adds item to the plan, along with the command that implements it.
+// The command is omitted if item doesn't change anything.
 func (p *plan) addChange(item api.ChangeItem, kind command.Kind, body any) {
 	p.add(item)
 	if isChange(item) {
@@ -50,33 +53,35 @@ func (p *plan) addChange(item api.ChangeItem, kind command.Kind, body any) {
 	}
 }
 
-// hasConsent reports whether the administrator has accepted a loss by typing a name. A dry run needs no consent.
-func (c *call) hasConsent(consent, name string) bool {
-	return c.order.DryRun || strings.EqualFold(consent, name)
+// isConfirmed reports whether the administrator has accepted a loss by typing
+// name as the confirmation. Dry runs always count as confirmed.
+func (c *call) isConfirmed(confirmation, name string) bool {
+	return c.req.DryRun || strings.EqualFold(confirmation, name)
 }
 
-// extend appends another plan.
+// extend appends other's steps, items and warnings to p.
 func (p *plan) extend(other *plan) {
 	for _, st := range other.steps {
-		st.done += len(p.items)
+		st.itemsEnd += len(p.items)
 		p.steps = append(p.steps, st)
 	}
 	p.add(other.items...)
 	p.warn(other.warnings...)
-	p.needsConsent = p.needsConsent || other.needsConsent
+	p.needsConfirmation = p.needsConfirmation || other.needsConfirmation
 }
 
-// newItem returns an item without the values before and after the change.
+// newItem returns an item with no old or new value.
 func newItem(kind ops.Object, name string, action ops.Op) api.ChangeItem {
 	return api.ChangeItem{Kind: kind, Name: name, Action: action}
 }
 
-// skipItem returns the item for an object that stays unchanged for a reason.
+// skipItem returns an item explaining why item's object is left unchanged.
 func skipItem(item api.ChangeItem, reason string) api.ChangeItem {
 	return api.ChangeItem{Kind: item.Kind, Name: item.Name, Action: ops.Skip, Reason: reason}
 }
 
-// setItem returns the item with the action "set", or with "none" if its value stays the same.
+// setItem returns item with its action set to ops.Set, or to ops.None if the
+// old and new values are equal.
 func setItem(item api.ChangeItem) api.ChangeItem {
 	item.Action = ops.Set
 	if item.From == item.To {
@@ -85,7 +90,7 @@ func setItem(item api.ChangeItem) api.ChangeItem {
 	return item
 }
 
-// putItem is like setItem, but has the action "add" for an object that does not exist yet.
+// putItem is like setItem, but uses ops.Add if the object doesn't exist yet.
 func putItem(item api.ChangeItem, exists bool) api.ChangeItem {
 	if exists {
 		return setItem(item)
@@ -94,15 +99,18 @@ func putItem(item api.ChangeItem, exists bool) api.ChangeItem {
 	return item
 }
 
-// isChange reports whether the item is a change, and not one that is skipped or unnecessary.
+// isChange reports whether i actually changes something.
 func isChange(i api.ChangeItem) bool { return i.Action != ops.Skip && i.Action != ops.None }
 
-// commit carries out the plan, or with DryRun reports the expected change. If a step fails, the
-// steps before it stay committed, and the error gives their number. Repeating the request continues the
+// commit proposes the plan's steps in order and returns a summary of the
+// change. For a dry run, it only simulates them.
+//
+// A plan isn't atomic. If a step fails, the earlier ones remain committed and
+// the error says how many there were. Retrying the request completes the
 // change.
 func (p *plan) commit() (api.Change, error) {
-	p.closeView() // before the commands are tried or applied
-	change := api.Change{AsOf: p.asOf, DryRun: p.order.DryRun, Items: p.items, Warnings: p.warnings, NeedsConsent: p.needsConsent}
+	p.closeView() // don't hold the view while commands are simulated or applied
+	change := api.Change{AsOf: p.asOf, DryRun: p.req.DryRun, Items: p.items, Warnings: p.warnings, NeedsConsent: p.needsConfirmation}
 	if change.Items == nil {
 		change.Items = []api.ChangeItem{}
 	}
@@ -116,21 +124,21 @@ func (p *plan) commit() (api.Change, error) {
 		return change, nil
 	}
 
-	if p.order.DryRun {
-		answers, err := p.trySteps(p.steps)
-		for i, answer := range answers {
-			change.Warnings = p.steps[i].addWarnings(change.Warnings, answer)
+	if p.req.DryRun {
+		results, err := p.trySteps(p.steps)
+		for i, result := range results {
+			change.Warnings = p.steps[i].addWarnings(change.Warnings, result)
 		}
 		return change, err
 	}
 
-	recorded := 0 // number of items that the earlier steps have carried out
+	recorded := 0 // number of items covered by earlier steps
 	for n, st := range p.steps {
-		items := p.items[recorded:st.done] // the items of this step, which go into the audit trail with it
-		var answer command.Answer
+		items := p.items[recorded:st.itemsEnd] // recorded in the audit trail with this step
+		var result command.Result
 		err := p.prepareSwitchover(st.body, p.urgency)
 		if err == nil {
-			answer, err = p.propose(st.kind, st.body, items...)
+			result, err = p.propose(st.kind, st.body, items...)
 		}
 		if err != nil {
 			if n > 0 {
@@ -141,20 +149,21 @@ func (p *plan) commit() (api.Change, error) {
 			return change, err
 		}
 
-		change.Index = answer.Index
+		change.Index = result.Index
 		p.logChanges(change.Index, items...)
-		recorded = st.done
-		change.Warnings = st.addWarnings(change.Warnings, answer)
+		recorded = st.itemsEnd
+		change.Warnings = st.addWarnings(change.Warnings, result)
 	}
 	return change, nil
 }
 
-// addWarnings appends the warnings of the state machine that are not in the list yet.
-func (st step) addWarnings(warnings []string, answer command.Answer) []string {
+// addWarnings appends the state machine's warnings from result to warnings,
+// skipping duplicates.
+func (st step) addWarnings(warnings []string, result command.Result) []string {
 	if st.kind == command.KindActivate {
-		return warnings // its answer describes the resubmit request
+		return warnings // the text describes the resubmit request and isn't a warning
 	}
-	for line := range strings.Lines(answer.Text) {
+	for line := range strings.Lines(result.Text) {
 		if line = strings.TrimSuffix(line, "\n"); !slices.Contains(warnings, line) {
 			warnings = append(warnings, line)
 		}
@@ -162,24 +171,27 @@ func (st step) addWarnings(warnings []string, answer command.Answer) []string {
 	return warnings
 }
 
-// triedStepsMax limits the steps that a dry run tries. Later steps of a long plan are like the first ones.
-const triedStepsMax = 10
+// maxTriedSteps limits how many steps trySteps simulates. In a long plan, the
+// later steps are much like the first few.
+const maxTriedSteps = 10
 
-// trySteps lets the state machine try the first steps without committing them. It returns the answers, or the first refusal.
-func (s *Server) trySteps(steps []step) ([]command.Answer, error) {
+// trySteps runs up to maxTriedSteps steps through the state machine without
+// committing them. It returns their results, or the first rejection as an
+// error.
+func (s *Server) trySteps(steps []step) ([]command.Result, error) {
 	var entries [][]byte
-	for _, st := range steps[:min(len(steps), triedStepsMax)] {
+	for _, st := range steps[:min(len(steps), maxTriedSteps)] {
 		e, err := command.Encode(st.kind, st.body)
 		if err != nil {
 			return nil, err
 		}
 		entries = append(entries, e)
 	}
-	answers := s.Proposer.Try(entries)
-	for _, a := range answers {
-		if a.Refused != nil {
-			return nil, problemFromReply(a.Refused)
+	results := s.Proposer.Try(entries)
+	for _, result := range results {
+		if result.Rejected != nil {
+			return nil, problemFromReply(result.Rejected)
 		}
 	}
-	return answers, nil
+	return results, nil
 }

@@ -10,8 +10,9 @@ import (
 	"testing"
 )
 
-// Scripts of administrators must keep working after an upgrade. "make freeze" keeps the description of each release.
-func TestAPIKeepsWhatReleasesHavePromised(t *testing.T) {
+// Administrators' scripts must keep working after an upgrade. "make freeze"
+// saves each release's OpenAPI document.
+func TestAPIIsBackwardCompatible(t *testing.T) {
 	released, err := filepath.Glob("../testdata/releases/*/openapi.json")
 	if err != nil {
 		t.Fatal(err)
@@ -25,13 +26,13 @@ func TestAPIKeepsWhatReleasesHavePromised(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, promise := range findBrokenPromises(t, old, present) {
+		for _, promise := range findBreakingChanges(t, old, present) {
 			t.Errorf("%s has this, which was removed or changed: %s", file, promise)
 		}
 	}
 }
 
-func TestOnlyAdditionsAndNewTextsAreCompatible(t *testing.T) {
+func TestOnlyAdditionsAndRewordingAreCompatible(t *testing.T) {
 	const old = `{"description": "old", "enum": ["a"], "properties": {"description": {"type": "string"}, "any": {}}}`
 	for present, isCompatible := range map[string]bool{
 		`{"description": "new", "enum": ["b", "a"], "properties": {"description": {"type": "string"}, "any": {}, "n": {}}}`: true,
@@ -40,15 +41,16 @@ func TestOnlyAdditionsAndNewTextsAreCompatible(t *testing.T) {
 		`{"enum": ["a"], "properties": {"description": {"type": "string"}}}`:                                                false,
 		`{"enum": ["a"], "properties": {"any": {}}}`:                                                                        false,
 	} {
-		broken := findBrokenPromises(t, []byte(old), []byte(present))
+		broken := findBreakingChanges(t, []byte(old), []byte(present))
 		if (len(broken) == 0) != isCompatible {
 			t.Errorf("%s: broken are %q", present, broken)
 		}
 	}
 }
 
-// findBrokenPromises returns the requests, parameters, fields and types of an old OpenAPI document that the present one lacks.
-func findBrokenPromises(t *testing.T, old, present []byte) []string {
+// findBreakingChanges returns the requests, parameters, fields and types that
+// are in the old OpenAPI document but missing from the current one.
+func findBreakingChanges(t *testing.T, old, present []byte) []string {
 	t.Helper()
 	list := func(text []byte) map[string]bool {
 		var document any
@@ -64,7 +66,8 @@ func findBrokenPromises(t *testing.T, old, present []byte) []string {
 	return slices.DeleteFunc(promises, func(promise string) bool { return kept[promise] })
 }
 
-// collectPromises adds each key and each value in a part of a document, with its path. The order of a list has no meaning.
+// collectPromises adds every key and value under value to promises, along with
+// its path. List order is ignored.
 func collectPromises(promises map[string]bool, path string, value any) {
 	switch value := value.(type) {
 	case map[string]any:

@@ -12,9 +12,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// describeCoverage tells an administrator how well a failover is covered. For each mailbox database it sums up
-// the Safety Net, which keeps delivered mail for the hold time, and the part of that mail that each passive
-// copy would get again if it were activated now. With disk=true, it also measures the disk usage.
+// describeCoverage reports how well the Safety Net, which retains delivered
+// mail for the hold time, would cover a failover. For each database, it returns
+// the amount of mail retained and how much of it would be resubmitted to each
+// passive copy if that copy were activated now. With disk=true, it also
+// measures disk usage.
 func describeCoverage(c *call) (api.CoverageList, error) {
 	sums := c.State.Coverage()
 	list := api.CoverageList{
@@ -24,7 +26,7 @@ func describeCoverage(c *call) (api.CoverageList, error) {
 		Counting: !sums.Complete(),
 		Items:    []api.Coverage{},
 	}
-	if list.Counting { // after its start, the member first has to add up the Safety Net
+	if list.Counting { // the member has just started and is still computing the totals
 		return list, nil
 	}
 
@@ -34,12 +36,12 @@ func describeCoverage(c *call) (api.CoverageList, error) {
 			Database:   d.Name,
 			Deliveries: total.Deliveries,
 			Bytes:      total.Bytes,
-			Hours:      listHours(c.v, sums.Hours(d.Name), c.now),
+			Hours:      hourlyCoverage(c.v, sums.Hours(d.Name), c.now),
 			Missing:    []api.MissingMail{},
 		}
 		for i := range d.Copies {
 			if name := d.Copies[i].Name; name != d.Active {
-				item.Missing = append(item.Missing, findMissingMail(c.v, sums, d, name, c.now))
+				item.Missing = append(item.Missing, estimateMissingMail(c.v, sums, d, name, c.now))
 			}
 		}
 		list.Items = append(list.Items, item)
@@ -51,9 +53,10 @@ func describeCoverage(c *call) (api.CoverageList, error) {
 	return list, nil
 }
 
-// listHours returns all hours from the beginning of the hold time until now, also those without
-// deliveries. Mail that is kept for longer adds earlier hours.
-func listHours(v *tables.View, known []coverage.Hour, now mail.Time) (hours []api.CoverageHour) {
+// hourlyCoverage returns an entry for every hour of the hold time up to now,
+// filling the gaps in known with empty hours. The result starts earlier if
+// known includes mail that's being retained for longer.
+func hourlyCoverage(v *tables.View, known []coverage.Hour, now mail.Time) (hours []api.CoverageHour) {
 	hour := mail.Time(time.Hour.Milliseconds())
 	b, _ := v.Boundary()
 	at := max(now.Add(-v.Params().SafetyNetHoldTime), b.Created)
@@ -71,17 +74,20 @@ func listHours(v *tables.View, known []coverage.Hour, now mail.Time) (hours []ap
 	return hours
 }
 
-// findMissingMail returns the mail that an activation of a copy would send again. It computes the start in the same
-// way as a dry run of the activation, so that both agree. It leaves out the older mail for exceptions.
-func findMissingMail(v *tables.View, sums *coverage.Sums, d tables.Database, name string, now mail.Time) api.MissingMail {
-	start := failover.MissingSince(v.Tables, d, name, 0, now).At // 0: no administrator says how complete the copy is
+// estimateMissingMail returns how much mail would be resubmitted if the named
+// copy were activated. It computes the start time the same way as an activation
+// dry run, so that the two agree. Older mail for the copy's exceptions
+// (individual mailboxes that are further behind) isn't counted.
+func estimateMissingMail(v *tables.View, sums *coverage.Sums, d tables.Database, name string, now mail.Time) api.MissingMail {
+	start := failover.MissingSince(v.Tables, d, name, 0, now).At // 0: no data-through time from an administrator
 
-	// Build the resubmit request that the activation would create, without storing it. It starts earlier if the request of an
-	// earlier activation has not sent all its mail yet.
-	start = safetynet.RequestOfActivation(v.Tables, d, start, nil, now).Start
+	// Build, but don't store, the resubmit request that the activation would
+	// create. It starts earlier if a previous activation's request still has
+	// mail to send.
+	start = safetynet.NewActivationRequest(v.Tables, d, start, nil, now).Start
 
 	sum := sums.Since(v.Tables, d.Name, start)
 	seconds := float64(sum.Deliveries) / float64(max(v.Params().ResubmitRate, 1))
-	duration := mail.Duration(seconds * 1000) // in milliseconds
+	duration := mail.Duration(seconds * 1000) // mail.Duration is in milliseconds
 	return api.MissingMail{Copy: name, Start: start, Deliveries: sum.Deliveries, Bytes: sum.Bytes, Duration: duration}
 }

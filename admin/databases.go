@@ -13,16 +13,17 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// This file answers the requests that show and set up mailbox databases. An administrator can also suspend activation,
-// which keeps the leader from replacing a failed copy.
+// This file handles requests to show and configure mailbox databases and their
+// copies. That includes suspending automatic activation, which stops the leader
+// from failing over when the active copy goes down.
 
-func lookUpDatabase(v *tables.View, name string) (api.Database, bool) {
+func lookupDatabase(v *tables.View, name string) (api.Database, bool) {
 	d, ok := v.Database(name)
 	return view.Database(v, d), ok
 }
 
-// findDatabase returns the database that the path names.
-func (c *call) findDatabase() (tables.Database, error) {
+// requestedDatabase returns the database named in the request path, or a 404 error.
+func (c *call) requestedDatabase() (tables.Database, error) {
 	d, ok := c.v.Database(c.r.PathValue("name"))
 	if !ok {
 		return d, api.NotFoundf("database %q not found", c.r.PathValue("name"))
@@ -34,46 +35,48 @@ func noSuchCopy(d tables.Database, name string) error {
 	return api.NotFoundf("database %s has no copy %q", d.Name, name)
 }
 
-// planDatabase plans to add, change or remove a database, or some of its copies.
-func planDatabase(p *plan, order api.DatabaseOrder) error {
-	old, exists := p.v.Database(order.Name)
-	if !exists && order.Op != ops.Add {
-		return api.NotFoundf("database %q not found", order.Name)
+// planDatabase plans to add, update or remove a database or some of its copies,
+// or to suspend or resume automatic activation.
+func planDatabase(p *plan, req api.DatabaseRequest) error {
+	old, exists := p.v.Database(req.Name)
+	if !exists && req.Op != ops.Add {
+		return api.NotFoundf("database %q not found", req.Name)
 	}
 
-	switch order.Op {
+	switch req.Op {
 	case ops.Add, ops.Set:
-		return planPut(p, old, order)
+		return planPut(p, old, req)
 	case ops.CopyAdd, ops.CopySet, ops.CopyRemove:
-		if len(order.Copies) == 0 {
-			return api.BadRequestf("%s requires at least one copy", order.Op)
+		if len(req.Copies) == 0 {
+			return api.BadRequestf("%s requires at least one copy", req.Op)
 		}
-		return planPut(p, old, order)
+		return planPut(p, old, req)
 	case ops.Remove:
 		p.removeDatabase(old)
 		return nil
 	case ops.SuspendActivation, ops.ResumeActivation:
-		return planActivationStop(p, old, order)
+		return planActivationSuspension(p, old, req)
 	}
-	return api.BadRequestf("unknown database operation %q", order.Op)
+	return api.BadRequestf("unknown database operation %q", req.Op)
 }
 
-// planPut plans the orders that change the settings or the copies of a database. old is zero for a new database.
-// An "add" may be repeated, but is refused if it would change something.
-func planPut(p *plan, old tables.Database, order api.DatabaseOrder) error {
-	put := command.DatabaseChange{Name: order.Name, Verify: order.Verify, TestMailbox: order.TestMailbox}
-	isAdd := order.Op == ops.Add || order.Op == ops.CopyAdd
-	for _, c := range order.Copies {
+// planPut plans a change to a database's settings or copies. old is the zero
+// value for a new database. Adding is idempotent, but fails if the database or
+// copy already exists with different settings.
+func planPut(p *plan, old tables.Database, req api.DatabaseRequest) error {
+	put := command.DatabaseChange{Name: req.Name, Verify: req.Verify, TestMailbox: req.TestMailbox}
+	isAdd := req.Op == ops.Add || req.Op == ops.CopyAdd
+	for _, c := range req.Copies {
 		switch isKnown := old.Copy(c.Name) != nil; {
 		case !isKnown && !isAdd:
 			return noSuchCopy(old, c.Name)
-		case order.Op == ops.CopyRemove:
-			if err := p.checkUnreplicated(old, c.Name, order.Consent); err != nil {
+		case req.Op == ops.CopyRemove:
+			if err := p.checkUnreplicated(old, c.Name, req.Consent); err != nil {
 				return err
 			}
 			put.RemoveCopies = append(put.RemoveCopies, c.Name)
 			continue
-		case isKnown && isAdd: // a repeated "add" says nothing new about the mail of the copy
+		case isKnown && isAdd: // repeating an add must not advance the copy's data-through time
 			c.DataThrough = 0
 		}
 		put.Copies = append(put.Copies, c)
@@ -85,27 +88,28 @@ func planPut(p *plan, old tables.Database, order api.DatabaseOrder) error {
 	}
 	p.warn(check.warnings...)
 
-	// Refuse an "add" that would change something that exists.
+	// An add must not modify an existing database or copy.
 	for _, item := range p.items {
 		switch {
-		case order.Op == ops.Add && old.Name != "" && isChange(item):
+		case req.Op == ops.Add && old.Name != "" && isChange(item):
 			return api.Conflictf("database %s already exists with different settings", old.Name)
-		case order.Op == ops.CopyAdd && item.Action == ops.Set:
+		case req.Op == ops.CopyAdd && item.Action == ops.Set:
 			return api.Conflictf("copy %s already exists with different settings; use copy set to change it", item.Name)
 		}
 	}
 	return nil
 }
 
-// checkUnreplicated refuses to give up the last copy of some mailboxes without consent.
-func (p *plan) checkUnreplicated(d tables.Database, copy, consent string) error {
+// checkUnreplicated requires confirmation before removing a copy that has
+// mailboxes no other copy has.
+func (p *plan) checkUnreplicated(d tables.Database, copy, confirmation string) error {
 	u := d.ReplicationOf(copy).Unreplicated
-	if u == nil || copy == d.Active { // the active copy cannot be removed at all
+	if u == nil || copy == d.Active { // removing the active copy is rejected anyway
 		return nil
 	}
 
 	loss := api.DescribeUnreplicated(u)
-	if !p.hasConsent(consent, d.Name) {
+	if !p.isConfirmed(confirmation, d.Name) {
 		return api.Forbiddenf("%s; activate that copy and enable the accounts until they have been replicated, "+
 			"or discard the mailboxes with %s",
 			loss, mail.ShellCommand("--confirm", d.Name))
@@ -114,31 +118,36 @@ func (p *plan) checkUnreplicated(d tables.Database, copy, consent string) error 
 	return nil
 }
 
-// putDatabase adds a put to a plan. The state machine has all rules for databases, so putDatabase lets it try the
-// command, and describes the difference. Parameters that the plan changes first are tried too.
+// putDatabase adds put to the plan. Rather than duplicating the state machine's
+// validation, it simulates the command and describes how the result differs
+// from the current database. Parameter changes already in the plan are
+// simulated first, since they can affect the outcome.
 func (p *plan) putDatabase(check *verifyCheck, put command.DatabaseChange) error {
 	put.Op = ops.Put
 	steps := slices.DeleteFunc(slices.Clone(p.steps), func(st step) bool { return st.kind != command.KindConfigure })
-	answers, err := p.trySteps(append(steps, step{kind: command.KindDatabase, body: put}))
+	results, err := p.trySteps(append(steps, step{kind: command.KindDatabase, body: put}))
 	if err != nil {
 		return err
 	}
-	if len(answers) <= len(steps) {
+	if len(results) <= len(steps) {
 		return api.Problemf(http.StatusServiceUnavailable, "the cluster state changed during the request; try again")
 	}
-	next := *answers[len(steps)].Database
+	next := *results[len(steps)].Database
 
 	old, exists := p.v.Database(put.Name)
 	if err := check.checkDatabase(old, next); err != nil {
 		return err
 	}
 
-	// Describe the difference: the database itself, then its removed copies, then the others.
+	// Add items for the database itself, then its removed copies, then its
+	// added and updated copies.
 	first := len(p.items)
-	namesSettings := put.Verify != nil || put.TestMailbox != nil
-	namesCopies := len(put.Copies)+len(put.RemoveCopies) > 0
-	if !exists || namesSettings || !namesCopies {
-		p.add(putItem(api.ChangeItem{Kind: ops.Database, Name: next.Name, From: formatSettings(old), To: formatSettings(next)}, exists))
+	hasSettings := put.Verify != nil || put.TestMailbox != nil
+	hasCopies := len(put.Copies)+len(put.RemoveCopies) > 0
+	if !exists || hasSettings || !hasCopies {
+		p.add(putItem(api.ChangeItem{
+			Kind: ops.Database, Name: next.Name, From: formatDatabaseSettings(old), To: formatDatabaseSettings(next),
+		}, exists))
 	}
 	for _, name := range put.RemoveCopies {
 		p.add(api.ChangeItem{Kind: ops.Copy, Name: next.Name + "/" + name, Action: ops.Remove, From: formatCopy(old, name)})
@@ -170,7 +179,8 @@ func (p *plan) removeDatabase(d tables.Database) {
 		command.KindDatabase, command.DatabaseChange{Op: ops.Remove, Name: d.Name})
 }
 
-// formatCopy returns the settings of a copy, or "" if the database has no such copy.
+// formatCopy describes the settings of the named copy, or returns "" if d has
+// no such copy.
 func formatCopy(d tables.Database, name string) string {
 	if c := d.Copy(name); c != nil {
 		return c.Text()
@@ -178,26 +188,28 @@ func formatCopy(d tables.Database, name string) string {
 	return ""
 }
 
-// warnResends adds a warning for each of the given copies of which it is unknown which mail it has. A failover
-// to such a copy would send all delivered mail in the Safety Net again, and users would get duplicates.
+// warnResends warns about any of the given copies whose data-through time is
+// unknown, unless duplicates can be detected there (see view.ResubmitsAll).
+// Failing over to such a copy would resubmit all of the database's mail in the
+// Safety Net, and users would get duplicates.
 func (p *plan) warnResends(d tables.Database, copies ...api.Copy) {
 	doc := view.Database(p.v, d)
 	for _, c := range copies {
-		if view.ResendsAll(p.v, d, c) {
+		if view.ResubmitsAll(p.v, d, c) {
 			p.warn(doc.DescribeResends(c, p.reporter.CountDeliveries(p.v, d.Name)))
 		}
 	}
 }
 
-// planActivationStop suspends or resumes automatic activation, of some copies or of the whole
-// database.
-func planActivationStop(p *plan, d tables.Database, order api.DatabaseOrder) error {
+// planActivationSuspension plans to suspend or resume automatic activation for
+// the copies in req, or for the whole database if req doesn't list any.
+func planActivationSuspension(p *plan, d tables.Database, req api.DatabaseRequest) error {
 	op := ops.Suspend
-	if order.Op == ops.ResumeActivation {
+	if req.Op == ops.ResumeActivation {
 		op = ops.Resume
 	}
 
-	change := command.DatabaseChange{Op: order.Op, Name: d.Name, By: order.By, Reason: order.Reason}
+	change := command.DatabaseChange{Op: req.Op, Name: d.Name, By: req.By, Reason: req.Reason}
 	addItem := func(kind ops.Object, name string, stop *api.Stop) {
 		item := newItem(kind, name, op)
 		if op == ops.Resume && stop == nil {
@@ -206,10 +218,10 @@ func planActivationStop(p *plan, d tables.Database, order api.DatabaseOrder) err
 		p.add(item)
 	}
 
-	if len(order.Copies) == 0 {
+	if len(req.Copies) == 0 {
 		addItem(ops.Database, d.Name, d.Suspended)
 	}
-	for _, c := range order.Copies {
+	for _, c := range req.Copies {
 		known := d.Copy(c.Name)
 		if known == nil {
 			return noSuchCopy(d, c.Name)

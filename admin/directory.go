@@ -11,26 +11,27 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file answers the requests that read the directory: the domains, mailboxes, groups and next hops that
-// decide which recipients are accepted, and where their mail goes. directoryplan.go changes the directory.
+// This file handles read-only requests for the directory: the domains,
+// mailboxes, groups and next hops that determine which recipients are accepted
+// and where their mail goes. See directoryplan.go for changes.
 
-func lookUpDomain(v *tables.View, name string) (api.Domain, bool) {
+func lookupDomain(v *tables.View, name string) (api.Domain, bool) {
 	return v.StoredDomain(directory.DomainKey(name))
 }
 
-func lookUpMailbox(v *tables.View, address string) (api.Mailbox, bool) {
+func lookupMailbox(v *tables.View, address string) (api.Mailbox, bool) {
 	return v.Mailbox(directory.AddressKey(address))
 }
 
-func lookUpGroup(v *tables.View, address string) (api.AddressGroup, bool) {
+func lookupGroup(v *tables.View, address string) (api.AddressGroup, bool) {
 	return v.Group(directory.AddressKey(address), directory.CurrentVersion)
 }
 
-// uniqueMailboxes returns each mailbox once. The table has the same row for the address and for
-// each alias.
+// uniqueMailboxes yields each mailbox once. The table itself repeats a
+// mailbox's row under its main address and each of its aliases.
 func uniqueMailboxes(v *tables.View) iter.Seq[api.Mailbox] {
 	return func(yield func(api.Mailbox) bool) {
-		pending := map[string]int{} // number of rows still to come, by the key of the address
+		pending := map[string]int{} // mailbox key -> number of duplicate rows still to come
 		for m := range v.Mailboxes() {
 			k := m.Key()
 			left, known := pending[k]
@@ -50,11 +51,12 @@ func uniqueMailboxes(v *tables.View) iter.Seq[api.Mailbox] {
 	}
 }
 
-// membersPerStep is the number of group members that are resolved together.
-const membersPerStep = 1000
+// resolveBatchSize is the number of group members expanded at a time.
+const resolveBatchSize = 1000
 
-// resolveAddresses returns the recipients for each address in the query, with the members of
-// groups. Each address is resolved as if it were the only recipient of a message.
+// resolveAddresses lists the final recipients for each "address" query
+// parameter, expanding any groups. Each address is resolved independently, as
+// if it were a message's only recipient.
 func resolveAddresses(c *call) (iter.Seq[api.Resolution], error) {
 	addresses := c.query["address"]
 	if len(addresses) == 0 {
@@ -74,17 +76,20 @@ func resolveAddresses(c *call) (iter.Seq[api.Resolution], error) {
 	}, nil
 }
 
-// resolveAddress calls yield for each recipient that would get the mail for an address. It returns false if yield did.
+// resolveAddress calls yield for each final recipient of the address in text,
+// which must be valid. It stops and returns false if yield returns false.
 func (c *call) resolveAddress(text string, yield func(api.Resolution) bool) bool {
 	a, _ := mail.ParseAddress(text)
 
-	// The result depends on whether the client may relay, which means to send mail to any domain. The recipients are shown as
-	// for a client that may. The field RCPT adds the refusal that any other client would get.
+	// The result depends on whether the client is allowed to relay. We list the
+	// recipients for a client that is, and use the RCPT field to show the
+	// rejection, if any, that other clients would get.
 	const withRelay, withoutRelay = true, false
 	rcpt, _ := directory.Verify(c.v.Tables, a, withoutRelay).(*mail.Reply)
-	resolved, rest := directory.Resolve(c.v.Tables, []string{text}, withRelay, membersPerStep)
+	resolved, rest := directory.Resolve(c.v.Tables, []string{text}, withRelay, resolveBatchSize)
 
-	// Large groups are expanded in steps. A recipient that an earlier step has returned is not returned again.
+	// Expand large groups in batches, skipping recipients that appeared in an
+	// earlier batch.
 	seen := map[string]bool{}
 	for {
 		for _, x := range resolved {
@@ -98,7 +103,7 @@ func (c *call) resolveAddress(text string, yield func(api.Resolution) bool) bool
 				Via:      x.Via,
 				Reply:    x.Reply,
 				RCPT:     rcpt,
-				Server:   c.describeAnswers(x.Address),
+				Server:   c.verificationStatus(x.Address),
 			}
 			if !yield(resolution) {
 				return false
@@ -108,12 +113,13 @@ func (c *call) resolveAddress(text string, yield func(api.Resolution) bool) bool
 		if len(rest) == 0 {
 			return true
 		}
-		resolved, rest = directory.Expand(c.v.Tables, rest, membersPerStep, func(k string) bool { return seen[k] })
+		resolved, rest = directory.Expand(c.v.Tables, rest, resolveBatchSize, func(k string) bool { return seen[k] })
 	}
 }
 
-// exportDirectory returns the settings of the boundary as a document that can be imported again. It leaves
-// out what changes during operation: which copy is active, suspensions, and up to which time copies are complete.
+// exportDirectory returns the cluster's settings as a document that can be
+// imported again. It omits runtime state: which copy is active, suspensions and
+// data-through times.
 func exportDirectory(c *call) (api.ExportedDocument, error) {
 	doc := api.Document{
 		Parameters: map[string]string{},

@@ -16,33 +16,34 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// planDirectory plans an administrator's change of the directory: the domains, mailboxes, groups and next hops
-// that decide which recipients are accepted, and where their mail goes. A mistake here makes mail bounce, so
-// the whole order is checked first, and all its problems are reported at once.
-func planDirectory(p *plan, order api.DirectoryOrder) error {
-	switch order.Mode {
+// planDirectory plans a change to the directory: the domains, mailboxes, groups
+// and next hops that determine which recipients are accepted and where their
+// mail goes. Mistakes here cause bounces, so it validates the whole request
+// before changing anything and reports all problems together.
+func planDirectory(p *plan, req api.DirectoryRequest) error {
+	switch req.Mode {
 	case "", ops.Add, ops.Set:
 	default:
-		return api.BadRequestf("mode: want add or set, got %q", order.Mode)
+		return api.BadRequestf("mode: want add or set, got %q", req.Mode)
 	}
 
-	d := &directoryPlan{plan: p, mode: order.Mode, force: order.Force, verifyCheck: newVerifyCheck(p.call)}
-	d.addNextHops(order.NextHops, order.Remove)
-	d.addDomains(order.Domains, order.Remove)
-	for _, m := range order.Mailboxes {
+	d := &directoryPlan{plan: p, mode: req.Mode, force: req.Force, verifyCheck: newVerifyCheck(p.call)}
+	d.addNextHops(req.NextHops, req.Remove)
+	d.addDomains(req.Domains, req.Remove)
+	for _, m := range req.Mailboxes {
 		if m, ok := d.completeMailbox(m); ok {
 			d.putMailbox(m)
 		}
 	}
-	for _, g := range order.Groups {
+	for _, g := range req.Groups {
 		d.putGroup(g)
 	}
-	d.removeAddresses(order.Remove)
+	d.removeAddresses(req.Remove)
 
 	return d.finishPlan()
 }
 
-// removeAddresses plans to remove the mailboxes and groups among the objects.
+// removeAddresses plans the removal of the mailboxes and groups in objects.
 func (d *directoryPlan) removeAddresses(objects []api.ObjectName) {
 	for _, n := range objects {
 		switch n.Kind {
@@ -50,53 +51,59 @@ func (d *directoryPlan) removeAddresses(objects []api.ObjectName) {
 			d.removeMailbox(n.Name)
 		case ops.Group:
 			d.removeGroup(n.Name)
-		case ops.Domain, ops.NextHop: // see addDomains and addNextHops
+		case ops.Domain, ops.NextHop: // handled by addDomains and addNextHops
 		default:
 			d.fail(http.StatusUnprocessableEntity, n.Kind, n.Name, "unknown object type %q", n.Kind)
 		}
 	}
 }
 
-// directoryPlan is a plan that changes the directory. It leaves out objects that stay the same,
-// because writing a group again would create a new version of it. It finds all problems before
-// anything is changed.
+// directoryPlan builds a plan that changes the directory. Callers add their
+// changes and then call finishPlan. Unchanged objects aren't written, since
+// rewriting a group would create a new version of it.
 //
-// There are two kinds of objection. A problem (fail) always refuses the plan. A harmful effect (requireForce) refuses
-// it unless the order has "force", and is then only a warning. The log entries come in an order in which no object
-// refers to a missing one: next hops, new and changed domains, mailboxes and groups, and last the removed domains.
+// Validation can object to a change in two ways. A problem reported with fail
+// always rejects the plan. A harmful effect reported with requireForce rejects
+// it too, but becomes a warning if the request has "force".
+//
+// Log entries are ordered so that no object ever refers to a missing one: next
+// hops first, then new and updated domains, then mailboxes and groups, and
+// finally removed domains.
 type directoryPlan struct {
 	*plan
-	mode        ops.Op       // ops.Add refuses to change objects, ops.Set refuses new objects, and "" allows both
-	force       bool         // also remove objects that are in use
-	verifyCheck *verifyCheck // asks mailbox servers whether they can verify recipients
+	mode        ops.Op       // ops.Add to only create objects, ops.Set to only update them, or "" for both
+	force       bool         // allow harmful changes, such as removing objects that are in use
+	verifyCheck *verifyCheck // checks that mailbox servers can verify recipients
 
-	domains    command.Directory   // changes of domains
-	changes    []addressChange     // changes of mailboxes and groups
-	removed    []string            // keys of the addresses that no object has after the changes
-	problems   []api.ObjectProblem // reasons why the plan is invalid
+	domains    command.Directory   // domain changes
+	changes    []addressChange     // mailbox and group changes
+	removed    []string            // keys of addresses that will no longer exist; set by checkAddresses
+	problems   []api.ObjectProblem // recorded by fail
 	status     int                 // HTTP status of the first problem
-	needsForce []api.ObjectProblem // reasons why the plan needs "force"
+	needsForce []api.ObjectProblem // recorded by requireForce
 
-	// These fields are set only for imports.
+	// The remaining fields are only used for imports.
 	isImport bool
-	database string   // new mailboxes get it; if it is empty, they get the database of their domain
-	source   string   // name of the list, if it is imported again and again
-	newLists []string // keys of the relay domains to which startLists has given a list
+	database string   // database for new mailboxes, or "" to use their domain's
+	source   string   // name of the external list being imported, if any; see importAddresses
+	newLists []string // keys of the relay domains that startLists gave a recipient list
 }
 
-// fail adds a problem of an object.
+// fail records a problem with an object. The plan will be rejected even with "force".
 func (d *directoryPlan) fail(status int, kind ops.Object, name, format string, a ...any) {
 	d.status = cmp.Or(d.status, status)
 	d.problems = append(d.problems, api.ObjectProblem{Kind: kind, Name: name, Text: fmt.Sprintf(format, a...)})
 }
 
-// requireForce notes a harmful effect of the plan, which is then carried out only with "force".
+// requireForce records a harmful effect. The plan will be rejected unless the
+// request has "force".
 func (d *directoryPlan) requireForce(kind ops.Object, name, format string, a ...any) {
 	d.needsForce = append(d.needsForce, api.ObjectProblem{Kind: kind, Name: name, Text: fmt.Sprintf(format, a...)})
 }
 
-// addDomains plans the changes of domains. New domains come before their mailboxes in the log, and
-// removed ones after them.
+// addDomains plans to add or update domains, and to remove any domains listed
+// in remove. finishPlan adds the steps later, so that a domain is created
+// before its mailboxes and removed after them.
 func (d *directoryPlan) addDomains(domains []api.Domain, remove []api.ObjectName) {
 	for _, x := range domains {
 		x.Database = d.canonicalDatabase(x.Database)
@@ -125,8 +132,8 @@ func (d *directoryPlan) addDomains(domains []api.Domain, remove []api.ObjectName
 	d.warnWithoutRoute(domains)
 }
 
-// warnWithoutRoute warns if accepted domains are added, but mail to other domains has no route.
-// Bounces could not be delivered.
+// warnWithoutRoute warns if domains includes an accepted domain but there's no
+// route for sending bounces to external senders.
 func (d *directoryPlan) warnWithoutRoute(domains []api.Domain) {
 	route, exists := fsm.DomainsAfter(d.v.Tables, d.domains)(directory.DefaultRoute)
 	isAccepted := func(x api.Domain) bool { return x.Kind == directory.Accepted }
@@ -141,15 +148,17 @@ func (d *directoryPlan) warnWithoutRoute(domains []api.Domain) {
 	}
 }
 
-// caBytesPerObject is how many bytes of certificates count as one object in the size of a log entry.
+// caBytesPerObject is how many bytes of a next hop's CA certificates count as
+// one object toward objectsPerEntry.
 const caBytesPerObject = 4096
 
-// addNextHops plans the changes of next hops. They come first in the log, before the domains that
-// use them.
+// addNextHops plans to add or update hops, and to remove any next hops listed
+// in remove. It adds its steps immediately so that they precede the domains
+// that use them.
 func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName) {
 	c := command.NextHops{Force: d.force}
 	size := 0
-	end := func() {
+	flush := func() {
 		if len(c.Put)+len(c.Remove) > 0 {
 			d.addStep(command.KindNextHop, c)
 		}
@@ -170,7 +179,7 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 			c.Put = append(c.Put, x)
 			size += 1 + len(x.CA)/caBytesPerObject
 			if size >= objectsPerEntry {
-				end()
+				flush()
 			}
 		}
 	}
@@ -191,14 +200,16 @@ func (d *directoryPlan) addNextHops(hops []api.NextHop, remove []api.ObjectName)
 		d.requireForce(ops.NextHop, "", "%s", text)
 	}
 
-	end()
+	flush()
 }
 
-// noDatabase is the database of an object that needs none.
+// noDatabase is passed to checkChange for objects that don't refer to a database.
 const noDatabase = ""
 
-// checkChange notes the problems of an object that is added or changed, and returns its item with the action
-// "add", "set" or "none". invalid is the result of validating the object, and database must exist.
+// checkChange records any problem with an added or updated object, and returns
+// item with its action set as by putItem. invalid is the object's validation
+// error, if any. database is the database it refers to, which must exist, or
+// noDatabase.
 func (d *directoryPlan) checkChange(item api.ChangeItem, exists bool, invalid error, database string) api.ChangeItem {
 	kind, name := item.Kind, item.Name
 	switch {
@@ -214,7 +225,9 @@ func (d *directoryPlan) checkChange(item api.ChangeItem, exists bool, invalid er
 	return putItem(item, exists)
 }
 
-// finishPlan adds the remaining steps to the plan, or returns an error with all problems.
+// finishPlan runs the checks that need the complete set of changes and adds the
+// remaining steps. If the plan is invalid or needs "force", it returns an
+// *api.Problem listing the reasons.
 func (d *directoryPlan) finishPlan() error {
 	d.checkAddresses()
 	if d.isImport {
@@ -263,8 +276,9 @@ func (d *directoryPlan) finishPlan() error {
 	return nil
 }
 
-// checkDomains finds removed domains that are in use. This includes a domain with the option Verify, whose recipients
-// need not be in the directory, because the mailbox server is asked whether they exist.
+// checkDomains requires "force" to remove a domain that's in use. A domain with
+// the Verify option can be in use without having any mailboxes in the
+// directory, because its recipients are checked with the mailbox server.
 func (d *directoryPlan) checkDomains() {
 	all := d.domains
 	for _, c := range d.changes {
@@ -281,8 +295,8 @@ func (d *directoryPlan) checkDomains() {
 	}
 }
 
-// countVerified returns how many recipients of a domain get mail only because its mailbox server has said
-// that they exist.
+// countVerified returns the number of recipients in domain that aren't in the
+// directory but have been accepted by its mailbox server.
 func (d *directoryPlan) countVerified(domain string) (n int) {
 	key := directory.DomainKey(domain)
 	if x, _ := d.v.Domain(key); !x.Verify {
@@ -290,7 +304,7 @@ func (d *directoryPlan) countVerified(domain string) (n int) {
 	}
 	for r := range d.v.KnownRecipients(key, "") {
 		a, err := mail.ParseAddress(r.Address)
-		_, isUnlisted := directory.FindUnlisted(d.v, a)
+		_, isUnlisted := directory.NeedsVerification(d.v, a)
 		wasAccepted := r.Since != 0
 		if err == nil && isUnlisted && wasAccepted {
 			n++
@@ -299,16 +313,17 @@ func (d *directoryPlan) countVerified(domain string) (n int) {
 	return n
 }
 
-// canonicalDatabase returns the name of a database as the state spells it. Deliveries are indexed
-// by the name that the directory contains.
+// canonicalDatabase returns the stored spelling of a database name, or name
+// itself if there's no such database. The spelling matters because deliveries
+// are indexed by the name in the directory.
 func (d *directoryPlan) canonicalDatabase(name string) string {
-	if x, _, exists := d.verifyCheck.findPlanned(name); exists {
+	if x, _, exists := d.verifyCheck.plannedDatabase(name); exists {
 		return x.Name
 	}
 	return name
 }
 
 func (d *directoryPlan) hasDatabase(name string) bool {
-	_, _, exists := d.verifyCheck.findPlanned(name)
+	_, _, exists := d.verifyCheck.plannedDatabase(name)
 	return exists
 }

@@ -1,10 +1,20 @@
-// Package admin serves the HTTP API, with which people and programs see and change a boundary. The command line and the
-// console are its clients.
+// Package admin implements the HTTP API for inspecting and managing a mailraft
+// cluster (called a boundary in the code). The command-line tool and the web
+// console are both clients of this API.
 //
-// Any member can answer. It answers a request for information from the state that it has applied, and
-// names the log index of that state. For a change, it makes a plan from the current state, and sends the
-// commands to the leader. The package itself touches neither Raft nor disks, so that it can be tested without
-// them. The member passes it the interfaces below. routes.go lists all requests.
+// Any member can serve requests. Reads use the member's local copy of the
+// replicated state, and the response includes the log index it reflects. For a
+// change, the member catches up with the leader, builds a plan from the current
+// state, and proposes the plan's commands. A dry run builds the same plan
+// without committing it.
+//
+// The main type is [Server]. It doesn't use Raft or the data directory
+// directly. Instead, the member supplies a [Config] with implementations of
+// [State], [Proposer] and the other interfaces in this file, which lets tests
+// substitute package admintest.
+//
+// Start with routes.go, which lists every endpoint. Then see call.go for the
+// per-request state, and change.go for how plans are built and committed.
 package admin
 
 import (
@@ -19,65 +29,80 @@ import (
 	"mailraft/internal/mail"
 )
 
-// State is the replicated state as this member has applied it.
+// State provides access to this member's copy of the replicated state, which
+// may lag behind the leader's.
 type State interface {
+	// View returns a snapshot of the state. The caller must close it.
 	View() *tables.View
 	// Changed returns a channel that is closed when the next log entry is applied.
 	Changed() <-chan struct{}
-	// Coverage returns running totals of the delivered mail that the Safety Net keeps: the number and size by database and hour.
+	// Coverage returns running totals of the number and size of deliveries in
+	// the Safety Net, by database and hour.
 	Coverage() *coverage.Sums
 }
 
-// ErrNoQuorum is wrapped by errors of a Proposer if a command was not committed in time. It may be
-// committed later.
+// ErrNoQuorum is wrapped by the error that a Proposer returns when a command
+// isn't committed in time. The command may still be committed later.
 var ErrNoQuorum = errors.New("no quorum")
 
-// Proposer adds commands to the log. It works on all members.
+// Proposer appends commands to the Raft log. It works on any member, not just
+// the leader.
 type Proposer interface {
-	// Propose returns the result of a command when it is applied. Without a quorum it fails with
-	// ErrNoQuorum after commit-timeout.
-	Propose(ctx context.Context, kind command.Kind, body any) (command.Answer, error)
-	// Try returns the results that commands would have now, without changing anything.
-	Try(entries [][]byte) []command.Answer
+	// Propose commits a command and returns its result once it has been
+	// applied. A rejection by the state machine is reported in Result.Rejected
+	// rather than as an error. Without a quorum, Propose fails with ErrNoQuorum
+	// after commit-timeout.
+	Propose(ctx context.Context, kind command.Kind, body any) (command.Result, error)
+	// Try returns the results that the encoded commands would have if they were
+	// applied now. It doesn't change the state.
+	Try(entries [][]byte) []command.Result
 }
 
-// Contents gives access to the content of messages.
+// Contents provides access to message content.
 type Contents interface {
-	// Open opens content. If this member lacks the content, Open reads it from another member.
+	// Open opens a message's content, fetching it from another member if it
+	// isn't stored locally.
 	Open(ctx context.Context, id mail.ContentID) (io.ReadSeekCloser, error)
-	// Unstored returns the messages whose content would be lost with a member, because no other
-	// member has it.
+	// Unstored returns the messages that would be lost if the given member were
+	// removed, because no other member has their content.
 	Unstored(ctx context.Context, removed mail.MemberID) ([]api.Unstored, error)
 }
 
-// Repair takes content from a data directory that is out of use.
+// Repair restores missing content that was salvaged from an old data directory.
 type Repair interface {
-	// ListAbsent returns, by queue ID, each content that this member lacks.
-	ListAbsent() map[mail.ID]mail.ContentID
-	// Supply stores the content of a message on this member.
+	// ListMissing returns the content that this member is missing, keyed by queue ID.
+	ListMissing() map[mail.ID]mail.ContentID
+	// Supply stores the content of message id on this member. It fails if the
+	// content doesn't match the message that was accepted.
 	Supply(id mail.ID, content io.Reader) error
 }
 
-// Boundary has operations that need more than one command. Without a quorum they fail after
-// commit-timeout at the latest.
+// Boundary provides cluster operations that involve more than proposing a
+// command. Without a quorum, they fail within commit-timeout.
 type Boundary interface {
-	// NewToken returns a token, which is not stored. All fields of the order are set except Replace.
-	NewToken(ctx context.Context, order api.TokenOrder) (string, error)
-	// TransferLeader makes a member the leader. If to is 0, it chooses one.
+	// NewToken creates a join token. Only its hash is stored, so the token
+	// can't be retrieved later. The caller must have filled in the defaults for
+	// req's Role, Uses and Lifetime.
+	NewToken(ctx context.Context, req api.TokenRequest) (string, error)
+	// TransferLeader transfers leadership to the given member and returns the
+	// new leader. If to is 0, it picks a member.
 	TransferLeader(ctx context.Context, to mail.MemberID) (mail.MemberID, error)
-	// StateHash returns the hash of each member's state at the same log index.
+	// StateHash returns a hash of each member's state, taken at the same log index.
 	StateHash(ctx context.Context) ([]api.MemberHash, error)
 }
 
-// CA issues the certificates of the boundary.
+// CA is the cluster's certificate authority.
 type CA interface {
-	// NewCA creates another CA, and returns the command that starts the rotation to it.
+	// NewCA generates a new CA and returns the command that starts rotating to it.
 	NewCA() (command.CAChange, error)
-	// CAEnd returns the pin (the fingerprint) of a CA certificate, and when the certificate expires.
-	CAEnd(der []byte) (pin string, end mail.Time)
+	// CAExpiry returns the pin (fingerprint) and expiry time of a DER-encoded
+	// CA certificate.
+	CAExpiry(der []byte) (pin string, expires mail.Time)
 }
 
-// Backup writes a backup of the boundary.
+// Backup creates backups of the cluster.
 type Backup interface {
+	// Save writes a backup of this member's state and the cluster's mail to w.
+	// If the cluster has multiple shards, the backup excludes the Safety Net.
 	Save(ctx context.Context, w io.Writer) error
 }

@@ -12,14 +12,15 @@ import (
 	"mailraft/internal/mail"
 )
 
-// eventFilter selects events of the boundary. These events are its audit trail: what administrators have
-// changed, and what happened by itself, such as a failover. Empty fields select all events.
+// eventFilter selects cluster events. The events form an audit trail of both
+// administrators' changes and automatic actions, such as failovers. A zero
+// field matches every event.
 type eventFilter struct {
-	after      uint64    // only events after this log index are selected
-	start, end mail.Time // end is excluded
+	after      uint64    // log index, exclusive
+	start, end mail.Time // end is exclusive
 	kinds      []api.BoundaryEventKind
-	by         string   // name of an administrator
-	objects    []string // names of objects, or kinds of objects
+	by         string   // administrator, client or user name
+	objects    []string // object names or kinds
 	database   string
 }
 
@@ -40,19 +41,19 @@ func parseEventFilter(c *call) (f eventFilter, err error) {
 
 func (f *eventFilter) matches(e api.BoundaryEvent) bool {
 	matchesKind := f.kinds == nil || slices.Contains(f.kinds, e.Kind)
-	client, user, _ := strings.Cut(e.By, tables.ForUser)
+	client, user, _ := strings.Cut(e.By, tables.UserSeparator)
 	matchesAuthor := f.by == "" || strings.EqualFold(f.by, e.By) || strings.EqualFold(f.by, client) || strings.EqualFold(f.by, user)
 	matchesObject := f.objects == nil || slices.ContainsFunc(f.objects, func(object string) bool { return concerns(e, object) })
 	return matchesKind && matchesAuthor && matchesObject && (f.database == "" || tables.SameName(f.database, e.Database()))
 }
 
-// concerns reports whether an event is about an object, or a kind of objects. The name of a database also
-// stands for its copies.
+// concerns reports whether e is about object, which is either an object's name
+// or a kind of object. A database name also matches the database's copies.
 func concerns(e api.BoundaryEvent, object string) bool {
 	return strings.EqualFold(object, e.Database()) || strings.EqualFold(object, string(e.Object)) || strings.EqualFold(object, e.Name)
 }
 
-// listBoundaryEvents returns the events of the boundary, the newest first.
+// listBoundaryEvents lists the cluster events that match the query, newest first.
 func listBoundaryEvents(c *call) (iter.Seq[api.BoundaryEvent], error) {
 	f, err := parseEventFilter(c)
 	if err != nil {
@@ -79,18 +80,20 @@ func listBoundaryEvents(c *call) (iter.Seq[api.BoundaryEvent], error) {
 	}, nil
 }
 
-// Outages returns the events about a lost quorum after a time, newest first.
+// Outages returns the quorum-loss events after the given time, newest first.
 func (s *Server) Outages(after mail.Time) []api.BoundaryEvent {
 	return s.findEvents(after, func(e api.BoundaryEvent) bool { return e.Kind == api.EventOutage })
 }
 
-// Failovers returns the automatic activations of all databases after a time, oldest first.
+// Failovers returns the automatic activations in all databases after the given
+// time, oldest first.
 func (s *Server) Failovers(after mail.Time) []api.BoundaryEvent {
 	failovers := s.findEvents(after, func(e api.BoundaryEvent) bool { return e.Failover })
 	slices.Reverse(failovers)
 	return failovers
 }
 
+// findEvents returns the matching events after the given time, newest first.
 func (s *Server) findEvents(after mail.Time, matches func(api.BoundaryEvent) bool) (found []api.BoundaryEvent) {
 	v := s.State.View()
 	defer v.Close()

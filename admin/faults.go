@@ -12,33 +12,38 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Faults knows which files and listeners of a member do not work, such as an invalid certificate
-// file or a port that is in use. The process keeps running without them. Faults checks again every few
-// seconds, so that a repair needs no restart, and keeps the result for the status.
+// Faults tracks local problems with a member's files and listeners, such as an
+// invalid certificate file or a port that's already in use. These don't stop
+// the process. Instead, Faults rechecks them every few seconds so they can be
+// fixed without a restart, and caches the result for status reports.
+//
+// Set Detect and Logger before use. The methods are safe for concurrent use.
 type Faults struct {
-	// Find describes all current faults. It first tries to open the listeners that are closed.
-	Find   func() []string
+	// Detect retries any listeners that failed to open, then returns a
+	// description of each remaining problem.
+	Detect func() []string
 	Logger hclog.Logger
-	mu     sync.Mutex               // held while Find runs
-	last   atomic.Pointer[[]string] // Find has last returned these faults
+	mu     sync.Mutex               // serializes calls to Update
+	last   atomic.Pointer[[]string] // most recent result of Detect
 }
 
-// checkEvery is short, so that a closed listener opens soon after its file was corrected.
-const checkEvery = 5 * time.Second
+// faultCheckInterval is short so that a listener opens soon after its problem is fixed.
+const faultCheckInterval = 5 * time.Second
 
-// Run looks for faults until ctx ends.
+// Run calls Update periodically until ctx is done.
 func (f *Faults) Run(ctx context.Context) {
-	for await.Sleep(ctx, checkEvery) {
+	for await.Sleep(ctx, faultCheckInterval) {
 		f.Update()
 	}
 }
 
-// Update looks for faults once, and logs those that are new or corrected.
+// Update checks for problems and logs any that have appeared or been resolved
+// since the last check.
 func (f *Faults) Update() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	previous := f.List()
-	current := f.Find()
+	current := f.Detect()
 	f.last.Store(&current)
 	for _, text := range current {
 		if !slices.Contains(previous, text) {
@@ -52,7 +57,8 @@ func (f *Faults) Update() {
 	}
 }
 
-// List returns the faults that were found last.
+// List returns the problems found by the last Update. The caller must not
+// modify the slice.
 func (f *Faults) List() []string {
 	if list := f.last.Load(); list != nil {
 		return *list

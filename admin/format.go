@@ -9,9 +9,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The functions below describe objects of the directory as the old and new values that an administrator sees
-// for a change. A plan also compares both descriptions, and does not write an object if they are equal. So a
-// description must contain every field that a request can change.
+// These functions format directory objects as the old and new values shown for
+// a change. Plans also compare the two strings to decide whether an object
+// needs to be written, so the output must include every field that a request
+// can change.
 
 func formatDomain(d api.Domain) string {
 	s := d.Kind.String()

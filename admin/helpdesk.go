@@ -8,13 +8,18 @@ import (
 	"mailraft/internal/directory"
 )
 
-// A helpdesk answers the calls of users. It may search for mail, ask for another attempt, and send a mailbox its own
-// mail again. None of this lets it read mail, or changes the recipients of a message. This file lists the allowed
-// requests, so that a new route or a new field of a resubmit request is refused until it is added here.
+// This file restricts the API for the helpdesk role. Helpdesk staff can search
+// for mail, retry deliveries and resubmit a mailbox's own mail to it. They
+// can't read messages or change their recipients.
+//
+// Both routes and resubmit request fields are allowlisted, so new ones are
+// rejected until they're added here.
 
-// helpdeskRequests are the requests that a helpdesk may send with any values. A retry only moves the next attempt
-// forward. It takes no destination, and resumes neither a suspended message nor a suspended queue.
-var helpdeskRequests = []string{
+// helpdeskRoutes are the routes that the helpdesk role can use without
+// restriction. Retrying is safe because it only brings the next attempt
+// forward. It can't change the destination or resume a suspended message or
+// queue.
+var helpdeskRoutes = []string{
 	"GET /v1/status",
 	"GET /v1/members",
 	"GET /v1/messages",
@@ -29,55 +34,59 @@ var helpdeskRequests = []string{
 	"POST /v1/queues/retry",
 }
 
-// helpdeskResend is the request whose values addHelpdeskRequest limits.
-const helpdeskResend = "POST /v1/requests"
+// helpdeskResubmitRoute is allowed only with the restrictions in addHelpdeskRequest.
+const helpdeskResubmitRoute = "POST /v1/requests"
 
-// newHelpdeskHandler returns the handler for the role helpdesk. all is the handler of the whole API.
+// newHelpdeskHandler returns the handler for the helpdesk role. all is the
+// unrestricted API handler.
 func (s *Server) newHelpdeskHandler(all http.Handler) http.Handler {
 	mux := http.NewServeMux()
-	for _, pattern := range helpdeskRequests {
+	for _, pattern := range helpdeskRoutes {
 		mux.Handle(pattern, all)
 	}
-	mux.Handle(helpdeskResend, s.logAccess(orderRoute(helpdeskResend, addHelpdeskRequest)))
+	mux.Handle(helpdeskResubmitRoute, s.logAccess(actionRoute(helpdeskResubmitRoute, addHelpdeskRequest)))
 	mux.Handle("/", s.serve(func(*call) error {
 		return api.Forbiddenf("the helpdesk role can only search, retry, and resubmit a user's mail to that user; ask an administrator")
 	}))
 	return mux
 }
 
-// addHelpdeskRequest adds a resubmit request for the mail of one mailbox. An address can have led to other mailboxes
-// in the past, as an alias or a forwarding. The directory does not know this, so the state machine checks each
-// delivery (OwnMail).
-func addHelpdeskRequest(c *call, order api.AddRequestOrder) (added api.AddedRequest, err error) {
-	order.OwnMail = true
+// addHelpdeskRequest creates a resubmit request limited to a single mailbox's
+// own mail.
+//
+// The address may once have been an alias or forward for other mailboxes. The
+// directory doesn't keep that history, so we set OwnMail to have the state
+// machine check each delivery.
+func addHelpdeskRequest(c *call, req api.CreateResubmitRequest) (added api.AddedRequest, err error) {
+	req.OwnMail = true
 
-	// Copy only the fields that a helpdesk may set. If the order has any other field, it differs from the copy.
-	allowed := api.AddRequestOrder{
-		Order:      order.Order,
-		Recipients: order.Recipients,
-		OwnMail:    true,
-		Sender:     order.Sender,
-		IDs:        order.IDs,
-		MessageID:  order.MessageID,
-		Start:      order.Start,
-		End:        order.End,
-		Again:      order.Again,
+	// Copy the allowed fields. If the copy differs from req, some other field was set.
+	allowed := api.CreateResubmitRequest{
+		ChangeRequest: req.ChangeRequest,
+		Recipients:    req.Recipients,
+		OwnMail:       true,
+		Sender:        req.Sender,
+		IDs:           req.IDs,
+		MessageID:     req.MessageID,
+		Start:         req.Start,
+		End:           req.End,
+		Again:         req.Again,
 	}
-	if !reflect.DeepEqual(order, allowed) {
+	if !reflect.DeepEqual(req, allowed) {
 		return added, api.Forbiddenf("the helpdesk role can only specify the mailbox, sender, messages and time range")
 	}
 
-	if len(order.Recipients) != 1 {
+	if len(req.Recipients) != 1 {
 		return added, api.Forbiddenf("the helpdesk role must specify exactly one mailbox")
 	}
 
 	c.openView()
 	const listed = true
-	mailbox, ok := directory.Relocate(c.v, order.Recipients[0], listed)
+	mailbox, ok := directory.Relocate(c.v, req.Recipients[0], listed)
 	if !ok || mailbox.Kind != directory.ToMailbox {
-		return added, api.Forbiddenf("the helpdesk role must specify exactly one mailbox; %q is not a mailbox", order.Recipients[0])
+		return added, api.Forbiddenf("the helpdesk role must specify exactly one mailbox; %q is not a mailbox", req.Recipients[0])
 	}
 
-	order.Recipients[0] = mailbox.Address // the caller may have named an alias
-	return addRequest(c, order)
+	req.Recipients[0] = mailbox.Address // the caller may have used an alias
+	return addRequest(c, req)
 }

@@ -23,8 +23,9 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// askAsHelpdesk sends a request of the user anna, with the certificate "web" of the role helpdesk.
-func askAsHelpdesk(b *admintest.Boundary, request, body string) *httptest.ResponseRecorder {
+// sendAsHelpdesk sends a request on behalf of the user anna, using the helpdesk
+// certificate "web".
+func sendAsHelpdesk(b *admintest.Boundary, request, body string) *httptest.ResponseRecorder {
 	method, target, _ := strings.Cut(request, " ")
 	r := httptest.NewRequest(method, target, strings.NewReader(body))
 	r.TLS = &tls.ConnectionState{PeerCertificates: []*x509.Certificate{{Subject: pkix.Name{CommonName: "web"}}}}
@@ -36,7 +37,7 @@ func askAsHelpdesk(b *admintest.Boundary, request, body string) *httptest.Respon
 	return w
 }
 
-func TestHelpdeskIsRefusedOnAllOtherRoutes(t *testing.T) {
+func TestHelpdeskIsForbiddenOnAllOtherRoutes(t *testing.T) {
 	want := []string{
 		"GET /v1/members", "GET /v1/messages", "GET /v1/messages/{id}", "GET /v1/queues", "GET /v1/queues/summary",
 		"GET /v1/requests", "GET /v1/requests/{id}", "GET /v1/status", "GET /v1/track", "GET /v1/tracking",
@@ -47,7 +48,7 @@ func TestHelpdeskIsRefusedOnAllOtherRoutes(t *testing.T) {
 	for _, rt := range routes {
 		for _, op := range append([]ops.Op{ops.Retry}, rt.ops...) {
 			request := strings.Replace(rt.pattern, "{op}", string(op), 1)
-			if askAsHelpdesk(b, request, `{"recipients":["bob@example.test"]}`).Code != http.StatusForbidden {
+			if sendAsHelpdesk(b, request, `{"recipients":["bob@example.test"]}`).Code != http.StatusForbidden {
 				allowed = append(allowed, request)
 			}
 		}
@@ -58,7 +59,7 @@ func TestHelpdeskIsRefusedOnAllOtherRoutes(t *testing.T) {
 	}
 }
 
-func TestHelpdeskCannotReachOtherRoutesByTheirSpelling(t *testing.T) {
+func TestHelpdeskCannotBypassRoutesWithCraftedPaths(t *testing.T) {
 	b := admintest.New(t)
 	_, _, _, suspended := b.AcceptSamples()
 	b.Content[mail.ContentID{15: 4}] = "secret"
@@ -75,7 +76,7 @@ func TestHelpdeskCannotReachOtherRoutesByTheirSpelling(t *testing.T) {
 		"POST /v1/messages/resume?op=retry",
 		"POST /v1/messages/RETRY",
 	} {
-		if w := askAsHelpdesk(b, request, `{"all":true}`); w.Code == http.StatusOK {
+		if w := sendAsHelpdesk(b, request, `{"all":true}`); w.Code == http.StatusOK {
 			t.Errorf("%s: %s", request, w.Body)
 		}
 	}
@@ -84,13 +85,13 @@ func TestHelpdeskCannotReachOtherRoutesByTheirSpelling(t *testing.T) {
 	}
 }
 
-// listAll returns the messages that a query selects, with their recipients.
+// listAll returns the messages that match query, including their recipients.
 func listAll(t *testing.T, b *admintest.Boundary, query ...string) []api.Message {
 	t.Helper()
 	return get[api.List[api.Message]](t, newClient(t, b), "/v1/messages", append(query, "detail", "true")...).Items
 }
 
-func TestRetryOfAHelpdeskResumesNothing(t *testing.T) {
+func TestHelpdeskRetryDoesNotResumeHeldMail(t *testing.T) {
 	b := admintest.New(t)
 	_, poison, _, suspended := b.AcceptSamples()
 	fault := mail.AttemptResult{ID: poison, Fault: &mail.Fault{Count: 2, Text: "crash"}}
@@ -106,11 +107,11 @@ func TestRetryOfAHelpdeskResumesNothing(t *testing.T) {
 	if len(held) != 3 {
 		t.Fatalf("%d messages are held, want 3", len(held))
 	}
-	askAsHelpdesk(b, "POST /v1/messages/retry", fmt.Sprintf(`{"ids":["%s","%s","%s"]}`, poison, suspended, quarantined))
-	askAsHelpdesk(b, "POST /v1/messages/retry", `{"all":true}`)
-	askAsHelpdesk(b, "POST /v1/messages/retry?state=suspended,poison", `{}`)
-	askAsHelpdesk(b, "POST /v1/queues/retry", `{"all":true}`)
-	askAsHelpdesk(b, "POST /v1/requests", `{"recipients":["eve@example.test"],"again":true}`)
+	sendAsHelpdesk(b, "POST /v1/messages/retry", fmt.Sprintf(`{"ids":["%s","%s","%s"]}`, poison, suspended, quarantined))
+	sendAsHelpdesk(b, "POST /v1/messages/retry", `{"all":true}`)
+	sendAsHelpdesk(b, "POST /v1/messages/retry?state=suspended,poison", `{}`)
+	sendAsHelpdesk(b, "POST /v1/queues/retry", `{"all":true}`)
+	sendAsHelpdesk(b, "POST /v1/requests", `{"recipients":["eve@example.test"],"again":true}`)
 	advance(b, 1)
 	if after := listAll(t, b, "state", "suspended,poison"); !reflect.DeepEqual(after, held) {
 		t.Errorf("the held messages are\n%+v, and were\n%+v", after, held)
@@ -120,7 +121,7 @@ func TestRetryOfAHelpdeskResumesNothing(t *testing.T) {
 	}
 }
 
-func TestRetryOfAHelpdeskTakesNoDestination(t *testing.T) {
+func TestHelpdeskRetryCannotSetDestination(t *testing.T) {
 	b := admintest.New(t)
 	_, deferred, _, _ := b.AcceptSamples()
 	for field, want := range map[string]int{
@@ -129,14 +130,15 @@ func TestRetryOfAHelpdeskTakesNoDestination(t *testing.T) {
 		`"text":"go away"`:        http.StatusBadRequest,
 		`"reason":"a call"`:       http.StatusOK,
 	} {
-		if w := askAsHelpdesk(b, "POST /v1/messages/retry", fmt.Sprintf(`{"ids":["%s"],%s}`, deferred, field)); w.Code != want {
+		if w := sendAsHelpdesk(b, "POST /v1/messages/retry", fmt.Sprintf(`{"ids":["%s"],%s}`, deferred, field)); w.Code != want {
 			t.Errorf("%s: HTTP status %d, want %d", field, w.Code, want)
 		}
 	}
 }
 
-// Each field of the order needs a decision, also one that is added later.
-func TestHelpdeskChoosesOnlyAmongTheMailOfAMailbox(t *testing.T) {
+// Every request field must be explicitly allowed or forbidden here, including
+// any that are added later.
+func TestHelpdeskResubmitAllowsOnlyListedFields(t *testing.T) {
 	b := admintest.New(t)
 	id := b.Accept(1, "ann@client.test", 1000, "bob@example.test")
 	fields := map[string]struct {
@@ -162,7 +164,7 @@ func TestHelpdeskChoosesOnlyAmongTheMailOfAMailbox(t *testing.T) {
 		"unrestored":           {value: `"1"`},
 		"rate":                 {value: `1`},
 	}
-	for _, f := range reflect.VisibleFields(reflect.TypeFor[api.AddRequestOrder]()) {
+	for _, f := range reflect.VisibleFields(reflect.TypeFor[api.CreateResubmitRequest]()) {
 		if f.Anonymous {
 			continue
 		}
@@ -172,14 +174,15 @@ func TestHelpdeskChoosesOnlyAmongTheMailOfAMailbox(t *testing.T) {
 			want = http.StatusOK
 		}
 		body := fmt.Sprintf(`{"recipients":["bob@example.test"],%q:%s}`, name, fields[name].value)
-		if w := askAsHelpdesk(b, "POST /v1/requests", body); w.Code != want {
+		if w := sendAsHelpdesk(b, "POST /v1/requests", body); w.Code != want {
 			t.Errorf("%s: HTTP status %d, want %d: %s", body, w.Code, want, w.Body)
 		}
 	}
 }
 
-// newBoundaryWithAliases returns a boundary that has delivered mail through an alias, a group and a forwarding.
-// After that, the alias has gone from Bob to Cy.
+// newBoundaryWithAliases returns a cluster that has delivered mail via an
+// alias, a group and a forwarding address. The alias has since moved from Bob
+// to Cy.
 func newBoundaryWithAliases(t *testing.T) *admintest.Boundary {
 	b := admintest.New(t)
 	bob := directory.Mailbox{Address: "bob@example.test", Database: "DB1", Aliases: []string{"info@example.test"}}
@@ -204,7 +207,7 @@ func newBoundaryWithAliases(t *testing.T) *admintest.Boundary {
 	return b
 }
 
-func TestHelpdeskSendsAMailboxOnlyItsOwnMail(t *testing.T) {
+func TestHelpdeskCannotResubmitAnotherUsersMail(t *testing.T) {
 	for recipient, want := range map[string][]string{
 		"Bob@Example.test":  {"<1@client.test> bob@example.test", "<2@client.test> bob@example.test"},
 		"info@example.test": {"<2@client.test> cy@example.test"},
@@ -213,7 +216,7 @@ func TestHelpdeskSendsAMailboxOnlyItsOwnMail(t *testing.T) {
 	} {
 		b := newBoundaryWithAliases(t)
 		body := fmt.Sprintf(`{"recipients":[%q],"own_mail":false}`, recipient)
-		if w := askAsHelpdesk(b, "POST /v1/requests", body); w.Code != http.StatusOK {
+		if w := sendAsHelpdesk(b, "POST /v1/requests", body); w.Code != http.StatusOK {
 			t.Fatalf("%s: %s", recipient, w.Body)
 		}
 		advance(b, 1)
@@ -235,7 +238,7 @@ func TestHelpdeskMustNameOneMailbox(t *testing.T) {
 		"", "*", "@example.test", "team@example.test", "bob@partner.test", "bob@elsewhere.test", "bob@example.test,cy@example.test",
 	} {
 		body := fmt.Sprintf(`{"recipients":[%q],"sender":"ann@client.test"}`, recipient)
-		if w := askAsHelpdesk(b, "POST /v1/requests", body); w.Code != http.StatusForbidden {
+		if w := sendAsHelpdesk(b, "POST /v1/requests", body); w.Code != http.StatusForbidden {
 			t.Errorf("%q: HTTP status %d: %s", recipient, w.Code, w.Body)
 		}
 	}
@@ -243,7 +246,7 @@ func TestHelpdeskMustNameOneMailbox(t *testing.T) {
 
 func TestEventsNameTheClientAndItsUser(t *testing.T) {
 	b := admintest.New(t)
-	askAsHelpdesk(b, "POST /v1/requests", `{"recipients":["bob@example.test"],"by":"root"}`)
+	sendAsHelpdesk(b, "POST /v1/requests", `{"recipients":["bob@example.test"],"by":"root"}`)
 	for _, by := range []string{"client:web", "anna", "client:web for anna"} {
 		events := get[api.List[api.BoundaryEvent]](t, newClient(t, b), "/v1/events", "made_by", by).Items
 		if len(events) != 1 || events[0].By != "client:web for anna" {
@@ -254,14 +257,14 @@ func TestEventsNameTheClientAndItsUser(t *testing.T) {
 
 const resendToBob = `{"recipients":["bob@example.test"],"again":true}`
 
-// A resubmission is a new message, which would not be held.
-func TestHelpdeskDoesNotSendHeldMailAgain(t *testing.T) {
+// A resubmission is a new message, so it would bypass the hold.
+func TestHelpdeskDoesNotResubmitHeldMail(t *testing.T) {
 	b := admintest.New(t)
 	id := b.Accept(1, "ann@client.test", 100, "bob@example.test", "cy@example.test")
 	b.Report(id, mail.Outcome{Result: mail.Delivered, Reply: mail.Reply{Code: 250, Text: "ok"}, Copy: "a", Activation: 1})
 	fault := mail.AttemptResult{ID: id, Fault: &mail.Fault{Count: 2, Text: "crash"}}
 	b.Must(command.KindReport, command.Report{Member: admintest.M1, Reports: []mail.AttemptResult{fault}})
-	askAsHelpdesk(b, "POST /v1/requests", resendToBob)
+	sendAsHelpdesk(b, "POST /v1/requests", resendToBob)
 	advance(b, 1)
 	if sent := listAll(t, b, "request", "1"); len(sent) > 0 {
 		t.Errorf("%d poison messages were sent again", len(sent))
@@ -271,24 +274,24 @@ func TestHelpdeskDoesNotSendHeldMailAgain(t *testing.T) {
 func TestHelpdeskDoesNotReplaceAHeldResubmission(t *testing.T) {
 	b := admintest.New(t)
 	b.AcceptSamples()
-	askAsHelpdesk(b, "POST /v1/requests", resendToBob)
+	sendAsHelpdesk(b, "POST /v1/requests", resendToBob)
 	advance(b, 1)
 	first := listAll(t, b, "request", "1")[0]
 	b.Must(command.KindMessage, command.MessageChange{Op: ops.Suspend, IDs: []mail.ID{first.ID}})
-	askAsHelpdesk(b, "POST /v1/requests", resendToBob)
+	sendAsHelpdesk(b, "POST /v1/requests", resendToBob)
 	advance(b, 2)
 	if sent := listAll(t, b, "request", "2"); len(sent) > 0 {
 		t.Errorf("%d suspended messages were sent again", len(sent))
 	}
 }
 
-func TestHelpdeskLeavesRoomForTheRequestsOfAdministrators(t *testing.T) {
+func TestHelpdeskCannotExhaustRequestLimit(t *testing.T) {
 	const most = 100
 	b := admintest.New(t)
 	for range most {
-		askAsHelpdesk(b, "POST /v1/requests", resendToBob)
+		sendAsHelpdesk(b, "POST /v1/requests", resendToBob)
 	}
-	if w := askAsHelpdesk(b, "POST /v1/requests", resendToBob); w.Code == http.StatusOK {
+	if w := sendAsHelpdesk(b, "POST /v1/requests", resendToBob); w.Code == http.StatusOK {
 		t.Errorf("a helpdesk has opened more than %d requests", most)
 	}
 	b.Must(command.KindRequestAdd, command.RequestAdd{Database: "DB1"})
@@ -299,7 +302,7 @@ func TestRepeatedQueueIsRetriedOnce(t *testing.T) {
 	_, deferred, _, _ := b.AcceptSamples()
 	queue := listAll(t, b, "id", deferred.String())[0].Detail.Recipients[0].Destination
 	before := b.Index
-	askAsHelpdesk(b, "POST /v1/queues/retry", fmt.Sprintf(`{"keys":[%q,%[1]q,%[1]q]}`, queue))
+	sendAsHelpdesk(b, "POST /v1/queues/retry", fmt.Sprintf(`{"keys":[%q,%[1]q,%[1]q]}`, queue))
 	if entries := b.Index - before; entries != 1 {
 		t.Errorf("%d log entries, want 1", entries)
 	}

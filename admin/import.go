@@ -16,70 +16,78 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// importDirectory loads parameters, databases, domains, mailboxes and groups from a document. A document with a source,
-// such as a table of Postfix, is usually imported again and again by a timer, so no person sees an error. If
-// such an import is refused because it needs "force", the consent of an administrator, the refusal is therefore
-// stored. The command "check" reports it until an import of that source succeeds.
-func importDirectory(c *call, order api.ImportOrder) (change api.Change, err error) {
+// importDirectory imports parameters, databases, next hops, domains, mailboxes
+// and groups from a document.
+//
+// An import with a source, such as a Postfix table, usually runs unattended
+// from a timer, where nobody would see an error. If one is rejected because it
+// needs "force", we store the rejection, and "mailraft check" reports it until
+// an import from that source succeeds.
+func importDirectory(c *call, req api.ImportRequest) (change api.Change, err error) {
 	if err := c.openCurrentView(); err != nil {
 		return change, err
 	}
 
 	p := &plan{call: c}
-	err = planImport(p, order)
-	isOfSource := func(refusal tables.ImportRefusal) bool { return refusal.Source == order.Source }
-	wasRefused := slices.ContainsFunc(slices.Collect(c.v.ImportRefusals()), isOfSource)
+	err = planImport(p, req)
+	isSameSource := func(rejection tables.RejectedImport) bool { return rejection.Source == req.Source }
+	wasRejected := slices.ContainsFunc(slices.Collect(c.v.RejectedImports()), isSameSource)
 	if err == nil {
 		change, err = p.commit()
 	}
 
-	// Decide whether a refusal must be stored or removed.
+	// Store a new rejection or clear the previous one, if needed.
 	var problem *api.Problem
-	refusal := tables.ImportRefusal{Source: order.Source, By: order.By}
+	rejection := tables.RejectedImport{Source: req.Source, By: req.By}
 	switch {
-	case order.DryRun || order.Source == "":
+	case req.DryRun || req.Source == "":
 		return change, err
 	case errors.As(err, &problem) && problem.Forceable:
-		refusal.Text = mail.Truncate(problem.Objects[0].Text, refusalMax)
+		rejection.Text = mail.Truncate(problem.Objects[0].Text, maxRejectionBytes)
 		if more := len(problem.Objects) - 1; more > 0 {
-			refusal.Text += " (and " + english.Plural(more, "more reason", "") + ")"
+			rejection.Text += " (and " + english.Plural(more, "more reason", "") + ")"
 		}
-	case err == nil && wasRefused: // a refusal without a text removes the stored refusal
-	default: // a success with nothing to remove, or an error that "force" would not overcome
+	case err == nil && wasRejected: // an empty Text clears the stored rejection
+	default: // nothing to clear, or an error that "force" can't override
 		return change, err
 	}
 
-	_, failed := c.propose(command.KindDirectory, command.Directory{Refused: []tables.ImportRefusal{refusal}})
-	return change, cmp.Or(err, failed)
+	_, proposeErr := c.propose(command.KindDirectory, command.Directory{RejectedImports: []tables.RejectedImport{rejection}})
+	return change, cmp.Or(err, proposeErr)
 }
 
-// refusalMax limits the bytes of the reason that is stored for a refused import.
-const refusalMax = 500
+// maxRejectionBytes limits the length of the reason stored for a rejected import.
+const maxRejectionBytes = 500
 
-// planImport adds the objects of a document, and changes those that differ. With a source, it removes the addresses that
-// only earlier imports of this source have added. Without one, the document has the settings of the boundary.
-func planImport(p *plan, order api.ImportOrder) error {
-	if order.Prune && order.Source != "" {
+// planImport plans to add the objects in a document and update any that differ.
+//
+// If req has a source, the document is that source's current address list, and
+// addresses it no longer lists are removed unless someone else also added them.
+// Otherwise, the document contains the cluster's settings, as written by
+// exportDirectory.
+func planImport(p *plan, req api.ImportRequest) error {
+	if req.Prune && req.Source != "" {
 		return api.BadRequestf("--prune only applies to the output of \"directory export\" and cannot be combined with --source")
 	}
 
 	d := &directoryPlan{
 		plan:        p,
-		force:       order.Force,
+		force:       req.Force,
 		verifyCheck: newVerifyCheck(p.call),
 		isImport:    true,
-		database:    order.Database,
-		source:      order.Source,
+		database:    req.Database,
+		source:      req.Source,
 	}
-	doc := order.Document
-	surplus := d.findSurplus(order)
+	doc := req.Document
+	surplus := d.findSurplus(req)
 
 	parameters := &plan{call: p.call}
-	shortensHoldTime, err := importParameters(parameters, order, surplus)
+	shortensHoldTime, err := importParameters(parameters, req, surplus)
 	if err != nil {
 		return err
 	}
-	// No copy may lag by more than the hold time. So a longer hold time comes before the copies, and a shorter one last.
+	// A copy's replay lag must never exceed the hold time. Raise the hold time
+	// before changing the copies, but lower it afterward.
 	if !shortensHoldTime {
 		p.extend(parameters)
 	}
@@ -94,7 +102,7 @@ func planImport(p *plan, order api.ImportOrder) error {
 
 	d.addNextHops(doc.NextHops, surplus.objects)
 	d.addDomains(doc.Domains, surplus.objects)
-	if order.Source == "" { // its objects count as made by hand
+	if req.Source == "" { // treat the objects as manually created
 		for _, m := range d.keepAliases(doc) {
 			if m, ok := d.completeMailbox(m); ok {
 				d.putMailbox(m)
@@ -105,11 +113,11 @@ func planImport(p *plan, order api.ImportOrder) error {
 		}
 		d.removeAddresses(surplus.objects)
 	} else {
-		if order.ListsRecipients && d.countImported(order.Source) == 0 {
+		if req.ListsRecipients && d.countImported(req.Source) == 0 {
 			d.startLists(doc.Mailboxes)
 		}
-		own := d.dropForeign(doc, order.SkipForeign)
-		d.importAddresses(own, order.Source)
+		own := d.dropForeign(doc, req.SkipForeign)
+		d.importAddresses(own, req.Source)
 	}
 
 	if err := d.finishPlan(); err != nil {
@@ -123,49 +131,54 @@ func planImport(p *plan, order api.ImportOrder) error {
 		p.extend(parameters)
 	}
 
-	if len(doc.Parameters)+len(doc.Databases) > 0 { // so that a refusal of the state machine leaves no half of the settings
+	// Simulate the plan so that a rejection doesn't leave the settings half
+	// applied. This only covers the first maxTriedSteps steps.
+	if len(doc.Parameters)+len(doc.Databases) > 0 {
 		_, err = p.trySteps(p.steps)
 	}
 	return err
 }
 
-// completeMailbox chooses the database for a mailbox that names none. An existing mailbox stays in its
-// database. A new mailbox gets the database of the import, or else of its domain, or none in a relay domain. If its
-// domain cannot have mailboxes, completeMailbox notes a problem and returns false.
+// completeMailbox fills in m's database if it's empty. An existing mailbox
+// keeps its database. A new one gets the import's database, falling back to its
+// domain's, except that mailboxes in relay domains don't have one.
+//
+// If the domain can't have mailboxes, completeMailbox records a problem and
+// returns false.
 func (d *directoryPlan) completeMailbox(m api.Mailbox) (api.Mailbox, bool) {
 	if m.Database != "" {
 		return m, true
 	}
-	if old, ok := d.findMailbox(m.Address); ok {
+	if old, ok := d.existingMailbox(m.Address); ok {
 		m.Database = old.Database
 		return m, true
 	}
-	if err := directory.CheckHome(fsm.DomainsAfter(d.v.Tables, d.domains), m.Address); err != nil {
+	if err := directory.CheckAddressDomain(fsm.DomainsAfter(d.v.Tables, d.domains), m.Address); err != nil {
 		d.failObject(ops.Mailbox, m.Address, err.Error())
 		return m, false
 	}
-	if domain := d.findHome(m.Address); domain.Kind == api.Accepted {
+	if domain := d.domainOf(m.Address); domain.Kind == api.Accepted {
 		m.Database = cmp.Or(d.database, domain.Database)
 	}
 	return m, true
 }
 
-// keepAliases returns the mailboxes of a document. A mailbox without a list of aliases keeps its
-// existing aliases, unless the document uses them for something else.
+// keepAliases returns the mailboxes in doc. Those without an alias list keep
+// their existing aliases, except for addresses that doc uses elsewhere.
 func (d *directoryPlan) keepAliases(doc api.Document) []api.Mailbox {
 	used := usedAddresses(doc)
 	isUsed := func(alias string) bool { return used[directory.AddressKey(alias)] }
 	mailboxes := make([]api.Mailbox, len(doc.Mailboxes))
 	for i, m := range doc.Mailboxes {
 		mailboxes[i] = api.Mailbox{Address: m.Address, Database: m.Database, Aliases: m.Aliases}
-		if old, exists := d.findMailbox(m.Address); exists && m.Aliases == nil {
+		if old, exists := d.existingMailbox(m.Address); exists && m.Aliases == nil {
 			mailboxes[i].Aliases = slices.DeleteFunc(slices.Clone(old.Aliases), isUsed)
 		}
 	}
 	return mailboxes
 }
 
-// usedAddresses returns the keys of all addresses of mailboxes and groups in a document.
+// usedAddresses returns the keys of all mailbox, alias and group addresses in doc.
 func usedAddresses(doc api.Document) map[string]bool {
 	used := map[string]bool{}
 	for _, m := range doc.Mailboxes {

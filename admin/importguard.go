@@ -10,69 +10,79 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// A timer or a pipeline imports whatever file it finds: an empty one, an old one, or that of another boundary. Users then
-// get 550, or their mail goes to the wrong server. This file makes such an import ask for "force".
+// This file guards against importing the wrong file. A timer or pipeline will
+// import whatever it finds, even if the file is empty, outdated or meant for
+// another cluster. Users' mail would then be rejected with 550 or sent to the
+// wrong server, so suspicious imports require "force".
 //
-// A file can cut off an address in many ways: through its mailbox, a group, its domain, or a setting of a database. So the
-// guard does not judge single changes. It resolves each address before and after the import, and compares the results.
+// An import can break an address in many ways, through its mailbox, a group,
+// its domain or a database setting. Rather than evaluating each kind of change,
+// we resolve addresses before and after the import and compare the results.
 
 const (
-	// harmedMax is the percentage of addresses that an import can remove or move without "force". If there
-	// are more, the file is probably wrong.
-	harmedMax = 5
+	// maxAffectedPercent is the percentage of addresses that an import can
+	// remove or move without "force". Beyond that, the file is probably wrong.
+	maxAffectedPercent = 5
 
-	// everydayMax is how many addresses an import can remove or move on a small site, where one address exceeds harmedMax.
-	// An administrator who needs "force" for everyday changes would put it into the timer.
-	everydayMax = 3
+	// maxRoutineChanges is how many addresses an import can remove or move on a
+	// site so small that even one exceeds maxAffectedPercent. If routine
+	// changes needed "force", administrators would just add it to the timer.
+	maxRoutineChanges = 3
 )
 
-// guardImport requires "force" if an import removes or moves many addresses.
+// guardImport requires "force" if the import removes or moves too many
+// addresses. It must run after checkAddresses.
 func (d *directoryPlan) guardImport() {
 	if len(d.problems) > 0 {
-		return // the import is refused anyway, and invalid objects cannot be resolved
+		return // already rejected, and invalid objects can't be resolved
 	}
 	after := d.newPlannedDirectory()
 	d.guardUnlisted(after)
 
-	// An empty file must be noticed even if other sources have added most addresses of the directory. A list
-	// may have been read while it was written, so even a few missing addresses are no everyday change there.
+	// First compare removals with this import's own addresses, so that we catch
+	// an empty file even if most of the directory came from other sources. A
+	// source's list gets no allowance for routine changes, because we may have
+	// read it while it was still being written.
 	if n := len(d.removed); n > 0 {
 		own, origin := d.countOwnAddresses()
 		isList := d.source != ""
-		if isLargeShare(n, own) && (isList || !isEveryday(n, own)) {
-			d.refuseHarm("removes", d.removed, own, origin)
+		if isLargeShare(n, own) && (isList || !isRoutine(n, own)) {
+			d.flagMassChange("removes", d.removed, own, origin)
 			return
 		}
 	}
 
-	known := d.listKnownAddresses(after)
-	harmed := slices.Concat(d.removed, d.findMoved(known, after))
-	slices.Sort(harmed)
-	harmed = slices.Compact(harmed)
-	if isLargeShare(len(harmed), len(known)) && !isEveryday(len(harmed), len(known)) {
-		d.refuseHarm("removes or moves", harmed, len(known), "in the directory")
+	known := d.knownAddresses(after)
+	affected := slices.Concat(d.removed, d.movedAddresses(known, after))
+	slices.Sort(affected)
+	affected = slices.Compact(affected)
+	if isLargeShare(len(affected), len(known)) && !isRoutine(len(affected), len(known)) {
+		d.flagMassChange("removes or moves", affected, len(known), "in the directory")
 	}
 }
 
-func isLargeShare(harmed, total int) bool { return harmed*100 > total*harmedMax }
+func isLargeShare(affected, total int) bool { return affected*100 > total*maxAffectedPercent }
 
-// isEveryday reports whether only a few addresses are harmed, and less than half of all.
-func isEveryday(harmed, total int) bool { return harmed <= everydayMax && 2*harmed < total }
+// isRoutine reports whether only a few addresses are affected, and fewer than
+// half of the total.
+func isRoutine(affected, total int) bool { return affected <= maxRoutineChanges && 2*affected < total }
 
-// refuseHarm requires "force", and names some of the harmed addresses.
-func (d *directoryPlan) refuseHarm(verb string, harmed []string, total int, origin string) {
-	examples := strings.Join(harmed[:min(len(harmed), 3)], ", ")
+// flagMassChange requires "force" for a change to too many addresses, listing a
+// few of them as examples.
+func (d *directoryPlan) flagMassChange(verb string, affected []string, total int, origin string) {
+	examples := strings.Join(affected[:min(len(affected), 3)], ", ")
 	d.requireForce(ops.Import, d.source, "the import %s %d of the %d addresses %s (more than %d%%), including %s",
-		verb, len(harmed), total, origin, harmedMax, examples)
+		verb, len(affected), total, origin, maxAffectedPercent, examples)
 }
 
-// countOwnAddresses returns the number of addresses that the import is responsible for, and words that describe them.
+// countOwnAddresses returns the number of addresses that the import manages,
+// and a phrase describing them for use in an error.
 func (d *directoryPlan) countOwnAddresses() (n int, origin string) {
 	if d.source != "" {
 		return d.countImported(d.source), "imported from " + d.source
 	}
 
-	// A file with settings is responsible for the objects that were made by hand, and for those that it names.
+	// A settings file manages the objects it lists and all manually created ones.
 	own := map[string]bool{}
 	for _, c := range d.changes {
 		for _, key := range c.before {
@@ -81,7 +91,7 @@ func (d *directoryPlan) countOwnAddresses() (n int, origin string) {
 	}
 	for m := range uniqueMailboxes(d.v) {
 		for _, key := range m.Keys() {
-			if m.IsByHand() {
+			if m.IsManual() {
 				own[key] = true
 			}
 		}
@@ -94,8 +104,9 @@ func (d *directoryPlan) countOwnAddresses() (n int, origin string) {
 	return len(own), "in the settings"
 }
 
-// findMoved returns the keys among known whose mail no longer reaches any of its present destinations.
-func (d *directoryPlan) findMoved(known []string, after *plannedDirectory) (moved []string) {
+// movedAddresses returns the keys in known whose mail would no longer reach any
+// of its current destinations.
+func (d *directoryPlan) movedAddresses(known []string, after *plannedDirectory) (moved []string) {
 	changedDomains := map[string]bool{}
 	for _, x := range d.domains.Domains {
 		changedDomains[x.Key()] = true
@@ -115,16 +126,19 @@ func (d *directoryPlan) findMoved(known []string, after *plannedDirectory) (move
 	return moved
 }
 
-// listKnownAddresses returns the sorted keys of the addresses that are known to get mail before the import: those of
-// mailboxes, aliases and groups, and those of unlisted users whose mailboxes the import lists for the first time.
-func (d *directoryPlan) listKnownAddresses(after *plannedDirectory) []string {
+// knownAddresses returns the sorted keys of the addresses known to receive mail
+// before the import. Besides existing mailboxes, aliases and groups, this
+// includes users who already receive mail but whose mailboxes the import lists
+// for the first time.
+func (d *directoryPlan) knownAddresses(after *plannedDirectory) []string {
 	keys := slices.AppendSeq(slices.Collect(d.v.MailboxKeys()), d.v.GroupKeys())
 
 	for key, m := range after.mailboxes {
 		if m == nil || m.Key() != key {
-			continue // a new alias, like a new group, is meant to lead to another person
+			continue // like a new group, a new alias is supposed to redirect mail
 		}
-		// A catch-all and the default route get mail for any address, so they do not show that the user exists.
+		// Catch-alls and the default route accept any address, so they aren't
+		// evidence that the user exists.
 		old, isDirect := directory.ResolveOne(d.v, key)
 		if isDirect && (old.Kind == directory.ToMailbox || old.Listed) {
 			keys = append(keys, key)
@@ -135,9 +149,12 @@ func (d *directoryPlan) listKnownAddresses(after *plannedDirectory) []string {
 	return slices.Compact(keys)
 }
 
-// guardUnlisted requires "force" if a domain gets mail for addresses that the directory does not list, and the import
-// refuses or moves that mail. These addresses cannot be counted, and may be those of all users. A catch-all gets no mail of
-// users, so the import may give it to another mailbox.
+// guardUnlisted requires "force" if a domain accepts mail for addresses not in
+// the directory and the import would reject or reroute that mail. We can't
+// count those addresses, and they might include every user.
+//
+// Pointing a catch-all at a different mailbox is allowed, since it doesn't
+// receive real users' mail.
 func (d *directoryPlan) guardUnlisted(after *plannedDirectory) {
 	for x := range d.v.Domains() {
 		unlisted := directory.Wildcard + "@" + x.Key()
@@ -154,39 +171,42 @@ func (d *directoryPlan) guardUnlisted(after *plannedDirectory) {
 	}
 }
 
-// resolveCatchAll returns the first destinations of the catch-all that gets the mail for an unlisted address, if there is one.
+// resolveCatchAll returns the first destinations of the catch-all for an
+// unlisted address. The result is empty if there's no catch-all.
 func resolveCatchAll(l directory.Lookup, unlisted string) []directory.Resolved {
 	const relay, limit = true, 1000
 	found, _ := directory.Resolve(l, []string{unlisted}, relay, limit)
 	return slices.DeleteFunc(found, func(r directory.Resolved) bool { return len(r.Via) == 0 })
 }
 
-// hasLocalCatchAll reports whether a catch-all puts the mail for an unlisted address into a mailbox of this boundary.
+// hasLocalCatchAll reports whether a catch-all delivers mail for an unlisted
+// address to one of this cluster's mailboxes.
 func hasLocalCatchAll(l directory.Lookup, unlisted string) bool {
 	return slices.ContainsFunc(resolveCatchAll(l, unlisted), func(r directory.Resolved) bool { return r.Kind == directory.ToMailbox })
 }
 
-// guardCopies requires "force" if the import puts another server in the place of a copy, under the same name or a new one.
-// A passive copy counts like the active one, because the next failover would send all mail of the database there.
-// The removal of the last copy of some mailboxes needs "force" too.
+// guardCopies requires "force" if put replaces a copy with a different server,
+// whether or not the copy's name changes. This applies to passive copies too,
+// since the next failover would send all of the database's mail there. It also
+// requires "force" to remove a copy that has mailboxes no other copy has.
 func (d *directoryPlan) guardCopies(put command.DatabaseChange) {
-	present, _ := d.v.Database(put.Name)
+	current, _ := d.v.Database(put.Name)
 	for _, name := range put.RemoveCopies {
-		if u := present.ReplicationOf(name).Unreplicated; u != nil {
-			d.requireForce(ops.Copy, present.Name+"/"+name, "database %s: %s", present.Name, api.DescribeUnreplicated(u))
+		if u := current.ReplicationOf(name).Unreplicated; u != nil {
+			d.requireForce(ops.Copy, current.Name+"/"+name, "database %s: %s", current.Name, api.DescribeUnreplicated(u))
 		}
 	}
 
 	for _, c := range put.Copies {
-		old := present.Copy(c.Name)
+		old := current.Copy(c.Name)
 		if old == nil && len(put.RemoveCopies) > 0 {
-			old = present.Copy(put.RemoveCopies[0])
+			old = current.Copy(put.RemoveCopies[0])
 		}
 
 		if old != nil && old.Addr != c.Addr {
-			d.requireForce(ops.Copy, present.Name+"/"+c.Name,
+			d.requireForce(ops.Copy, current.Name+"/"+c.Name,
 				"copy %s of %s: while it is active, all mail for the database would go to %s instead of %s",
-				c.Name, present.Name, c.Addr, old.Addr)
+				c.Name, current.Name, c.Addr, old.Addr)
 		}
 	}
 }

@@ -13,10 +13,11 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// isAllowed stands in place of the refusal for an import that needs no "force".
+// isAllowed is used in place of an expected error when an import doesn't need "force".
 const isAllowed = ""
 
-// newSiteSettings returns settings with 100 addresses: 80 mailboxes in site.test, 10 in relayed.test, and 10 groups.
+// newSiteSettings returns settings with 100 addresses: 80 mailboxes in
+// site.test, 10 in relayed.test, and 10 groups.
 func newSiteSettings() api.Document {
 	doc := api.Document{
 		Databases: []api.DocumentDatabase{
@@ -130,7 +131,8 @@ func TestWrongSettingsNeedForce(t *testing.T) {
 	}
 }
 
-// newSmallSettings returns settings with 12 addresses: 10 mailboxes, a group and a catch-all.
+// newSmallSettings returns settings with 12 addresses: 10 mailboxes, a group
+// and a catch-all.
 func newSmallSettings() api.Document {
 	doc := newSiteSettings()
 	doc.Mailboxes = doc.Mailboxes[:10]
@@ -170,17 +172,17 @@ func TestSmallListThatLosesAnAddressNeedsForce(t *testing.T) {
 	b := admintest.New(t)
 	client := newClient(t, b)
 	settings := newSmallSettings()
-	list := api.ImportOrder{Source: "hr", Document: api.Document{Mailboxes: settings.Mailboxes}}
+	list := api.ImportRequest{Source: "hr", Document: api.Document{Mailboxes: settings.Mailboxes}}
 	settings.Mailboxes, settings.Groups = nil, nil
-	post[api.Change](t, client, "/v1/import", nil, api.ImportOrder{Document: settings})
+	post[api.Change](t, client, "/v1/import", nil, api.ImportRequest{Document: settings})
 	post[api.Change](t, client, "/v1/import", nil, list)
 
 	list.Document.Mailboxes = list.Document.Mailboxes[1:]
 	list.DryRun = true // a real import would store its refusal
-	expectNeedOfForce(t, b, client, list, "removes 1 of the 10")
+	expectForceRequired(t, b, client, list, "removes 1 of the 10")
 }
 
-func TestImportMakesNoOtherServerLive(t *testing.T) {
+func TestImportDoesNotMarkNewServerLive(t *testing.T) {
 	for name, c := range map[string]struct {
 		copy   api.Copy
 		isLive bool
@@ -193,10 +195,10 @@ func TestImportMakesNoOtherServerLive(t *testing.T) {
 			client := newClient(t, admintest.New(t))
 			doc := newSmallSettings()
 			doc.Databases[0].Copies[1].Live = true
-			post[api.Change](t, client, "/v1/import", nil, api.ImportOrder{Document: doc})
+			post[api.Change](t, client, "/v1/import", nil, api.ImportRequest{Document: doc})
 
 			doc.Databases[0].Copies[1] = c.copy
-			post[api.Change](t, client, "/v1/import", nil, api.ImportOrder{Document: doc, Force: true})
+			post[api.Change](t, client, "/v1/import", nil, api.ImportRequest{Document: doc, Force: true})
 
 			copies := get[api.One[api.Database]](t, client, "/v1/databases/One").Item.Copies
 			if got := copies[len(copies)-1]; got.Live != c.isLive {
@@ -210,52 +212,53 @@ func TestListThatMovesManyMailboxesNeedsForce(t *testing.T) {
 	b := admintest.New(t)
 	client := newClient(t, b)
 	settings := newSiteSettings()
-	list := api.ImportOrder{Source: "hr", Document: api.Document{Mailboxes: settings.Mailboxes}}
+	list := api.ImportRequest{Source: "hr", Document: api.Document{Mailboxes: settings.Mailboxes}}
 	settings.Mailboxes, settings.Groups = nil, nil
-	post[api.Change](t, client, "/v1/import", nil, api.ImportOrder{Document: settings})
+	post[api.Change](t, client, "/v1/import", nil, api.ImportRequest{Document: settings})
 	post[api.Change](t, client, "/v1/import", nil, list)
 
 	for i := range 5 {
 		list.Document.Mailboxes[i].Database = "Two"
 	}
 	list.DryRun = true // a real import would store its refusal
-	expectNeedOfForce(t, b, client, list, "moves 5 of the 90")
+	expectForceRequired(t, b, client, list, "moves 5 of the 90")
 }
 
-func TestEmptySettingsNeedForceBesideALongList(t *testing.T) {
+func TestEmptySettingsNeedForceDespiteLongList(t *testing.T) {
 	b := admintest.New(t)
 	client := newClient(t, b)
 	settings := newSiteSettings()
-	list := api.ImportOrder{Source: "hr", Document: api.Document{Mailboxes: settings.Mailboxes[2:]}}
+	list := api.ImportRequest{Source: "hr", Document: api.Document{Mailboxes: settings.Mailboxes[2:]}}
 	settings.Mailboxes, settings.Groups = settings.Mailboxes[:2], nil
-	post[api.Change](t, client, "/v1/import", nil, api.ImportOrder{Document: settings})
+	post[api.Change](t, client, "/v1/import", nil, api.ImportRequest{Document: settings})
 	post[api.Change](t, client, "/v1/import", nil, list)
 
-	empty := api.ImportOrder{Document: api.Document{Mailboxes: []api.DocumentMailbox{}}, Prune: true}
-	expectNeedOfForce(t, b, client, empty, "removes 2 of the 2")
+	empty := api.ImportRequest{Document: api.Document{Mailboxes: []api.DocumentMailbox{}}, Prune: true}
+	expectForceRequired(t, b, client, empty, "removes 2 of the 2")
 }
 
-func TestSettingsThatEndTheVerificationOfRecipientsNeedForce(t *testing.T) {
+func TestSettingsThatDisableRecipientVerificationNeedForce(t *testing.T) {
 	b := admintest.New(t)
 	client := newClient(t, b)
-	post[api.Change](t, client, "/v1/import", nil, api.ImportOrder{Document: newSiteSettings()})
+	post[api.Change](t, client, "/v1/import", nil, api.ImportRequest{Document: newSiteSettings()})
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Put, Name: "One", Verify: new(true)})
 
-	order := api.ImportOrder{Document: api.Document{Databases: []api.DocumentDatabase{{Name: "One", Verify: new(false)}}}}
-	expectNeedOfForce(t, b, client, order, "domain site.test")
+	order := api.ImportRequest{Document: api.Document{Databases: []api.DocumentDatabase{{Name: "One", Verify: new(false)}}}}
+	expectForceRequired(t, b, client, order, "domain site.test")
 }
 
-// expectGuard imports settings, and then their edited form. The second import must need "force" unless refusal is isAllowed.
+// expectGuard imports the settings, then imports them again after applying
+// edit. The second import must require "force", unless refusal is isAllowed.
 func expectGuard(t *testing.T, newSettings func() api.Document, edit func(*api.Document), refusal string) {
 	t.Helper()
 	b := admintest.New(t)
 	client := newClient(t, b)
-	post[api.Change](t, client, "/v1/import", nil, api.ImportOrder{Document: newSettings(), Prune: true, Force: true})
-	order := api.ImportOrder{Document: newSettings(), Prune: true}
+	post[api.Change](t, client, "/v1/import", nil, api.ImportRequest{Document: newSettings(), Prune: true, Force: true})
+	order := api.ImportRequest{Document: newSettings(), Prune: true}
 	edit(&order.Document)
 
 	if refusal != isAllowed {
-		expectNeedOfForce(t, b, client, order, refusal)
+		expectForceRequired(t, b, client, order, refusal)
 		order.Force = true
 	}
 	if change := post[api.Change](t, client, "/v1/import", nil, order); change.Count == 0 {
@@ -263,8 +266,9 @@ func expectGuard(t *testing.T, newSettings func() api.Document, edit func(*api.D
 	}
 }
 
-// expectNeedOfForce checks that an import is refused for a reason that "force" overcomes, and that it changes nothing.
-func expectNeedOfForce(t *testing.T, b *admintest.Boundary, client *api.Client, order api.ImportOrder, reason string) {
+// expectForceRequired checks that an import is rejected for a reason that
+// "force" overrides, and that it changes nothing.
+func expectForceRequired(t *testing.T, b *admintest.Boundary, client *api.Client, order api.ImportRequest, reason string) {
 	t.Helper()
 	index := b.Index
 	err := client.Post(t.Context(), "/v1/import", nil, order, new(api.Change))

@@ -13,31 +13,37 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Administrators keep an exported document in version control, and import it after each change. The document may be
-// older than the last failover, so it has only settings. An import never chooses the active copy, ends a suspension, or
-// says up to which time a copy is complete.
+// This file handles importing a settings document, which administrators
+// typically export once, keep in version control, and import after each edit.
+//
+// The document may predate the last failover, so an import only changes
+// settings. It never selects the active copy, lifts a suspension or sets a
+// copy's data-through time.
 
-// surplus has what the boundary has and a document lacks.
+// surplus lists the things that exist in the cluster but are missing from a document.
 type surplus struct {
-	parameters []string // these differ from their default
+	parameters []string // only those with non-default values
 	databases  []tables.Database
-	copies     map[string][]string // by the name of a database, as the document spells it
-	objects    []api.ObjectName    // these are objects of the directory
+	copies     map[string][]string // keyed by database name as spelled in the document
+	objects    []api.ObjectName    // next hops, domains, mailboxes and groups
 }
 
-// findSurplus returns what an import must remove. Without Prune that is nothing, and each object gets a warning instead.
-// It ignores the kinds of objects for which the document has no list, and the addresses that lists with a source keep.
-func (d *directoryPlan) findSurplus(order api.ImportOrder) (s surplus) {
-	if order.Source != "" {
+// findSurplus returns what the import should remove. Unless req.Prune is set,
+// the result is empty and each candidate gets a warning instead.
+//
+// It ignores any kind of object for which the document has no list, as well as
+// addresses managed by an import with a source.
+func (d *directoryPlan) findSurplus(req api.ImportRequest) (s surplus) {
+	if req.Source != "" {
 		return s
 	}
 
-	doc, v := order.Document, d.v
-	removes := func(kind ops.Object, name string, isLacking bool) bool {
-		if isLacking && !order.Prune {
+	doc, v := req.Document, d.v
+	removes := func(kind ops.Object, name string, isMissing bool) bool {
+		if isMissing && !req.Prune {
 			d.warnf("%s %s is not in the file; use --prune to remove it", kind, name)
 		}
-		return isLacking && order.Prune
+		return isMissing && req.Prune
 	}
 
 	for _, x := range params.Parameters {
@@ -64,7 +70,7 @@ func (d *directoryPlan) findSurplus(order api.ImportOrder) (s surplus) {
 		}
 	}
 
-	listed := listObjectKeys(doc)
+	listed := objectKeys(doc)
 	check := func(kind ops.Object, name, key string, hasList bool) {
 		if removes(kind, name, hasList && !listed[api.ObjectName{Kind: kind, Name: key}]) {
 			s.objects = append(s.objects, api.ObjectName{Kind: kind, Name: name})
@@ -77,7 +83,7 @@ func (d *directoryPlan) findSurplus(order api.ImportOrder) (s surplus) {
 		check(ops.Domain, x.Name, x.Key(), doc.Domains != nil)
 	}
 	for x := range uniqueMailboxes(v) {
-		check(ops.Mailbox, x.Address, x.Key(), doc.Mailboxes != nil && x.IsByHand())
+		check(ops.Mailbox, x.Address, x.Key(), doc.Mailboxes != nil && x.IsManual())
 	}
 	for x := range v.Groups() {
 		check(ops.Group, x.Address, x.Key(), doc.Groups != nil && len(x.Sources) == 0)
@@ -86,8 +92,8 @@ func (d *directoryPlan) findSurplus(order api.ImportOrder) (s surplus) {
 	return s
 }
 
-// listObjectKeys returns the kinds and keys of the objects of the directory that a document has.
-func listObjectKeys(doc api.Document) map[api.ObjectName]bool {
+// objectKeys returns the set of directory objects in doc, identified by kind and key.
+func objectKeys(doc api.Document) map[api.ObjectName]bool {
 	listed := map[api.ObjectName]bool{}
 	for _, x := range doc.NextHops {
 		listed[api.ObjectName{Kind: ops.NextHop, Name: strings.ToLower(x.Address)}] = true
@@ -104,40 +110,46 @@ func listObjectKeys(doc api.Document) map[api.ObjectName]bool {
 	return listed
 }
 
-// changesParameter reports whether a value differs from the present one, or is invalid. An empty value is the default.
+// changesParameter reports whether value differs from the parameter's current
+// value. An empty value means the default. It also returns true if the name or
+// value is invalid, so that planning the change reports the error.
 func changesParameter(v *tables.View, name, value string) bool {
-	x, ok := params.FindParameter(name)
+	x, ok := params.Lookup(name)
 	next := v.Params()
 	return !ok || x.Set(&next, cmp.Or(value, x.Default)) != nil || x.Text(next) != x.Text(v.Params())
 }
 
-// importParameters plans the parameters that differ. The others are left out, so that they follow a new default.
-func importParameters(p *plan, order api.ImportOrder, lacking surplus) (shortensHoldTime bool, err error) {
+// importParameters plans to set the parameters that differ from the document,
+// and to reset the surplus ones. Unchanged parameters aren't set explicitly, so
+// they'll pick up any future change to their defaults.
+func importParameters(p *plan, req api.ImportRequest, extra surplus) (shortensHoldTime bool, err error) {
 	set := map[string]string{}
-	for name, value := range order.Document.Parameters {
+	for name, value := range req.Document.Parameters {
 		if changesParameter(p.v, name, value) {
 			set[name] = value
 		}
 	}
-	for _, name := range lacking.parameters {
+	for _, name := range extra.parameters {
 		set[name] = ""
 	}
 	if len(set) == 0 {
 		return false, nil
 	}
-	return planValues(p, set, order.Consent)
+	return planValues(p, set, req.Consent)
 }
 
-// newImportedPut returns the command for a database of a document.
-func (d *directoryPlan) newImportedPut(x api.DocumentDatabase, lacking surplus) command.DatabaseChange {
-	present, exists := d.v.Database(x.Name)
-	put := command.DatabaseChange{Name: x.Name, Verify: x.Verify, TestMailbox: x.TestMailbox, RemoveCopies: lacking.copies[x.Name]}
+// newImportedPut returns the command that imports database x.
+func (d *directoryPlan) newImportedPut(x api.DocumentDatabase, extra surplus) command.DatabaseChange {
+	current, exists := d.v.Database(x.Name)
+	put := command.DatabaseChange{Name: x.Name, Verify: x.Verify, TestMailbox: x.TestMailbox, RemoveCopies: extra.copies[x.Name]}
 	for _, c := range x.Copies {
-		c.DataThrough = 0 // so the known time stays, unless the address changes
+		c.DataThrough = 0 // keep the stored data-through time, unless the address changes
 
-		// A file cannot show that a server has the mail of a database. The server may be unknown here, or its replication
-		// may have failed since the export. Only a new database has no mail that a copy could lack.
-		old := present.Copy(c.Name)
+		// Don't trust a file's claim that a copy is live. The server may be new
+		// to us, or its replication may have broken since the export. The
+		// exception is a new database, which has no mail that the copy could be
+		// missing.
+		old := current.Copy(c.Name)
 		wasLive := old != nil && old.Live && old.Addr == c.Addr
 		if c.Live && exists && !wasLive {
 			c.Live = false

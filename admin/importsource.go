@@ -13,19 +13,20 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// importAddresses keeps the directory in step with a list in another system, such as Postfix. The name of that
-// list is its source, and each mailbox and group remembers which sources have added it. So an import can
-// remove what its own source no longer lists, and leave alone what an administrator or another source has set.
+// importAddresses syncs the directory with an address list from another system,
+// such as Postfix. source is the list's name. Each mailbox and group records
+// the sources that added it, which lets an import remove its own stale entries
+// without touching those of an administrator or another source.
 //
-// The rules:
-//
-//  1. The objects in the document are added or changed.
-//  2. An object of this source that is no longer in the document is removed. If an administrator or another source
-//     has added it too, it stays, and only loses this source.
-//  3. The import needs consent ("force" in the order) to overwrite what others have set, or to remove or move
-//     many addresses (see guardImport).
+// The rules are:
+//   - Objects in doc are added or updated.
+//   - Objects from this source that are no longer in doc are removed. If an
+//     administrator or another source also added one, it's kept and just loses
+//     this source.
+//   - The request needs "force" to overwrite someone else's settings, or to
+//     remove or move many addresses (see guardImport).
 func (d *directoryPlan) importAddresses(doc api.Document, source string) {
-	listed := listObjectKeys(doc)
+	listed := objectKeys(doc)
 	used := usedAddresses(doc)
 
 	for _, m := range doc.Mailboxes {
@@ -37,7 +38,7 @@ func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 		d.importGroup(x, source, used)
 	}
 
-	// Withdraw this source from the mailboxes and groups that it no longer lists.
+	// Drop this source from the mailboxes and groups it no longer lists.
 	for m := range uniqueMailboxes(d.v) {
 		if listed[api.ObjectName{Kind: ops.Mailbox, Name: m.Key()}] || !slices.Contains(m.SourceNames(), source) {
 			continue
@@ -63,12 +64,15 @@ func (d *directoryPlan) importAddresses(doc api.Document, source string) {
 	}
 }
 
-// startLists gives a list to the relay domains of the mailboxes, so that their other addresses are refused. Only the
-// first import of a source does this, because an administrator watches it. If later imports did so too, the author
-// of the file could cut off the mail of a whole domain.
+// startLists enables the recipient list for each relay domain that appears in
+// mailboxes, so that the domain's other addresses are rejected.
+//
+// This is only done on a source's first import, when an administrator is
+// watching. Otherwise, anyone who can edit the file could block mail for an
+// entire domain.
 func (d *directoryPlan) startLists(mailboxes []api.DocumentMailbox) {
 	for _, m := range mailboxes {
-		if domain := d.findHome(m.Address); domain.Kind == api.Relay && !domain.HasList {
+		if domain := d.domainOf(m.Address); domain.Kind == api.Relay && !domain.HasList {
 			domain.HasList = true
 			d.addDomains([]api.Domain{domain}, nil)
 			d.newLists = append(d.newLists, domain.Key())
@@ -77,12 +81,13 @@ func (d *directoryPlan) startLists(mailboxes []api.DocumentMailbox) {
 	}
 }
 
-// dropForeign returns the document without the addresses of other people's domains, such as contacts. They can still be
-// members of groups. Each dropped address is a warning if skip is set, and otherwise a problem.
+// dropForeign returns doc without the addresses in external domains, such as
+// contacts. Those addresses can still be group members. Each dropped address
+// produces a warning if skip is set, and a problem otherwise.
 func (d *directoryPlan) dropForeign(doc api.Document, skip bool) api.Document {
 	domains := fsm.DomainsAfter(d.v.Tables, d.domains)
 	isForeign := func(kind ops.Object, name, address string) bool {
-		err := directory.CheckHome(domains, address)
+		err := directory.CheckAddressDomain(domains, address)
 		switch {
 		case err != nil && skip:
 			d.warnf("skipping %s: the directory does not list addresses for its domain", address)
@@ -107,11 +112,11 @@ func (d *directoryPlan) dropForeign(doc api.Document, skip bool) api.Document {
 	return doc
 }
 
-// countImported returns the number of addresses that a source has added.
+// countImported returns the number of addresses that were added by source.
 func (d *directoryPlan) countImported(source string) (n int) {
 	for m := range uniqueMailboxes(d.v) {
 		n += len(m.AliasesFrom(source))
-		if slices.Contains(m.SourceNames(), source) && !m.IsByHand() {
+		if slices.Contains(m.SourceNames(), source) && !m.IsManual() {
 			n++
 		}
 	}
@@ -123,12 +128,13 @@ func (d *directoryPlan) countImported(source string) (n int) {
 	return n
 }
 
-// importMailbox plans to add or change a mailbox of a source. used has the keys of all addresses in its
-// document.
+// importMailbox plans to add or update a mailbox on behalf of source. used
+// contains the keys of all addresses in the document.
 func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, used map[string]bool) {
-	old, exists := d.findMailbox(mailbox.Address)
+	old, exists := d.existingMailbox(mailbox.Address)
 
-	// Without a list of aliases the mailbox keeps its aliases, except those that the document uses elsewhere.
+	// If there's no alias list, keep the existing aliases, except for any that
+	// the document uses elsewhere.
 	isUsed := func(alias string) bool { return used[directory.AddressKey(alias)] }
 	ours := old.AliasesFrom(source)
 	if mailbox.Aliases == nil && slices.ContainsFunc(ours, isUsed) {
@@ -137,7 +143,7 @@ func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, used m
 
 	isBareAddress := mailbox.Database == "" && mailbox.Aliases == nil
 	if !exists && isBareAddress && d.isForeignAliasOrGroup(mailbox.Key(), source) {
-		return // a list of valid addresses does not tell a mailbox from an alias or a group
+		return // a plain recipient list doesn't distinguish mailboxes from aliases or groups
 	}
 
 	changesDatabase := exists && mailbox.Database != "" && !tables.SameName(mailbox.Database, old.Database)
@@ -150,11 +156,13 @@ func (d *directoryPlan) importMailbox(mailbox api.Mailbox, source string, used m
 	}
 }
 
-// importGroup plans to add or change a group of a source. A group that an administrator or another source has
-// set is shared if its members are the same, and otherwise replaced only with "force".
+// importGroup plans to add or update a group on behalf of source. If an
+// administrator or another source has already defined the group with the same
+// members, they share it. Replacing it with different members requires "force".
 func (d *directoryPlan) importGroup(group api.AddressGroup, source string, used map[string]bool) {
-	// The standard /etc/aliases has a line for postmaster, but that address usually is an alias of a mailbox already.
-	if m, ok := d.v.Mailbox(group.Key()); ok && m.HasAliasByHand(group.Address) {
+	// The stock /etc/aliases has a postmaster entry, but that address is
+	// usually already a mailbox's alias.
+	if m, ok := d.v.Mailbox(group.Key()); ok && m.HasManualAlias(group.Address) {
 		d.warnf("skipping %s: an administrator made it an alias of %s", group.Address, m.Address)
 		return
 	}
@@ -168,8 +176,8 @@ func (d *directoryPlan) importGroup(group api.AddressGroup, source string, used 
 	case !isSame:
 		d.addConflict(ops.Group, group.Address, old.Sources, "different members")
 		return
-	default: // others have set the same members, so the group is shared
-		group.Sources = old.Sources // empty for a group of an administrator, which no import may remove
+	default: // someone else defined the same members, so share the group
+		group.Sources = old.Sources // stays empty for a manual group, so that no import can remove it
 		if len(group.Sources) > 0 && !slices.Contains(group.Sources, source) {
 			group.Sources = append(slices.Clone(group.Sources), source)
 		}
@@ -178,9 +186,10 @@ func (d *directoryPlan) importGroup(group api.AddressGroup, source string, used 
 	d.writeGroup(old, exists, group)
 }
 
-// checkMembers warns of members that do not exist, because mail for the group would be accepted and then
-// bounce. It is no error, because another import may still add these members. used has the keys of all
-// addresses in the document. checkMembers also warns of members at other providers.
+// checkMembers warns about group members that are at other providers or don't
+// exist. Mail for a nonexistent member is accepted and then bounces, but it
+// isn't an error because another import may add the member later. used contains
+// the keys of all addresses in the document.
 func (d *directoryPlan) checkMembers(x api.AddressGroup, used map[string]bool) {
 	var outside []string
 	for _, member := range x.Members {
@@ -191,9 +200,9 @@ func (d *directoryPlan) checkMembers(x api.AddressGroup, used map[string]bool) {
 
 		var r *mail.Reply
 		switch {
-		case d.findHome(member).Name == "":
+		case d.domainOf(member).Name == "":
 			outside = append(outside, member)
-		case a.Local == directory.Wildcard: // the target of an alias domain
+		case a.Local == directory.Wildcard: // target of an alias domain
 		case errors.As(directory.Verify(d.v, a, true), &r) && r.Permanent():
 			d.warnf("group %s: mail for %s will bounce because that member is not in the directory yet (%s)",
 				x.Address, member, r)
@@ -202,25 +211,28 @@ func (d *directoryPlan) checkMembers(x api.AddressGroup, used map[string]bool) {
 
 	if len(outside) > 0 {
 		d.warnf("%s forwards to %s; providers that check SPF may reject this mail unless your relay rewrites senders (SRS)",
-			x.Address, mail.Truncate(strings.Join(outside, ", "), namesMax))
+			x.Address, mail.Truncate(strings.Join(outside, ", "), maxNameListBytes))
 	}
 }
 
-// addConflict asks for consent to replace what an administrator or another source has set.
-func (d *directoryPlan) addConflict(kind ops.Object, name string, sources []string, has string) {
+// addConflict requires "force" to overwrite a setting made by sources, or by an
+// administrator if sources is empty. setting describes the existing value.
+func (d *directoryPlan) addConflict(kind ops.Object, name string, sources []string, setting string) {
 	who := "an administrator"
 	if len(sources) > 0 {
 		who = "the import from " + strings.Join(sources, ", ")
 	}
-	d.requireForce(kind, name, "%s %s: %s already assigned it %s", kind, name, who, has)
+	d.requireForce(kind, name, "%s %s: %s already assigned it %s", kind, name, who, setting)
 }
 
-// hasOtherCreator reports whether an administrator or another import has created a mailbox.
+// hasOtherCreator reports whether a mailbox with the given sources was created
+// by an administrator or by an import other than source.
 func hasOtherCreator(sources []directory.Source, source string) bool {
 	return len(sources) == 0 || slices.ContainsFunc(sources, func(s directory.Source) bool { return s.Name != source })
 }
 
-// isForeignAliasOrGroup reports whether an address is an alias or a group that the source has not added.
+// isForeignAliasOrGroup reports whether key is an alias or group that belongs,
+// at least in part, to someone other than source.
 func (d *directoryPlan) isForeignAliasOrGroup(key, source string) bool {
 	if g, ok := d.v.Group(key, directory.CurrentVersion); ok {
 		return !slices.Equal(g.Sources, []string{source})

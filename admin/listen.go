@@ -7,9 +7,12 @@ import (
 	"time"
 )
 
-// Listen opens a Unix socket for the API at path. The socket has no authentication, so mode decides who can
-// connect to it: 0600 allows only the current user, and 0660 also the socket's group. A process that crashes
-// leaves its socket behind, so Listen replaces a socket on which no process answers.
+// Listen creates a Unix socket for the API at path. Clients aren't
+// authenticated, so mode determines who can connect: 0600 allows only the
+// current user, and 0660 also allows the socket's group.
+//
+// Listen replaces a stale socket left by a crashed process. It returns an error
+// if another process is listening on path, or if path isn't a socket.
 func Listen(path string, mode os.FileMode) (net.Listener, error) {
 	if conn, err := net.DialTimeout("unix", path, time.Second); err == nil {
 		conn.Close()

@@ -17,23 +17,25 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Listeners are the HTTP listeners of a member. A listener may fail to open, for example
-// because its address is not available yet. The process runs without that listener, and Open tries again.
+// Listeners manages a member's HTTP listeners. Failing to open one, for example
+// because its address isn't available yet, isn't fatal. The process runs
+// without it, and the next call to Open tries again.
 type Listeners struct {
-	Go     func(func()) // starts background work; the process waits for it when it stops
+	Go     func(func()) // starts a goroutine that the process waits for at shutdown
 	Logger hclog.Logger
 
 	all []*listener
 }
 
 type listener struct {
-	name   string // administrators see it in faults
+	name   string // shown to administrators in error messages
 	listen func() (net.Listener, error)
 	server *http.Server
 	isOpen bool
 }
 
-// TrustedServer returns an HTTP server for clients that are authenticated, so it does not limit their connections.
+// TrustedServer returns an HTTP server for authenticated clients. Unlike
+// PublicServer, it doesn't limit the number of connections.
 func TrustedServer(h http.Handler, log hclog.Logger) *http.Server {
 	return &http.Server{
 		Handler:           h,
@@ -43,18 +45,20 @@ func TrustedServer(h http.Handler, log hclog.Logger) *http.Server {
 	}
 }
 
-// Add adds a listener, which Open opens. All listeners must be added before the first call of Open.
+// Add registers a listener without opening it. All listeners must be added
+// before the first call to Open.
 func (ls *Listeners) Add(name string, server *http.Server, listen func() (net.Listener, error)) {
 	ls.all = append(ls.all, &listener{name: name, listen: listen, server: server})
 }
 
-// AddSocket adds the socket for the command line, to which only this user can connect.
+// AddSocket adds the Unix socket for the command-line tool. Only the current
+// user can connect to it.
 func (ls *Listeners) AddSocket(path string, h http.Handler) {
 	server := TrustedServer(h, ls.Logger.Named("socket"))
 	ls.Add("the admin socket", server, func() (net.Listener, error) { return Listen(path, 0o600) })
 }
 
-// AddHealth adds the TCP listener for health and metrics, which needs no authentication.
+// AddHealth adds the unauthenticated TCP listener for health checks and metrics.
 func (ls *Listeners) AddHealth(addr string, h http.Handler) {
 	server := PublicServer(h, ls.Logger.Named("health"))
 	ls.Add("the HTTP listener", server, func() (net.Listener, error) {
@@ -66,24 +70,26 @@ func (ls *Listeners) AddHealth(addr string, h http.Handler) {
 	})
 }
 
-// AddMonitor adds the socket for monitoring, to which api.MonitorGroup can also connect. Those users are not
-// administrators, so the server has the same limits against slow and idle clients as one that strangers can reach.
+// AddMonitor adds the Unix socket for monitoring, which is also open to users
+// in api.MonitorGroup. They aren't administrators, so the socket has the same
+// protection against slow and idle clients as a public listener.
 func (ls *Listeners) AddMonitor(path string, h http.Handler) {
 	server := PublicServer(h, ls.Logger.Named("monitor"))
 	ls.Add("the monitoring socket", server, func() (net.Listener, error) { return listenForMonitors(path) })
 }
 
-// listenForMonitors opens a socket to which this user and api.MonitorGroup, if it exists, can connect.
+// listenForMonitors creates a socket that's accessible to the current user and
+// to api.MonitorGroup, if that group exists.
 func listenForMonitors(path string) (net.Listener, error) {
 	group, err := user.LookupGroup(api.MonitorGroup)
 	if err != nil {
-		return Listen(path, 0o600) // this host has no users for monitoring
+		return Listen(path, 0o600) // no monitoring group on this host
 	}
 	l, err := Listen(path, 0o660)
 	if err != nil {
 		return nil, err
 	}
-	gid, _ := strconv.Atoi(group.Gid) // always a number on Unix
+	gid, _ := strconv.Atoi(group.Gid) // always numeric on Unix
 	if err := os.Chown(path, os.Geteuid(), gid); err != nil {
 		l.Close()
 		return nil, fmt.Errorf("change socket group to %s: %w", group.Name, err)
@@ -91,8 +97,8 @@ func listenForMonitors(path string) (net.Listener, error) {
 	return l, nil
 }
 
-// Open opens and serves the listeners that are closed, and describes those that stay closed.
-// It must not be called concurrently.
+// Open opens and starts serving every listener that isn't open yet, and returns
+// a description of each failure. It must not be called concurrently.
 func (ls *Listeners) Open() (faults []string) {
 	for _, l := range ls.all {
 		if l.isOpen {
@@ -115,11 +121,12 @@ func (ls *Listeners) Open() (faults []string) {
 	return faults
 }
 
-// Close closes all listeners. The running requests of each listener get the given time to finish.
-func (ls *Listeners) Close(wait time.Duration) {
+// Close shuts down the listeners one at a time, in reverse order. For each, it
+// waits up to timeout for requests in progress and then aborts them.
+func (ls *Listeners) Close(timeout time.Duration) {
 	for _, l := range slices.Backward(ls.all) {
-		ctx, cancel := context.WithTimeout(context.Background(), wait)
-		_ = l.server.Shutdown(ctx) // after a timeout, Close ends the requests
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
+		_ = l.server.Shutdown(ctx) // if this times out, Close aborts the remaining requests
 		_ = l.server.Close()
 		cancel()
 	}

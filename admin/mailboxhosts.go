@@ -14,27 +14,33 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// hostPlan moves mailbox databases away from a mailbox server before its maintenance (ops.Vacate), and back
-// afterwards (ops.Return). To move a database means to activate its copy on another server. During the
-// maintenance, automatic failover to the copies on the host is suspended. These suspensions are marked as
-// Vacated, so that the return ends only them, and not a suspension that an administrator has set by hand.
-// ops.Resume ends the suspensions like ops.Return, but moves no database. reboot.go has the operations that a server asks for itself.
+// hostPlan plans maintenance of a mailbox server by acting on every database
+// copy on that host.
+//
+//   - ops.Vacate moves the active databases away by activating copies on other
+//     hosts, and suspends automatic failover to this one.
+//   - ops.Return lifts those suspensions and moves the databases back.
+//   - ops.Resume lifts the suspensions without moving anything.
+//
+// Suspensions made by ops.Vacate are marked as Vacated, so that we don't lift
+// one that an administrator set manually. See reboot.go for the operations that
+// a server requests on its own behalf.
 type hostPlan struct {
 	*plan
 	host   string
 	reason string
 }
 
-// planMailboxHost plans the operation in the path for all copies on a host.
-func planMailboxHost(base *plan, order api.HostOrder) error {
+// planMailboxHost plans the operation in the request path for every copy on a host.
+func planMailboxHost(base *plan, req api.HostRequest) error {
 	p := hostPlan{plan: base, host: base.r.PathValue("host")}
 	p.urgency = urgency{isShutdown: p.op == ops.Handover, isUnattended: p.op == ops.Handover || p.op == ops.Failback}
-	p.isForced = order.Force && !p.isUnattended
+	p.isForced = req.Force && !p.isUnattended
 	p.reason = "back to " + p.host
 	if p.op == ops.Vacate || p.op == ops.Handover {
 		p.reason = "away from " + strings.ToLower(p.host)
 	}
-	p.reason += mail.Prefix(": ", order.Reason)
+	p.reason += mail.Prefix(": ", req.Reason)
 
 	if p.op == ops.Handover {
 		if err := p.awaitStandby(); err != nil {
@@ -42,12 +48,12 @@ func planMailboxHost(base *plan, order api.HostOrder) error {
 		}
 	}
 
-	var others []string // hosts of the other copies, as a hint if the name is misspelled
+	var others []string // hosts of the other copies, to suggest if the name is misspelled
 	found := false
 	for d := range p.v.Databases() {
 		for _, c := range d.Copies {
 			if !isOnHost(c, p.host) {
-				if u, err := url.Parse(c.Addr); err == nil && u.Host != "" { // a Maildir has no host
+				if u, err := url.Parse(c.Addr); err == nil && u.Host != "" { // Maildir addresses have no host
 					others = append(others, u.Host)
 				}
 				continue
@@ -66,7 +72,7 @@ func planMailboxHost(base *plan, order api.HostOrder) error {
 	return nil
 }
 
-// planCopy plans the operation for one copy on the host.
+// planCopy plans p.op for one copy on the host.
 func (p *hostPlan) planCopy(d tables.Database, c api.Copy) {
 	switch p.op {
 	case ops.Vacate:
@@ -82,7 +88,7 @@ func (p *hostPlan) planCopy(d tables.Database, c api.Copy) {
 	}
 }
 
-// isOnHost reports whether a copy is on a host, which may be given with its port.
+// isOnHost reports whether c is on host, which may include a port.
 func isOnHost(c api.Copy, host string) bool {
 	u, err := url.Parse(c.Addr)
 	if err != nil || u.Host == "" {
@@ -91,9 +97,9 @@ func isOnHost(c api.Copy, host string) bool {
 	return strings.EqualFold(u.Hostname(), host) || strings.EqualFold(u.Host, host)
 }
 
-// vacate suspends the automatic activation of a copy on the host. If that copy is active, vacate
-// activates the best copy on another host. That copy must be usable, must not be suspended, and must have no lag,
-// which is a delay with which it follows the active copy on purpose.
+// vacate suspends automatic activation of c. If c is active, it also activates
+// the best copy on another host, skipping any that are unusable, suspended or
+// lagged (deliberately kept behind).
 func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
 	if c.Suspended == nil {
 		p.changeActivation(d, c, ops.Suspend, ops.SuspendActivation)
@@ -109,11 +115,11 @@ func (p *hostPlan) vacate(d tables.Database, c api.Copy) {
 			return
 		}
 	}
-	p.stay(d, fmt.Sprintf("remains on %s: no other copy is healthy and seeded; its mail will be queued while %[1]s is down", p.host))
+	p.skipMove(d, fmt.Sprintf("remains on %s: no other copy is healthy and seeded; its mail will be queued while %[1]s is down", p.host))
 }
 
-// resumeCopy allows the automatic activation of a copy again. For ops.Return, it also activates the
-// copy if the copy was active before.
+// resumeCopy lifts the suspension that vacate put on c. For ops.Return, it also
+// activates c if it was previously active or is the designated copy.
 func (p *hostPlan) resumeCopy(d tables.Database, c api.Copy) {
 	if c.Suspended != nil && c.Suspended.Vacated {
 		p.changeActivation(d, c, ops.Resume, ops.ResumeActivation)
@@ -125,28 +131,32 @@ func (p *hostPlan) resumeCopy(d tables.Database, c api.Copy) {
 	case p.isUsable(d, c):
 		p.activate(d, c)
 	default:
-		p.stay(d, fmt.Sprintf("remains on copy %s: copy %s is not yet healthy or not seeded; try again later", d.Active, c.Name))
+		p.skipMove(d, fmt.Sprintf("remains on copy %s: copy %s is not yet healthy or not seeded; try again later", d.Active, c.Name))
 	}
 }
 
-// isUsable reports whether a copy is good enough for an administrator who has not named it.
+// isUsable reports whether c is in good enough condition to activate without
+// the administrator having chosen it explicitly.
 func (p *hostPlan) isUsable(d tables.Database, c api.Copy) bool {
 	return failover.RateCopy(p.v.Tables, d, c, p.now).Grade() != failover.Unusable
 }
 
+// changeActivation plans to suspend or resume automatic activation of c. action
+// is shown to the administrator, and op is sent to the state machine.
 func (p *hostPlan) changeActivation(d tables.Database, c api.Copy, action, op ops.Op) {
 	p.addChange(newItem(ops.Copy, d.Name+"/"+c.Name, action), command.KindDatabase, command.DatabaseChange{
 		Op:     op,
 		Name:   d.Name,
 		Copies: []api.Copy{{Name: c.Name}},
-		By:     p.order.By,
+		By:     p.req.By,
 		Reason: p.reason,
 		Vacate: p.op == ops.Vacate,
 	})
 }
 
-// activate plans to make c the active copy. The mail that c may lack is then sent again from the Safety Net, which
-// keeps delivered mail for a limited time.
+// activate plans to make c the active copy. Any mail that c may be missing will
+// be resubmitted from the Safety Net, and activate warns if some of it is no
+// longer available there.
 func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 	missing := failover.MissingSince(p.v.Tables, d, c.Name, 0, p.now)
 	if missing.BeyondSafetyNet {
@@ -159,7 +169,7 @@ func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 		p.warnf("database %s: copy %s: %s", d.Name, c.Name, api.DescribeExceptions(x))
 	}
 
-	for _, warning := range listRatingWarnings(p.v, d, c, p.now) {
+	for _, warning := range ratingWarnings(p.v, d, c, p.now) {
 		p.warnf("database %s: %s", d.Name, warning)
 	}
 
@@ -171,14 +181,14 @@ func (p *hostPlan) activate(d tables.Database, c api.Copy) {
 		Copy:       c.Name,
 		From:       d.Active,
 		Activation: d.Activation,
-		By:         p.order.By,
+		By:         p.req.By,
 		Reason:     p.reason,
 		Vacate:     p.op == ops.Vacate,
 		IsHandover: p.op == ops.Handover,
 	})
 }
 
-// stay tells the administrator why a database is not moved.
-func (p *hostPlan) stay(d tables.Database, reason string) {
+// skipMove adds an item explaining why d isn't being moved.
+func (p *hostPlan) skipMove(d tables.Database, reason string) {
 	p.add(skipItem(api.ChangeItem{Kind: ops.Database, Name: d.Name}, reason))
 }

@@ -20,17 +20,21 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// This file answers the requests about the members: it lists, drains and removes them, moves the leadership, and
-// creates the tokens with which new hosts join. To drain a member means to hand its messages over to other members, so
-// that it can stop without delaying mail. A change that would lose mail, or stop the acceptance of mail, is refused
-// unless the administrator insists.
+// This file handles requests about cluster membership: listing, draining and
+// removing members, transferring leadership, and creating join tokens. Draining
+// a member hands its messages over to the others so that it can stop without
+// delaying mail.
+//
+// A change that would lose mail, or leave the cluster unable to accept it, is
+// rejected unless the administrator explicitly overrides the check.
 
 func listMembers(c *call) (iter.Seq[api.MemberInfo], error) {
 	return slices.Values(status.Members(c.v, c.Host.Reports(c.ctx))), nil
 }
 
-// findMember returns the member with a name or queue database ID.
-func findMember(v *tables.View, name string) (tables.Member, error) {
+// lookupMember returns the current member with the given name or queue database
+// ID, or a 404 error.
+func lookupMember(v *tables.View, name string) (tables.Member, error) {
 	for m := range v.Members() {
 		if m.Retired == 0 && (strings.EqualFold(m.Name, name) || m.ID.String() == name) {
 			return m, nil
@@ -39,26 +43,26 @@ func findMember(v *tables.View, name string) (tables.Member, error) {
 	return tables.Member{}, api.NotFoundf("member %q not found", name)
 }
 
-// planMember plans to drain a member, to end its draining, or to remove it. A former member can still be reported as stolen,
-// or be given up.
-func planMember(p *plan, order api.MemberOrder) error {
-	m, err := findMember(p.v, p.r.PathValue("name"))
+// planMember plans to drain, undrain or remove a member. Removal can also apply
+// to a former member; see planFormerRemoval.
+func planMember(p *plan, req api.MemberRequest) error {
+	m, err := lookupMember(p.v, p.r.PathValue("name"))
 	if err != nil && p.op == ops.Remove {
-		return planFormerRemoval(p, p.r.PathValue("name"), order, err)
+		return planFormerRemoval(p, p.r.PathValue("name"), req, err)
 	}
 	if err != nil {
 		return err
 	}
 
 	item := newItem(ops.Member, m.Name, p.op)
-	drain := command.Drain{Member: m.ID, Stop: p.op == ops.Undrain, By: order.By, Reason: order.Reason}
+	drain := command.Drain{Member: m.ID, Stop: p.op == ops.Undrain, By: req.By, Reason: req.Reason}
 	switch p.op {
 	case ops.Remove:
-		return planRemoval(p, m, order)
+		return planRemoval(p, m, req)
 	case ops.Drain:
 		if m.Draining {
 			item = skipItem(item, "already being drained")
-		} else if err := p.checkShadowServers(m); err != nil && !order.Now {
+		} else if err := p.checkShadowServers(m); err != nil && !req.Now {
 			return err
 		}
 		p.warnTooFewMembers(m)
@@ -72,57 +76,60 @@ func planMember(p *plan, order api.MemberOrder) error {
 	return nil
 }
 
-// planFormerRemoval plans to record the theft of a member that was already removed, replaced or lost, or to give up a
-// member that a recovery has shut out. It returns notFound if neither applies.
-func planFormerRemoval(p *plan, name string, order api.MemberOrder, notFound error) error {
-	for f := range p.v.Formers() {
+// planFormerRemoval plans the removal of a member that's no longer in the
+// cluster. It either records that the member was stolen, or stops waiting for a
+// member that was excluded by a recovery. It returns notFound, or a similar 404
+// error, if neither applies.
+func planFormerRemoval(p *plan, name string, req api.MemberRequest, notFound error) error {
+	for f := range p.v.FormerMembers() {
 		isNamed := strings.EqualFold(f.Name, name) || f.ID.String() == name
-		if !isNamed || !order.Stolen && !f.IsAwaited() {
+		if !isNamed || !req.Stolen && !f.IsAwaited() {
 			continue
 		}
 
 		warning := "mail stored only on " + f.Name + " will be treated as lost, and resubmit requests will stop waiting for it"
-		if order.Stolen {
+		if req.Stolen {
 			warning = theftWarning
-		} else if !p.hasConsent(order.Consent, f.Name) {
+		} else if !p.isConfirmed(req.Consent, f.Name) {
 			return api.Forbiddenf("%s. To accept the loss, use %s", warning, mail.ShellCommand("--confirm", f.Name))
 		}
 		p.warn(warning)
 
-		remove := command.MemberRemove{Member: f.ID, Now: !order.Stolen, Stolen: order.Stolen, By: order.By, Reason: order.Reason}
+		remove := command.MemberRemove{Member: f.ID, Now: !req.Stolen, Compromised: req.Stolen, By: req.By, Reason: req.Reason}
 		p.addChange(newItem(ops.Member, f.Name, ops.Remove), command.KindMemberRemove, remove)
 		return nil
 	}
 
-	if order.Stolen {
+	if req.Stolen {
 		return api.NotFoundf("no current or former member named %q", name)
 	}
 	return notFound
 }
 
-// findMovedMember makes this member look for another member at a new address. It needs no quorum, because
-// the old address may be the reason why there is none. If there is a leader, the address is also recorded in
-// the state.
-func findMovedMember(c *call, order api.MemberOrder) (change api.Change, err error) {
+// setMemberAddress tells this member to contact another member at a new
+// address. It works without a quorum, since the outdated address may be the
+// reason there isn't one. If there's a leader, the address is also saved in the
+// replicated state.
+func setMemberAddress(c *call, req api.MemberRequest) (change api.Change, err error) {
 	c.openView()
-	m, err := findMember(c.v, c.r.PathValue("name"))
+	m, err := lookupMember(c.v, c.r.PathValue("name"))
 	c.closeView()
 	if err != nil {
 		return change, err
 	}
 
-	item := api.ChangeItem{Kind: ops.Member, Name: m.Name, Action: ops.Set, From: m.Addr, To: order.Address}
-	change = api.Change{AsOf: c.asOf, DryRun: order.DryRun, Count: 1, Items: []api.ChangeItem{item}}
-	if order.DryRun {
+	item := api.ChangeItem{Kind: ops.Member, Name: m.Name, Action: ops.Set, From: m.Addr, To: req.Address}
+	change = api.Change{AsOf: c.asOf, DryRun: req.DryRun, Count: 1, Items: []api.ChangeItem{item}}
+	if req.DryRun {
 		return change, nil
 	}
 
-	if err := c.FindMember(c.ctx, m.ID, order.Address); err != nil {
-		return change, api.Conflictf("cannot reach %s at %s: %v", m.Name, order.Address, err)
+	if err := c.FindMember(c.ctx, m.ID, req.Address); err != nil {
+		return change, api.Conflictf("cannot reach %s at %s: %v", m.Name, req.Address, err)
 	}
 
-	if c.Host.Reports(c.ctx).Own().Leader != 0 { // the leader may still lack the new address
-		set := command.MemberSet{Member: m.ID, Addr: order.Address, By: order.By, Reason: order.Reason}
+	if c.Host.Reports(c.ctx).Own().Leader != 0 { // the leader may not know the new address yet
+		set := command.MemberSet{Member: m.ID, Addr: req.Address, By: req.By, Reason: req.Reason}
 		a, err := c.propose(command.KindMemberSet, set, item)
 		if err != nil {
 			return change, err
@@ -134,52 +141,53 @@ func findMovedMember(c *call, order api.MemberOrder) (change api.Change, err err
 	return change, nil
 }
 
-// planRemoval plans to remove a member. A member that is up is drained first, unless the order
-// says otherwise.
-func planRemoval(p *plan, m tables.Member, order api.MemberOrder) (err error) {
+// planRemoval plans the removal of a member. If the member is up, it's drained
+// first unless req.Now or req.Stolen is set.
+func planRemoval(p *plan, m tables.Member, req api.MemberRequest) (err error) {
 	p.warnTooFewMembers(m)
 
-	// A thief has the member's key, so its removal cannot wait for a drain.
-	if order.Stolen {
-		order.Now = true
+	// An attacker has the member's key, so we can't wait for it to drain.
+	if req.Stolen {
+		req.Now = true
 		p.warnf(theftWarning)
 	}
 
-	// Make sure that no mail leaves together with the member.
+	// Make sure that removing the member won't lose any mail.
 	switch {
-	case m.Up && order.Dead:
+	case m.Up && req.Dead:
 		err = api.Conflictf("%s may still be delivering mail; remove it without --dead to drain it, or if it has failed, "+
 			"try again after shadow-resubmit-time-span has elapsed", m.Name)
-	case order.Now:
-		// The administrator has waived these checks.
+	case req.Now:
+		// The administrator has chosen to skip these checks.
 	case m.Up:
-		// It will be drained first, so other members must be able to take its mail.
+		// The member will be drained, so the others must be able to take its mail.
 		err = p.checkShadowServers(m)
 	default:
-		// It is down, and may be the only member that has some messages.
-		err = planContentLoss(p, m, order)
+		// The member is down and may be the only holder of some messages.
+		err = planContentLoss(p, m, req)
 	}
 
 	if err == nil {
-		err = planSingleDisk(p, m, order)
+		err = checkRedundancy(p, m, req)
 	}
 	if err != nil {
 		return err
 	}
 
-	skipsDrain := order.Now || !m.Up // a member that is down cannot be drained
-	remove := command.MemberRemove{Member: m.ID, Now: skipsDrain, Stolen: order.Stolen, By: order.By, Reason: order.Reason}
+	skipDrain := req.Now || !m.Up // a member that's down can't be drained
+	remove := command.MemberRemove{Member: m.ID, Now: skipDrain, Compromised: req.Stolen, By: req.By, Reason: req.Reason}
 	p.addChange(newItem(ops.Member, m.Name, ops.Remove), command.KindMemberRemove, remove)
 	return nil
 }
 
-// lostPerEntry limits the number of messages in one log entry.
+// lostPerEntry is the maximum number of messages in one ContentLost command.
 const lostPerEntry = 1000
 
-// planContentLoss gives up the messages whose content only the dead member has, if the administrator consents.
-// Otherwise the remaining members would wait for that content forever. They would never count as complete, and
-// so no other member could be removed.
-func planContentLoss(p *plan, dead tables.Member, order api.MemberOrder) error {
+// planContentLoss plans to mark the content that only the dead member has as
+// lost, which requires confirmation. Without this step, the remaining members
+// would wait for that content forever and never count as complete, so no other
+// member could be removed.
+func planContentLoss(p *plan, dead tables.Member, req api.MemberRequest) error {
 	list, err := p.Contents.Unstored(p.ctx, dead.ID)
 	if err != nil {
 		return api.Problemf(http.StatusServiceUnavailable,
@@ -208,7 +216,7 @@ func planContentLoss(p *plan, dead tables.Member, order api.MemberOrder) error {
 		if len(ids) == lostPerEntry || i == len(list)-1 {
 			p.addStep(command.KindContentLost, command.ContentLost{
 				IDs:    ids,
-				By:     order.By,
+				By:     req.By,
 				Reason: "only " + dead.Name + " had the content",
 			})
 			ids = nil
@@ -218,7 +226,7 @@ func planContentLoss(p *plan, dead tables.Member, order api.MemberOrder) error {
 	text := fmt.Sprintf("only %s has the content of %s (%d bytes), including %s; "+
 		"without it they will remain queued and be neither delivered nor bounced",
 		dead.Name, english.Plural(len(list), "message", ""), bytes, list[0].ID)
-	if !p.hasConsent(order.Consent, dead.Name) {
+	if !p.isConfirmed(req.Consent, dead.Name) {
 		return api.Forbiddenf("%s. To list them, use --dry-run. To accept the loss, use %s",
 			text, mail.ShellCommand("--confirm", dead.Name))
 	}
@@ -226,23 +234,26 @@ func planContentLoss(p *plan, dead tables.Member, order api.MemberOrder) error {
 	return nil
 }
 
-// warnTooFewMembers warns if fewer members than min-voters would be in service once a member is gone.
+// warnTooFewMembers warns if fewer than min-voters members would be in service
+// without the removed one.
 func (p *plan) warnTooFewMembers(removed tables.Member) {
 	n := tables.Count(p.v.Settings().Members, func(m tables.Member) bool { return m.ID != removed.ID && m.InService() })
-	if least := p.v.Params().MinVoters; n < least {
+	if minVoters := p.v.Params().MinVoters; n < minVoters {
 		p.warnf("without %s only %s in service, fewer than min-voters (%d); another failure may stop the cluster",
-			removed.Name, english.Plural(n, "member is", "members are"), least)
+			removed.Name, english.Plural(n, "member is", "members are"), minVoters)
 	}
 }
 
-// checkShadowServers refuses to remove or drain a member if the remaining members could not accept mail.
-// Each message needs a shadow server: a second member that stores it, and delivers it if the first one fails.
+// checkShadowServers returns an error if the cluster couldn't accept mail after
+// draining or removing a member. If shadow redundancy is mandatory, at least
+// two members must remain able to store mail, since each message needs a shadow
+// server to deliver it if its primary fails.
 func (c *call) checkShadowServers(removed tables.Member) error {
 	reports := c.Host.Reports(c.ctx)
-	leader, _ := reports.OfLeader()
+	leader, _ := reports.Leader()
 	n := tables.Count(status.Members(c.v, reports), func(m api.MemberInfo) bool {
-		report, hasReplied := reports.ByMember[m.ID]
-		hasJustFailed := !hasReplied && leader.Unreachable[m.ID] > 0
+		report, responded := reports.ByMember[m.ID]
+		hasJustFailed := !responded && leader.Unreachable[m.ID] > 0
 		isReliable := m.State == api.MemberUp && !hasJustFailed && !report.RolledBack
 		return m.ID != removed.ID && isReliable && m.CanStore()
 	})
@@ -255,90 +266,93 @@ func (c *call) checkShadowServers(removed tables.Member) error {
 		removed.Name, mail.ShellCommand("mailraft boundary drain", removed.Name, "--now"))
 }
 
-// transferLeader makes the named member, or any member that can lead, the Raft leader.
-func transferLeader(c *call, order api.LeaderOrder) (l api.Leader, err error) {
+// transferLeader transfers Raft leadership to the member named in req, or to
+// any eligible member if none is named.
+func transferLeader(c *call, req api.LeaderRequest) (l api.Leader, err error) {
 	c.openView()
 	names := view.NamesOf(c.v)
 	before, _ := c.v.Boundary()
 	var to tables.Member
-	if order.Member != "" {
-		to, err = findMember(c.v, order.Member)
+	if req.Member != "" {
+		to, err = lookupMember(c.v, req.Member)
 	}
 	c.closeView()
 
-	l = api.Leader{Member: to.Name, DryRun: order.DryRun}
-	if err != nil || order.DryRun {
+	l = api.Leader{Member: to.Name, DryRun: req.DryRun}
+	if err != nil || req.DryRun {
 		return l, err
 	}
 
 	id, err := c.Boundary.TransferLeader(c.ctx, to.ID)
 	if err != nil {
-		c.Logger.Warn("leadership transfer failed", "to", to.Name, "by", order.By, "error", err)
-		return l, withoutQuorum(err, "leadership transfer timed out")
+		c.Logger.Warn("leadership transfer failed", "to", to.Name, "by", req.By, "error", err)
+		return l, mapQuorumError(err, "leadership transfer timed out")
 	}
 	l.Member = names.Name(id)
 	if id == before.Leader {
-		return l, nil // it led already
+		return l, nil // already the leader
 	}
 
 	item := newItem(ops.Member, l.Member, ops.Lead)
-	// A Tick changes nothing. It only carries the record for the events of the boundary.
-	done, err := c.propose(command.KindTick, command.Tick{}, item)
+	// Record the transfer in the cluster's events, using a Tick as a no-op command.
+	result, err := c.propose(command.KindTick, command.Tick{}, item)
 	if err != nil {
 		c.Logger.Warn("cannot record leadership transfer event", "error", err)
 	}
-	c.logChanges(done.Index, item)
+	c.logChanges(result.Index, item)
 	return l, nil
 }
 
-func testAlert(c *call, order api.Order) (api.AlertTest, error) {
-	t, err := c.TestAlert(c.ctx, order.DryRun)
+func testAlert(c *call, req api.ChangeRequest) (api.AlertTest, error) {
+	t, err := c.TestAlert(c.ctx, req.DryRun)
 	if err != nil {
 		return t, api.Conflictf("%v", err)
 	}
 	return t, nil
 }
 
-// tokenRoles are the roles for which a token can be created.
+// tokenRoles lists the roles that a join token can grant.
 var tokenRoles = append([]tables.Role{tables.RoleMember}, tables.ClientRoles...)
 
-const tokenLifeMax = 7 * 24 * time.Hour
+const maxTokenLifetime = 7 * 24 * time.Hour
 
-// createToken returns a secret with which a new host can get its certificate.
-func createToken(c *call, order api.TokenOrder) (t api.Token, err error) {
+// createToken creates a join token, a secret that a new host exchanges for a
+// certificate. By default, the token is for a member, can be used once, and
+// expires after an hour.
+func createToken(c *call, req api.TokenRequest) (t api.Token, err error) {
 	t = api.Token{
-		Role:     cmp.Or(order.Role, tables.RoleMember),
-		Uses:     cmp.Or(order.Uses, 1),
-		Lifetime: cmp.Or(order.Lifetime, mail.Duration(time.Hour.Milliseconds())),
+		Role:     cmp.Or(req.Role, tables.RoleMember),
+		Uses:     cmp.Or(req.Uses, 1),
+		Lifetime: cmp.Or(req.Lifetime, mail.Duration(time.Hour.Milliseconds())),
 	}
 	switch {
 	case !slices.Contains(tokenRoles, t.Role):
 		return t, api.BadRequestf("role: %q is not one of %s", t.Role, ops.List(tokenRoles))
-	case order.Replace != "" && t.Uses != 1:
+	case req.Replace != "" && t.Uses != 1:
 		return t, api.BadRequestf("uses: a token that replaces a member can be used only once")
 	case t.Uses < 1 || t.Uses > 100:
 		return t, api.BadRequestf("uses: %d is not between 1 and 100", t.Uses)
-	case t.Lifetime.Std() < time.Minute || t.Lifetime.Std() > tokenLifeMax:
+	case t.Lifetime.Std() < time.Minute || t.Lifetime.Std() > maxTokenLifetime:
 		return t, api.BadRequestf("life: %s is not between 1m and 7d", mail.FormatDuration(t.Lifetime.Std()))
 	}
 
 	c.openView()
-	if err := c.checkShard(order, t.Role); err != nil {
+	if err := c.checkShard(req, t.Role); err != nil {
 		return t, err
 	}
-	if err := c.checkReplacement(order, &t); err != nil || order.DryRun {
+	if err := c.checkReplacement(req, &t); err != nil || req.DryRun {
 		return t, err
 	}
 	self, _ := c.v.Member(c.Self)
 	c.closeView()
 
-	order.Role, order.Uses, order.Lifetime = t.Role, t.Uses, t.Lifetime
-	if t.Token, err = c.Boundary.NewToken(c.ctx, order); err != nil {
-		return t, withoutQuorum(err, "no token was created")
+	req.Role, req.Uses, req.Lifetime = t.Role, t.Uses, t.Lifetime
+	if t.Token, err = c.Boundary.NewToken(c.ctx, req); err != nil {
+		return t, mapQuorumError(err, "no token was created")
 	}
 	t.Address = self.Addr
 
-	const noIndex = 0 // NewToken does not tell its log entry
+	const noIndex = 0 // NewToken doesn't return its log index
 	limits := fmt.Sprintf("uses=%d life=%s", t.Uses, mail.FormatDuration(t.Lifetime.Std()))
 	c.logChanges(noIndex, api.ChangeItem{
 		Kind:   ops.Token,
@@ -349,28 +363,31 @@ func createToken(c *call, order api.TokenOrder) (t api.Token, err error) {
 	return t, nil
 }
 
-// checkShard refuses an order for a token unless it is clear which mail the new member will store. A member stays in
-// its shard for life, so a wrong guess could be corrected only by removing the member.
-func (c *call) checkShard(order api.TokenOrder, role tables.Role) error {
-	isNewMember := role == tables.RoleMember && order.Replace == ""
-	isChosen := order.Shard != 0 || order.Witness
+// checkShard validates the shard and witness options of a token request. If the
+// cluster has multiple shards, the administrator must choose one for a new
+// member. We don't guess, because the only way to change a member's shard is to
+// remove it.
+func (c *call) checkShard(req api.TokenRequest, role tables.Role) error {
+	isNewMember := role == tables.RoleMember && req.Replace == ""
+	isChosen := req.Shard != 0 || req.Witness
 	shards := c.v.Settings().Shards()
 	hasOtherShard := slices.ContainsFunc(shards, func(shard tables.Shard) bool { return shard != tables.FirstShard })
 	switch {
 	case isChosen && !isNewMember:
 		return api.BadRequestf("shard and witness only apply to new members; a replacement inherits them from the member it replaces")
-	case order.Shard != 0 && order.Witness:
+	case req.Shard != 0 && req.Witness:
 		return api.BadRequestf("shard: a witness cannot belong to a shard")
-	case order.Shard < 0 || order.Shard > tables.ShardsMax:
-		return api.BadRequestf("shard: %d is not between 1 and %d", order.Shard, tables.ShardsMax)
+	case req.Shard < 0 || req.Shard > tables.MaxShards:
+		return api.BadRequestf("shard: %d is not between 1 and %d", req.Shard, tables.MaxShards)
 	case isNewMember && !isChosen && hasOtherShard:
 		return api.BadRequestf("this cluster is sharded; choose a shard with --shard, or use --witness")
 	}
 	return nil
 }
 
-// compareStates checks that the replicated state is the same on all members, by comparing its hashes.
-func compareStates(c *call, _ api.Order) (api.Hashes, error) {
+// compareStates checks that all members have the same replicated state by
+// comparing hashes.
+func compareStates(c *call, _ api.ChangeRequest) (api.Hashes, error) {
 	list, err := c.Boundary.StateHash(c.ctx)
 	slices.SortFunc(list, func(a, b api.MemberHash) int { return cmp.Compare(a.Member, b.Member) })
 	h := api.Hashes{Equal: len(list) > 0, Items: list}
@@ -378,22 +395,24 @@ func compareStates(c *call, _ api.Order) (api.Hashes, error) {
 		agrees := m.Error == "" && m.Hash == list[0].Hash && m.Index == list[0].Index
 		h.Equal = h.Equal && agrees
 	}
-	return h, withoutQuorum(err, "cannot compare member states")
+	return h, mapQuorumError(err, "cannot compare member states")
 }
 
-// planConfirmation ends the warning that mail may be missing because the members continued with older disks.
-func planConfirmation(p *plan, order api.Order) error {
+// planRollbackConfirmation plans to clear the warning that mail may be missing
+// because members were rolled back to older disks.
+func planRollbackConfirmation(p *plan, req api.ChangeRequest) error {
 	b, _ := p.v.Boundary()
 	if b.Rollback == nil || b.Rollback.Confirmed != 0 {
 		return api.Conflictf("nothing to confirm: no mail is reported as missing")
 	}
 	p.addChange(newItem(ops.Boundary, b.Name, ops.ConfirmLoss),
-		command.KindRollback, command.Rollback{By: order.By, Reason: order.Reason})
+		command.KindRollback, command.Rollback{By: req.By, Reason: req.Reason})
 	return nil
 }
 
-// planTimeConfirmation lets the common time follow clocks that have jumped ahead.
-func planTimeConfirmation(p *plan, _ api.Order) error {
+// planTimeConfirmation plans to confirm a forward jump in the members' clocks,
+// allowing cluster time to catch up with them.
+func planTimeConfirmation(p *plan, _ api.ChangeRequest) error {
 	b, _ := p.v.Boundary()
 	if b.FollowJumpAt == 0 {
 		return api.Conflictf("nothing to confirm: the clocks have not jumped ahead")
@@ -402,16 +421,17 @@ func planTimeConfirmation(p *plan, _ api.Order) error {
 	return nil
 }
 
-// planUpgradeFinish ends the wait for a newer format. It refuses while a member does not answer, because the leader
-// begins the format only when all members report that they know it.
-func planUpgradeFinish(p *plan, _ api.Order) error {
+// planUpgradeFinish plans to enable the newer log entry format now instead of
+// at its scheduled time. It fails if any member isn't responding, because the
+// format is only safe to enable once every member reports that it supports it.
+func planUpgradeFinish(p *plan, _ api.ChangeRequest) error {
 	b, _ := p.v.Boundary()
 	if b.NextFormat == 0 {
 		return api.Conflictf("no newer format is supported by all members; see \"mailraft boundary members\"")
 	}
 	reports := p.Host.Reports(p.ctx)
 	for m := range p.v.Members() {
-		if _, replied := reports.ByMember[m.ID]; !replied && m.Retired == 0 {
+		if _, responded := reports.ByMember[m.ID]; !responded && m.Retired == 0 {
 			return api.Conflictf("%s is not responding and may come back running the old version; start or remove it first", m.Name)
 		}
 	}

@@ -14,17 +14,17 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Removing a dead member may lose mail, which requires the consent of the administrator.
-func TestRemovingDeadMemberNeedsConsent(t *testing.T) {
+// Removing a dead member can lose mail, so the administrator has to confirm it.
+func TestRemovingDeadMemberNeedsConfirmation(t *testing.T) {
 	b := admintest.New(t)
 	var ids []mail.ID
 	for n := range byte(3) {
 		id := b.Accept(n+1, "a@client.test", 100, "bob@example.test")
 		ids = append(ids, id)
-		b.LastContents = append(b.LastContents, api.Unstored{ID: id, Size: 100, Sender: "a@client.test", Active: true})
+		b.UnstoredMessages = append(b.UnstoredMessages, api.Unstored{ID: id, Size: 100, Sender: "a@client.test", Active: true})
 	}
 	c := newClient(t, b)
-	remove := func(o api.MemberOrder) (ch api.Change, err error) {
+	remove := func(o api.MemberRequest) (ch api.Change, err error) {
 		o.Dead = true
 		err = c.Post(t.Context(), "/v1/members/m3/remove", nil, o, &ch)
 		return ch, err
@@ -42,21 +42,21 @@ func TestRemovingDeadMemberNeedsConsent(t *testing.T) {
 		}
 		return n
 	}
-	if _, err := remove(api.MemberOrder{Consent: "m3"}); status(err) != http.StatusConflict || !strings.Contains(err.Error(), "m3 may still be delivering mail") {
+	if _, err := remove(api.MemberRequest{Consent: "m3"}); status(err) != http.StatusConflict || !strings.Contains(err.Error(), "m3 may still be delivering mail") {
 		t.Errorf("member that is up: %v", err)
 	}
 	b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M3, Term: 1})
 	b.Must(command.KindTakeover, command.MemberChange{Member: admintest.M3, Rows: 10})
 	var ch api.Change
-	if err := c.Post(t.Context(), "/v1/members/m3/remove", nil, api.MemberOrder{}, &ch); status(err) != http.StatusForbidden {
+	if err := c.Post(t.Context(), "/v1/members/m3/remove", nil, api.MemberRequest{}, &ch); status(err) != http.StatusForbidden {
 		t.Errorf("member that is down, without dead: %v", err)
 	}
 	for _, consent := range []string{"", "m2"} {
-		if _, err := remove(api.MemberOrder{Consent: consent}); status(err) != http.StatusForbidden || !strings.Contains(err.Error(), "3 messages (300 bytes)") || !strings.Contains(err.Error(), "--confirm m3") {
+		if _, err := remove(api.MemberRequest{Consent: consent}); status(err) != http.StatusForbidden || !strings.Contains(err.Error(), "3 messages (300 bytes)") || !strings.Contains(err.Error(), "--confirm m3") {
 			t.Errorf("consent %q: %v", consent, err)
 		}
 	}
-	ch, err := remove(api.MemberOrder{Order: api.Order{DryRun: true}})
+	ch, err := remove(api.MemberRequest{ChangeRequest: api.ChangeRequest{DryRun: true}})
 	if err != nil || ch.Count != 4 || len(ch.Warnings) == 0 || lost() != 0 {
 		t.Errorf("dry run: %v, %+v", err, ch)
 	}
@@ -67,21 +67,22 @@ func TestRemovingDeadMemberNeedsConsent(t *testing.T) {
 			t.Errorf("%s is not listed", id)
 		}
 	}
-	if ch, err = remove(api.MemberOrder{Consent: "M3"}); err != nil || ch.Count != 4 || lost() != 3 {
+	if ch, err = remove(api.MemberRequest{Consent: "M3"}); err != nil || ch.Count != 4 || lost() != 3 {
 		t.Errorf("with consent: %v, %+v, %d given up", err, ch, lost())
 	}
 	v := b.View()
 	defer v.Close()
-	if f, ok := v.Former(admintest.M3); !ok || f.Cause != tables.CauseRemoved {
+	if f, ok := v.FormerMember(admintest.M3); !ok || f.Cause != tables.CauseRemoved {
 		t.Errorf("former: %+v", f)
 	}
 }
 
-// With one of three members down, a change to another one must not stop all mail or the boundary.
-func TestChangesThatStopTheBoundaryAreRefused(t *testing.T) {
+// While one of three members is down, a change to another mustn't stop mail
+// flow or the cluster.
+func TestChangesThatStopTheBoundaryAreRejected(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
-	do := func(op string, o api.MemberOrder) string {
+	do := func(op string, o api.MemberRequest) string {
 		o.DryRun = true
 		var ch api.Change
 		if err := c.Post(t.Context(), "/v1/members/m2/"+op, nil, o, &ch); err != nil {
@@ -91,37 +92,38 @@ func TestChangesThatStopTheBoundaryAreRefused(t *testing.T) {
 	}
 	for _, o := range []struct {
 		op string
-		api.MemberOrder
-	}{{"drain", api.MemberOrder{}}, {"remove", api.MemberOrder{}}} {
-		if err := do(o.op, o.MemberOrder); err != "" {
+		api.MemberRequest
+	}{{"drain", api.MemberRequest{}}, {"remove", api.MemberRequest{}}} {
+		if err := do(o.op, o.MemberRequest); err != "" {
 			t.Errorf("%s while all are up: %s", o.op, err)
 		}
 	}
 	b.Must(command.KindMemberDown, command.MemberChange{Member: admintest.M3, Term: 1})
 	for _, o := range []struct {
 		op, want string
-		api.MemberOrder
+		api.MemberRequest
 	}{
-		{"drain", "all mail would be deferred with 451", api.MemberOrder{}},
-		{"remove", "all mail would be deferred with 451", api.MemberOrder{}},
-		{"drain", "", api.MemberOrder{Now: true}},
+		{"drain", "all mail would be deferred with 451", api.MemberRequest{}},
+		{"remove", "all mail would be deferred with 451", api.MemberRequest{}},
+		{"drain", "", api.MemberRequest{Now: true}},
 	} {
-		if err := do(o.op, o.MemberOrder); (err == "") != (o.want == "") || !strings.Contains(err, o.want) {
-			t.Errorf("%s %+v with m3 down: %q, want %q", o.op, o.MemberOrder, err, o.want)
+		if err := do(o.op, o.MemberRequest); (err == "") != (o.want == "") || !strings.Contains(err, o.want) {
+			t.Errorf("%s %+v with m3 down: %q, want %q", o.op, o.MemberRequest, err, o.want)
 		}
 	}
 }
 
-// A thief can remove the stolen member or client first, and an operator may notice a theft only after a removal.
-func TestTheftCountsAfterRemoval(t *testing.T) {
+// An attacker can remove the stolen member or client first, and an operator may
+// not notice the theft until after the removal.
+func TestTheftCanBeReportedAfterRemoval(t *testing.T) {
 	for path, wantStolen := range map[string]string{"/v1/members/m3/remove": "m3", "/v1/clients/gone/remove": ""} {
 		b := admintest.New(t)
 		b.Must(command.KindMemberRemove, command.MemberRemove{Member: admintest.M3, Now: true})
 		c := newClient(t, b)
-		if err := c.Post(t.Context(), path, nil, api.Order{}, new(api.Change)); err == nil {
+		if err := c.Post(t.Context(), path, nil, api.ChangeRequest{}, new(api.Change)); err == nil {
 			t.Errorf("%s succeeds without a theft", path)
 		}
-		if err := c.Post(t.Context(), path, nil, api.PeerOrder{Stolen: true}, new(api.Change)); err != nil {
+		if err := c.Post(t.Context(), path, nil, api.ClientRequest{Stolen: true}, new(api.Change)); err != nil {
 			t.Fatalf("%s: %v", path, err)
 		}
 		v := b.View()

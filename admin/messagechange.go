@@ -16,60 +16,63 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// This file plans what an administrator does to queued messages: retry, suspend, resume, bounce, redirect and
-// remove. Some of these cannot be undone, so the plan never affects mail that the administrator has not
-// selected, and it says why it skips a message.
+// This file plans changes to queued messages: retry, suspend, resume, bounce,
+// redirect and remove. Some of these are irreversible, so a plan must never
+// touch mail that the administrator didn't select.
 //
-// A selected message is left unchanged for one of two reasons:
+// A selected message is skipped in two cases:
+//   - The operation would have no effect (explainSkip). We report this only if
+//     the message was selected by ID.
+//   - The operation would affect more recipients than the administrator
+//     intended (explainTooBroad). We always report this.
 //
-//  1. The operation would have no effect on it (explainSkip). This is reported only if the message was named by ID.
-//  2. The operation would affect more recipients than were asked for (explainRefusal). This is always reported.
-//
-// A message with a Suspension is not delivered until it is resumed. An administrator or a mail filter has suspended it, or
-// it is poison, which means that it has caused internal errors.
+// A suspended message isn't delivered until it's resumed. It may have been
+// suspended by an administrator, by a mail filter, or as a poison message (one
+// that has caused internal errors).
 
-// wholeMessageVerbs are the operations that affect all pending recipients of a message, including
-// those that the filter does not select. Redirect affects only the selected recipients.
-var wholeMessageVerbs = []ops.Op{ops.Delete, ops.Bounce}
+// wholeMessageOps are the operations that apply to all of a message's pending
+// recipients, even those that don't match the filter. Redirect, by contrast,
+// only applies to matching recipients.
+var wholeMessageOps = []ops.Op{ops.Delete, ops.Bounce}
 
-// idsPerEntry limits the number of messages that one log entry changes.
+// idsPerEntry is the maximum number of messages changed by one log entry.
 const idsPerEntry = 500
 
-// planMessages plans an operation on the selected messages. It skips messages that the operation
-// would not change, and those for which it would affect more recipients than the operator has asked for.
-func planMessages(p *plan, order api.MessageOrder) error {
+// planMessages plans p.op for the selected messages, batching them into as few
+// commands as possible.
+func planMessages(p *plan, req api.MessageRequest) error {
 	op := p.op
-	selection, err := p.selectForChange(order)
+	selection, err := p.selectForChange(req)
 	if err != nil {
 		return err
 	}
 	selection.Subaddresses = op == ops.Retry
-	if order.Text != "" && op != ops.Bounce {
+	if req.Text != "" && op != ops.Bounce {
 		return api.BadRequestf("only bounce accepts an explanation for the sender")
 	}
 
 	change := command.MessageChange{
 		Op:       op,
-		Reason:   tables.Short(order.Reason),
-		By:       order.By,
-		Database: order.Database,
-		To:       order.To,
-		Text:     order.Text,
+		Reason:   tables.Sanitize(req.Reason),
+		By:       req.By,
+		Database: req.Database,
+		To:       req.To,
+		Text:     req.Text,
 	}
 	if op == ops.Remove {
-		change.Op = ops.Delete // its name in log entries
+		change.Op = ops.Delete // log entries call this operation Delete
 	}
 	to, err := resolveRedirect(p.v, &change)
 	if err != nil {
 		return err
 	}
 
-	limit, _ := api.ParseLimit(p.query) // selectForChange has checked it
+	limit, _ := api.ParseLimit(p.query) // already validated by selectForChange
 	p.skipUnselected(selection)
 
-	waiting := map[mail.QueueKey]bool{} // queues of the messages that are to be delivered now
+	queues := map[mail.QueueKey]bool{} // queues that hold retried or resumed messages
 	changed := 0
-	recipients := 0 // of the messages in change.IDs
+	recipients := 0 // total for the messages in change.IDs
 	for m := range selection.Messages() {
 		if changed == limit {
 			break
@@ -77,30 +80,31 @@ func planMessages(p *plan, order api.MessageOrder) error {
 
 		item := api.ChangeItem{Kind: ops.Message, Name: m.ID.String(), Action: op, To: formatRedirect(to)}
 		var redirected []string
-		hasOthers := false // a redirect must leave some recipients of the message alone
+		hasOthers := false // set if a redirect covers only some of the recipients
 		if change.Op == ops.Redirect {
-			redirected, hasOthers = findRedirectable(selection.Within(m), m, to)
+			redirected, hasOthers = redirectableRecipients(selection.ForRecipientsOf(m), m, to)
 		}
 
 		if reason := explainSkip(m, &change, redirected); reason != "" {
-			if len(selection.IDs) > 0 { // without IDs, messages that need no change are not worth an item
+			if len(selection.IDs) > 0 { // don't list every no-op that a filter matches
 				p.add(skipItem(item, reason))
 			}
 			continue
 		}
-		if refusal := explainRefusal(selection, m, &change, redirected, order.All); refusal != "" {
-			p.add(skipItem(item, refusal))
+		if reason := explainTooBroad(selection, m, &change, redirected, req.All); reason != "" {
+			p.add(skipItem(item, reason))
 			continue
 		}
 
 		if hasOthers {
-			p.addMessages(&change, nil) // this message gets a command of its own, which names the recipients
+			p.flushBatch(&change, nil) // flush the batch; a partial redirect needs its own command
 		}
 
 		changed++
 		p.add(item)
 
-		// Collect the messages in one command, until it is as large as a log entry may be.
+		// Add the message to the current batch, and flush the batch once it
+		// reaches the limits for a log entry.
 		if len(change.IDs) == 0 {
 			recipients = 0
 		}
@@ -108,24 +112,24 @@ func planMessages(p *plan, order api.MessageOrder) error {
 		change.IDs = append(change.IDs, m.ID)
 		switch {
 		case hasOthers:
-			p.addMessages(&change, redirected)
+			p.flushBatch(&change, redirected)
 		case len(change.IDs) == idsPerEntry || recipients >= mail.RecipientsPerEntry:
-			p.addMessages(&change, nil)
+			p.flushBatch(&change, nil)
 		}
 
 		if op == ops.Retry || op == ops.Resume {
-			addQueues(waiting, m)
+			addQueues(queues, m)
 		}
 	}
-	p.addMessages(&change, nil)
+	p.flushBatch(&change, nil)
 
-	p.warnSuspended(slices.Sorted(maps.Keys(waiting))...)
+	p.warnSuspended(slices.Sorted(maps.Keys(queues))...)
 	return nil
 }
 
-// addMessages adds a command that changes the messages in c.IDs, unless there are none, and empties c.IDs.
-// If recipients are given, the command changes only these recipients.
-func (p *plan) addMessages(c *command.MessageChange, recipients []string) {
+// flushBatch adds a step for the messages in c.IDs, if any, and resets c.IDs.
+// If recipients is non-empty, the step applies only to those recipients.
+func (p *plan) flushBatch(c *command.MessageChange, recipients []string) {
 	if len(c.IDs) == 0 {
 		return
 	}
@@ -135,32 +139,33 @@ func (p *plan) addMessages(c *command.MessageChange, recipients []string) {
 	c.IDs = nil
 }
 
-// selectForChange returns the messages that an order selects by IDs, by the filter in the query, or by
-// All. In a redirect to an address (order.To), All has another meaning: all recipients of the selected messages.
-func (c *call) selectForChange(order api.MessageOrder) (*view.Selection, error) {
+// selectForChange returns the messages selected by req.IDs, the query's filter,
+// or req.All. When redirecting to an address (req.To), All instead means all
+// recipients of the selected messages, so IDs or a filter are still required.
+func (c *call) selectForChange(req api.MessageRequest) (*view.Selection, error) {
 	filter, err := api.ParseFilter(c.query)
 	if err != nil {
 		return nil, err
 	}
-	if filter.Address != "" || filter.Words != "" { // a change for one recipient must not affect the others unnoticed
+	if filter.Address != "" || filter.Words != "" { // too vague; could silently affect other recipients
 		return nil, api.BadRequestf("this filter is ambiguous when changing messages; use --sender, --recipient or --subject")
 	}
 
-	filter.IDs = append(filter.IDs, order.IDs...)
+	filter.IDs = append(filter.IDs, req.IDs...)
 	selected := filter.Given || len(filter.IDs) > 0
-	if order.To != "" && !selected {
+	if req.To != "" && !selected {
 		return nil, api.BadRequestf(
 			"nothing selected; specify IDs or a filter (with --to, --all only means all recipients of the selected messages)")
 	}
-	if err := checkSelection(selected, order.All && order.To == ""); err != nil {
+	if err := checkSelection(selected, req.All && req.To == ""); err != nil {
 		return nil, err
 	}
 
 	return view.NewSelection(c.v, filter)
 }
 
-// skipUnselected adds an item for each message that the selection names by its ID, but excludes by
-// another condition, such as a recipient that the message does not have.
+// skipUnselected reports each message that was listed by ID but fails another
+// of the selection's conditions, such as its recipient filter.
 func (p *plan) skipUnselected(s *view.Selection) {
 	for _, id := range s.IDs {
 		if m, ok := p.v.Message(id); ok && !s.Match(m) {
@@ -170,7 +175,7 @@ func (p *plan) skipUnselected(s *view.Selection) {
 	}
 }
 
-// addQueues adds the queues in which a message waits.
+// addQueues adds the queues of m's pending recipients to the set.
 func addQueues(queues map[mail.QueueKey]bool, m *tables.Message) {
 	for i := range m.Recipients {
 		if r := &m.Recipients[i]; r.State == tables.Pending {
@@ -179,8 +184,9 @@ func addQueues(queues map[mail.QueueKey]bool, m *tables.Message) {
 	}
 }
 
-// resolveRedirect returns the new destination for the operation "redirect", and a zero value for
-// other operations. It corrects the case of the database name in c.
+// resolveRedirect validates a redirect and returns its destination, normalizing
+// the case of c.Database. For other operations, it returns the zero value, or
+// an error if c specifies a destination.
 func resolveRedirect(v *tables.View, c *command.MessageChange) (to directory.Resolved, err error) {
 	switch {
 	case c.Op != ops.Redirect && c.Database+c.To != "":
@@ -190,9 +196,9 @@ func resolveRedirect(v *tables.View, c *command.MessageChange) (to directory.Res
 	case (c.Database == "") == (c.To == ""):
 		return to, api.BadRequestf("redirect requires either a database or an address")
 	}
-	to, refused := queue.Redirection(v.Tables, *c)
-	if refused != nil {
-		return to, problemFromReply(refused)
+	to, rejection := queue.RedirectTarget(v.Tables, *c)
+	if rejection != nil {
+		return to, problemFromReply(rejection)
 	}
 	if c.Database != "" {
 		c.Database = to.Database
@@ -200,9 +206,10 @@ func resolveRedirect(v *tables.View, c *command.MessageChange) (to directory.Res
 	return to, nil
 }
 
-// findRedirectable returns the addresses of the selected recipients that can be redirected. hasOthers
-// reports whether more recipients could be redirected, but are not selected.
-func findRedirectable(s *view.Selection, m *tables.Message, to directory.Resolved) (selected []string, hasOthers bool) {
+// redirectableRecipients returns the addresses of m's selected recipients that
+// can be redirected. hasOthers reports whether m also has redirectable
+// recipients that weren't selected.
+func redirectableRecipients(s *view.Selection, m *tables.Message, to directory.Resolved) (selected []string, hasOthers bool) {
 	for i := range m.Recipients {
 		switch r := &m.Recipients[i]; {
 		case !queue.Redirectable(r, to):
@@ -215,23 +222,23 @@ func findRedirectable(s *view.Selection, m *tables.Message, to directory.Resolve
 	return selected, hasOthers
 }
 
-// explainRefusal returns the reason why a change would affect more recipients than the operator has
-// asked for. It is empty if the message may be changed.
-func explainRefusal(s *view.Selection, m *tables.Message, c *command.MessageChange, redirected []string, all bool) string {
-	mergesRecipients := c.To != "" && len(redirected) > 1 // one address would get the mail of several people
+// explainTooBroad returns a reason to skip m if the change would affect more
+// recipients than the administrator intended, or "" if it's safe.
+func explainTooBroad(s *view.Selection, m *tables.Message, c *command.MessageChange, redirected []string, all bool) string {
+	mergesRecipients := c.To != "" && len(redirected) > 1 // one address would receive several people's mail
 	switch {
-	case len(s.IDs) == 0 && slices.Contains(wholeMessageVerbs, c.Op) && s.HasOtherRecipients(m):
+	case len(s.IDs) == 0 && slices.Contains(wholeMessageOps, c.Op) && s.HasOtherRecipients(m):
 		return "the filter does not match all pending recipients; specify the queue ID to change the message anyway"
 	case mergesRecipients && s.Recipient == "" && !all:
 		return fmt.Sprintf(
 			"%d recipients are pending; add --recipient ADDRESS for one of them, or --all: %s",
-			len(redirected), joinSome(redirected))
+			len(redirected), joinTruncated(redirected))
 	}
 	return ""
 }
 
-// joinSome lists the first addresses.
-func joinSome(addresses []string) string {
+// joinTruncated joins addresses with commas, abbreviating a long list.
+func joinTruncated(addresses []string) string {
 	const shown = 20
 	if more := len(addresses) - shown; more > 0 {
 		return fmt.Sprintf("%s and %d more", strings.Join(addresses[:shown], ", "), more)
@@ -246,8 +253,8 @@ func formatRedirect(to directory.Resolved) string {
 	return to.Address
 }
 
-// checkSelection refuses a change without a selection, unless it asks for all objects. This
-// protects against unset variables in scripts.
+// checkSelection requires either a selection or an explicit --all, but not
+// both. Otherwise an unset variable in a script could select everything.
 func checkSelection(given, all bool) error {
 	switch {
 	case !given && !all:
@@ -258,8 +265,9 @@ func checkSelection(given, all bool) error {
 	return nil
 }
 
-// explainSkip returns the reason why a change would have no effect on a message. It is empty if the
-// change has an effect. redirected are the recipients that a redirect would affect.
+// explainSkip returns the reason why the change would have no effect on m, or
+// "" if it would have one. For a redirect, redirected lists the affected
+// recipients.
 func explainSkip(m *tables.Message, c *command.MessageChange, redirected []string) string {
 	canBounce := func(r tables.Recipient) bool { return r.State == tables.Pending && !r.BouncedByOperator }
 	switch {

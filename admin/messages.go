@@ -15,10 +15,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file answers the requests that read messages: those in the queue, and the delivered ones that the Safety
-// Net keeps so that they can be sent again. messagechange.go changes them.
+// This file implements the read-only endpoints for messages in the queue and
+// the Safety Net. The endpoints that modify messages are in messagechange.go.
 
-// listMessages returns the messages that the filter in the query selects.
+// listMessages returns the messages that match the query's filter.
 func listMessages(c *call) (iter.Seq[api.Message], error) {
 	selection, err := c.parseSelection()
 	if err != nil {
@@ -38,7 +38,7 @@ func listMessages(c *call) (iter.Seq[api.Message], error) {
 	}, nil
 }
 
-// parseSelection returns the selection for the filter in the query.
+// parseSelection parses the query's filter and binds it to the open view.
 func (c *call) parseSelection() (*view.Selection, error) {
 	f, err := api.ParseFilter(c.query)
 	if err != nil {
@@ -48,7 +48,7 @@ func (c *call) parseSelection() (*view.Selection, error) {
 }
 
 func showMessage(c *call) (doc api.OneMessage, err error) {
-	m, err := findMessage(c)
+	m, err := lookupMessage(c)
 	if err != nil {
 		return doc, err
 	}
@@ -58,23 +58,24 @@ func showMessage(c *call) (doc api.OneMessage, err error) {
 	return doc, nil
 }
 
-// findMessage returns the message with the ID in the path.
-func findMessage(c *call) (*tables.Message, error) {
+// lookupMessage returns the message identified by {id} in the request path.
+func lookupMessage(c *call) (*tables.Message, error) {
 	id, err := mail.ParseID(c.r.PathValue("id"))
 	if err != nil {
 		return nil, api.BadRequestf("%v", err)
 	}
-	return view.FindMessage(c.v, id)
+	return view.LookupMessage(c.v, id)
 }
 
-// serveContent sends the content of a message as it is delivered: with our Received field and the
-// corrections of its header. With raw=true it sends the content as it is stored.
+// serveContent streams a message as it would be delivered, including our
+// Received header and any header fixes. With raw=true, it streams the message
+// exactly as stored.
 func serveContent(c *call) error {
-	if err := c.refuseOnWitness("does not serve message content"); err != nil {
+	if err := c.rejectOnWitness("does not serve message content"); err != nil {
 		return err
 	}
 
-	m, err := readView(c, findMessage)
+	m, err := readView(c, lookupMessage)
 	if err != nil {
 		return err
 	}
@@ -86,8 +87,9 @@ func serveContent(c *call) error {
 	}
 	defer content.Close()
 
-	// The stored content never changes. Our fields go on top of it, and the overlay corrects its header.
-	top, overlay := m.Top(), m.Overlay
+	// Stored content is immutable, so we prepend our headers and apply the
+	// overlay of header fixes on the fly.
+	top, overlay := m.AddedHeaders(), m.Overlay
 	if c.isTrue("raw") {
 		top, overlay = nil, nil
 	}
@@ -101,12 +103,13 @@ func serveContent(c *call) error {
 	return nil
 }
 
-// listEvents returns the history of messages in the order of time. Messages that are selected by ID
-// include their resubmissions, which are the messages that have sent the same mail again.
+// listEvents returns the history of the selected messages in chronological
+// order, including that of their resubmissions.
 //
-// There are two sources: the messages in the queue and the Safety Net ("held"), and the tracking records, which
-// members keep for longer. The records are searched if no message is held, or if the query has a Message-ID and no
-// queue ID. If they have events, these replace the held ones.
+// Events come either from live messages (those still in the queue or the Safety
+// Net) or from tracking records, which members keep for longer. We search the
+// tracking records if there is no live message, or if the query has only a
+// Message-ID. Any events found there take the place of the live ones.
 func listEvents(c *call) (iter.Seq[api.Event], error) {
 	filter, err := api.ParseFilter(url.Values{"id": c.query["id"], "message_id": c.query["message_id"]})
 	if err != nil {
@@ -116,39 +119,41 @@ func listEvents(c *call) (iter.Seq[api.Event], error) {
 		return nil, api.BadRequestf("id or message_id is required")
 	}
 
-	var held []api.Event // of messages in the queue or the Safety Net
-	// The only possible error is an unknown ID. Such a message may have expired, and still have a record.
+	var live []api.Event // from messages in the queue or the Safety Net
+	// NewSelection can only fail here because of an unknown ID. That message
+	// may have expired and still have a tracking record, so ignore the error.
 	if selection, err := view.NewSelection(c.v, filter); err == nil {
-		held = findHeldEvents(c.v, selection)
+		live = liveEvents(c.v, selection)
 	}
 
 	var events []api.Event
-	c.silent = nil // of an earlier attempt of readView
-	// Several messages can have the same Message-ID, and some of them may have expired.
-	mayHaveMore := c.v.Params().TrackingHoldTime != 0 && len(filter.IDs) == 0 // a hold time of 0 switches tracking off
-	if len(held) == 0 || mayHaveMore {
+	c.unreachable = nil // readView may call us twice
+	// A Message-ID isn't unique, so it may also match messages that have expired.
+	mayHaveMore := c.v.Params().TrackingHoldTime != 0 && len(filter.IDs) == 0 // zero disables tracking
+	if len(live) == 0 || mayHaveMore {
 		if events, err = c.findTrackedEvents(filter.IDs); err != nil {
 			return nil, err
 		}
 	}
 
 	if len(events) == 0 {
-		events = held
+		events = live
 	}
 	if len(events) == 0 {
-		return nil, explainNoRecord(c.silent)
+		return nil, explainNoRecord(c.unreachable)
 	}
 
 	slices.SortStableFunc(events, func(a, b api.Event) int { return int(a.Time - b.Time) })
 	return slices.Values(events), nil
 }
 
-// findHeldEvents returns the events of the selected messages in the queue and the Safety Net.
-func findHeldEvents(v *tables.View, selection *view.Selection) (events []api.Event) {
+// liveEvents returns the events of the selected messages in the queue and the
+// Safety Net, and of their resubmissions.
+func liveEvents(v *tables.View, selection *view.Selection) (events []api.Event) {
 	for m := range selection.Messages() {
 		events = append(events, view.Events(m, selection.Names)...)
 		if selection.MessageID != "" {
-			continue // resubmissions have the same Message-ID, and are selected too
+			continue // resubmissions share the Message-ID, so they're already selected
 		}
 		for x := range v.Resubmissions(m.ID) {
 			events = append(events, view.Events(x, selection.Names)...)

@@ -30,8 +30,8 @@ var rewrite = flag.Bool("rewrite", false, "write docs/reference/openapi.json")
 
 const openAPIPath = "../docs/reference/openapi.json"
 
-// docs/reference/openapi.json is generated from the table of routes, the types of the documents, and their
-// comments.
+// docs/reference/openapi.json is generated from the route table, the API types
+// and their comments.
 func TestOpenAPIDocument(t *testing.T) {
 	g := generator{t: t, schemas: object{}, names: map[reflect.Type]string{}, comments: map[string]map[string]string{}}
 	paths := object{}
@@ -91,12 +91,12 @@ const (
 		"The only other fields it may set are `sender`, `message_id`, `start`, `end` and `again`."
 )
 
-// documentedRoutes returns the routes of the server, and the one that only Remote serves.
+// documentedRoutes returns the server's routes, plus the one that only Remote serves.
 func documentedRoutes() []route {
-	return append(slices.Clone(routes), route{pattern: "POST " + api.PathRenew, order: enroll.RenewRequest{}, reply: enroll.Renewal{}})
+	return append(slices.Clone(routes), route{pattern: "POST " + api.PathRenew, request: enroll.RenewRequest{}, response: enroll.Renewal{}})
 }
 
-// errorDocs describes the errors of the API, by HTTP status.
+// errorDocs describes the API's errors by HTTP status.
 var errorDocs = map[int]string{
 	http.StatusBadRequest:          "The request is malformed or doesn't select anything.",
 	http.StatusForbidden:           "The certificate does not allow this request, or the change requires confirmation.",
@@ -108,12 +108,13 @@ var errorDocs = map[int]string{
 
 func errorName(status int) string { return strings.ReplaceAll(http.StatusText(status), " ", "") }
 
-// errorsOf returns the HTTP status of all errors that a route may return, except for internal errors.
+// errorsOf returns the HTTP status of every error that r can return, apart from
+// internal errors.
 func errorsOf(r *route) []int {
 	switch {
-	case r.order != nil:
+	case r.request != nil:
 		return slices.Sorted(maps.Keys(errorDocs))
-	case r.media != "" || len(routeDocs[r.pattern].query) > 0 || strings.Contains(r.pattern, "{"):
+	case r.mediaType != "" || len(routeDocs[r.pattern].query) > 0 || strings.Contains(r.pattern, "{"):
 		return []int{http.StatusBadRequest, http.StatusForbidden, http.StatusNotFound, http.StatusServiceUnavailable}
 	}
 	return []int{http.StatusForbidden}
@@ -148,10 +149,10 @@ func describeParameters() map[string]string {
 	return docs
 }
 
-// parameterTypes has the types of parameters that are not strings.
+// parameterTypes holds the types of non-string parameters.
 var parameterTypes = map[string]object{
 	"limit": {"type": "integer", "minimum": 1}, "after": {"type": "integer"},
-	"minutes": {"type": "integer", "minimum": 1, "maximum": api.RatesMinutesMax, "default": 60},
+	"minutes": {"type": "integer", "minimum": 1, "maximum": api.MaxRatesMinutes, "default": 60},
 	"detail":  {"type": "boolean"}, "raw": {"type": "boolean"}, "all": {"type": "boolean"}, "stale": {"type": "boolean"}, "recent": {"type": "boolean"},
 	"disk": {"type": "boolean"},
 	"id":   {"type": "array", "items": object{"type": "string"}}, "name": {"type": "array", "items": object{"type": "string"}},
@@ -185,7 +186,8 @@ func TestParameterDocsAreUsed(t *testing.T) {
 
 type object = map[string]any
 
-// formatJSON returns JSON in which short values have one line. This makes the document much shorter.
+// formatJSON formats v with short values on a single line, which makes the
+// document much more compact.
 func formatJSON(t *testing.T, v any, indent string) string {
 	var b bytes.Buffer
 	if err := mail.NewJSONEncoder(&b).Encode(v); err != nil {
@@ -218,12 +220,12 @@ func pathParameters(pattern string) (names []string) {
 	return names
 }
 
-// generator collects the schemas of documents.
+// generator collects the schemas of the API types.
 type generator struct {
 	t        *testing.T
 	schemas  object
 	names    map[reflect.Type]string
-	comments map[string]map[string]string // by import path, and then by "Type" or "Type.Field"
+	comments map[string]map[string]string // by import path, then by "Type" or "Type.Field"
 }
 
 func (g *generator) operation(r *route, method, path string) object {
@@ -233,7 +235,7 @@ func (g *generator) operation(r *route, method, path string) object {
 	}
 	security := []object{{"certificate": []tables.Role{role}}}
 	retry := strings.Replace(r.pattern, "{op}", string(ops.Retry), 1)
-	if slices.Contains(helpdeskRequests, retry) || r.pattern == helpdeskResend || path == api.PathRenew {
+	if slices.Contains(helpdeskRoutes, retry) || r.pattern == helpdeskResubmitRoute || path == api.PathRenew {
 		security = append(security, object{"certificate": []tables.Role{tables.RoleHelpdesk}})
 	}
 	var parameters []object
@@ -250,10 +252,10 @@ func (g *generator) operation(r *route, method, path string) object {
 		}
 		parameters = append(parameters, object{"$ref": "#/components/parameters/" + name})
 	}
-	content := object{r.media: object{}}
-	if r.reply != nil {
-		content = object{"application/json": object{"schema": g.schema(reflect.TypeOf(r.reply))}}
-		if items, ok := reflect.TypeOf(r.reply).FieldByName("Items"); ok && strings.HasPrefix(reflect.TypeOf(r.reply).Name(), "List[") {
+	content := object{r.mediaType: object{}}
+	if r.response != nil {
+		content = object{"application/json": object{"schema": g.schema(reflect.TypeOf(r.response))}}
+		if items, ok := reflect.TypeOf(r.response).FieldByName("Items"); ok && strings.HasPrefix(reflect.TypeOf(r.response).Name(), "List[") {
 			content[api.TypeLines] = object{"schema": g.schema(items.Type.Elem())}
 		}
 	}
@@ -265,15 +267,15 @@ func (g *generator) operation(r *route, method, path string) object {
 	if parameters != nil {
 		op["parameters"] = parameters
 	}
-	if r.order != nil {
-		op["requestBody"] = object{"content": object{"application/json": object{"schema": g.schema(reflect.TypeOf(r.order))}}}
+	if r.request != nil {
+		op["requestBody"] = object{"content": object{"application/json": object{"schema": g.schema(reflect.TypeOf(r.request))}}}
 	}
 	return op
 }
 
 var textMarshaler = reflect.TypeFor[encoding.TextMarshaler]()
 
-// schema returns the schema of a type. Named structs are defined once, and referred to.
+// schema returns the schema for t. Named structs are defined once and then referenced.
 func (g *generator) schema(t reflect.Type) object {
 	switch {
 	case t == reflect.TypeFor[mail.Time]():
@@ -308,10 +310,11 @@ func (g *generator) schema(t reflect.Type) object {
 	return nil
 }
 
-// typeParameter matches the package of a type parameter in the name of a type.
+// typeParameter matches the package-qualified type argument in a generic type's name.
 var typeParameter = regexp.MustCompile(`\[.*[./](\w+)\]$`)
 
-// define adds a struct to the schemas and returns its name there. One[Domain] becomes OneDomain.
+// define adds a struct to g.schemas and returns its schema name. For example,
+// One[Domain] becomes OneDomain.
 func (g *generator) define(t reflect.Type) string {
 	if name := g.names[t]; name != "" {
 		return name
@@ -331,7 +334,8 @@ func (g *generator) define(t reflect.Type) string {
 	return name
 }
 
-// addFields adds the fields of a struct as encoding/json does: those of embedded structs belong to the outer one.
+// addFields adds a struct's fields to properties, flattening embedded structs
+// as encoding/json does.
 func (g *generator) addFields(t reflect.Type, properties object) {
 	for i := range t.NumField() {
 		f := t.Field(i)
@@ -352,7 +356,7 @@ func (g *generator) addFields(t reflect.Type, properties object) {
 	}
 }
 
-// comment returns the comment of a type, or of a field.
+// comment returns the doc comment for a type or one of its fields.
 func (g *generator) comment(t reflect.Type, field string) string {
 	name, _, _ := strings.Cut(t.Name(), "[")
 	if g.comments[t.PkgPath()] == nil {

@@ -8,7 +8,7 @@ import (
 	"mailraft/fsm/command"
 )
 
-func TestLostQuorumLeavesAnEvent(t *testing.T) {
+func TestQuorumLossIsRecordedAsEvent(t *testing.T) {
 	b := admintest.New(t)
 	b.Must(command.KindTermStart, command.TermStart{Term: 1, Leader: admintest.M1})
 	tickAfter := func(pause time.Duration) {

@@ -12,19 +12,21 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A wrong unit, such as 3s for 3d, would delete the Safety Net or return all queued mail, and nothing brings
-// that mail back. So a change of parameters needs consent if it has such an effect at once.
+// This file guards against parameter changes that destroy mail. A typo such as
+// 3s for 3d would irreversibly empty the Safety Net or bounce the whole queue,
+// so any change that would cause an immediate loss must be confirmed.
 
 const (
-	atOnce         = time.Minute // too short for an administrator to notice a mistake and to correct it
-	lossCountMax   = 100_000     // messages that are counted in the state
-	lossRecordsMax = 1000        // tracking records that are counted
+	lossWindow     = time.Minute // a loss this soon leaves no time to notice and fix a mistake
+	maxLossCount   = 100_000     // stop counting affected messages here
+	maxLossRecords = 1000        // stop counting affected tracking records here
 )
 
-// checkLosses returns an error if the next parameters delete or return mail at once, and the order has no
-// consent. If it has consent, or is a dry run, checkLosses warns of the losses.
-func (p *plan) checkLosses(next params.Params, consent string) error {
-	old, soon := p.v.Params(), p.now.Add(atOnce)
+// checkLosses checks whether switching to next would delete or bounce mail, or
+// delete tracking records, within lossWindow. If so, it adds a warning and
+// returns an error unless the change is confirmed or is a dry run.
+func (p *plan) checkLosses(next params.Params, confirm string) error {
+	old, soon := p.v.Params(), p.now.Add(lossWindow)
 	var losses []string
 	add := func(format string, count int, more bool) {
 		amount := english.Plural(count, "message", "")
@@ -38,14 +40,14 @@ func (p *plan) checkLosses(next params.Params, consent string) error {
 
 	if next.SafetyNetHoldTime < old.SafetyNetHoldTime {
 		n := countFinishedBefore(p.v, soon.Add(-next.SafetyNetHoldTime))
-		add("deletes %s from the Safety Net", n, n == lossCountMax)
+		add("deletes %s from the Safety Net", n, n == maxLossCount)
 	}
 	if next.MessageExpirationTimeout < old.MessageExpirationTimeout {
 		n := countQueuedBefore(p.v, soon.Add(-next.MessageExpirationTimeout))
-		add("bounces %s from the queue after one more attempt", n, n == lossCountMax)
+		add("bounces %s from the queue after one more attempt", n, n == maxLossCount)
 	}
 	if next.TrackingHoldTime < old.TrackingHoldTime {
-		expiring := api.Filter{Older: api.MomentAt(soon.Add(-next.TrackingHoldTime)), Records: true, Limit: lossRecordsMax}
+		expiring := api.Filter{Older: api.MomentAt(soon.Add(-next.TrackingHoldTime)), Records: true, Limit: maxLossRecords}
 		found, err := p.Tracking(p.ctx, expiring)
 		if err != nil {
 			return err
@@ -57,39 +59,42 @@ func (p *plan) checkLosses(next params.Params, consent string) error {
 		return nil
 	}
 	text := "this change " + english.WordSeries(losses, "and")
-	p.needsConsent = true
-	return p.requireConsent(consent, text)
+	p.needsConfirmation = true
+	return p.requireConfirmation(confirm, text)
 }
 
-// requireConsent adds a warning about a loss. It returns the loss as an error, unless consent is the name of the boundary.
-func (p *plan) requireConsent(consent, loss string) error {
+// requireConfirmation adds loss to the plan's warnings. It also returns it as
+// an error, unless confirm is the cluster's name or this is a dry run.
+func (p *plan) requireConfirmation(confirm, loss string) error {
 	p.warn(loss)
 	name := p.v.Settings().Boundary.Name
-	if p.hasConsent(consent, name) {
+	if p.isConfirmed(confirm, name) {
 		return nil
 	}
 	return api.Forbiddenf("%s. No changes made. Check the values, then add %s to proceed",
 		loss, mail.ShellCommand("--confirm", name))
 }
 
-// countFinishedBefore counts the messages in the Safety Net of which a hold time began before end.
+// countFinishedBefore counts the Safety Net messages that have a hold time
+// starting at or before end. It stops at maxLossCount.
 func countFinishedBefore(v *tables.View, end mail.Time) int {
 	ids := map[mail.ID]bool{}
 	for id := range v.FinishedBetween(0, end) {
-		if ids[id] = true; len(ids) == lossCountMax {
+		if ids[id] = true; len(ids) == maxLossCount {
 			break
 		}
 	}
 	return len(ids)
 }
 
-// countQueuedBefore counts the queued messages that were accepted before end.
+// countQueuedBefore counts the queued messages accepted at or before end. It
+// stops at maxLossCount.
 func countQueuedBefore(v *tables.View, end mail.Time) (n int) {
 	for m := range v.AllActive() {
 		if m.Accepted <= end {
 			n++
 		}
-		if n == lossCountMax {
+		if n == maxLossCount {
 			break
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"mailraft/admin/api"
 )
 
-func TestParametersThatRemoveMailAtOnceNeedConsent(t *testing.T) {
+func TestParametersThatRemoveMailImmediatelyNeedConfirmation(t *testing.T) {
 	for _, c := range []struct{ name, loss string }{
 		{"safety-net-hold-time", "deletes 1 message from the Safety Net"},
 		{"message-expiration-timeout", "bounces 3 messages from the queue"},
@@ -21,14 +21,14 @@ func TestParametersThatRemoveMailAtOnceNeedConsent(t *testing.T) {
 		accepted := b.Now
 		s := newServer(b)
 		s.Tracking = func(_ context.Context, q api.Filter) (found api.Tracked, err error) {
-			if q.Older.Of(0) > accepted {
+			if q.Older.Resolve(0) > accepted {
 				found.Items = make([]api.Message, 2)
 			}
 			return found, nil
 		}
 		client := clientOf(t, s)
 		set := func(value, consent string, dryRun bool) (change api.Change, err error) {
-			order := api.ParameterOrder{Order: api.Order{DryRun: dryRun}, Set: map[string]string{c.name: value}, Consent: consent}
+			order := api.ParameterRequest{ChangeRequest: api.ChangeRequest{DryRun: dryRun}, Set: map[string]string{c.name: value}, Consent: consent}
 			err = client.Post(t.Context(), "/v1/parameters", nil, order, &change)
 			return change, err
 		}
@@ -40,7 +40,7 @@ func TestParametersThatRemoveMailAtOnceNeedConsent(t *testing.T) {
 				t.Errorf("%s with consent %q: %v", c.name, consent, err)
 			}
 		}
-		file := api.ImportOrder{Document: api.Document{Parameters: map[string]string{c.name: "3s"}}, Force: true}
+		file := api.ImportRequest{Document: api.Document{Parameters: map[string]string{c.name: "3s"}}, Force: true}
 		if err := client.Post(t.Context(), "/v1/import", nil, file, new(api.Change)); err == nil || !strings.Contains(err.Error(), c.loss) {
 			t.Errorf("%s in an import without consent: %v", c.name, err)
 		}

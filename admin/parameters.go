@@ -15,15 +15,18 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Parameters are the settings that apply to all members, such as timeouts, and so are part of the replicated
-// state. Many are modeled on Microsoft Exchange Server, whose names for them are accepted too.
+// This file shows and sets parameters, the cluster-wide settings (such as
+// timeouts) that are stored in the replicated state. Many are modeled on
+// Microsoft Exchange Server's, and their Exchange names are accepted as
+// aliases.
 
-// listParameters returns all parameters, or those that the query names.
+// listParameters returns the parameters named in the query, or all of them if
+// it names none.
 func listParameters(c *call) (iter.Seq[api.Parameter], error) {
 	p, wanted := c.v.Params(), slices.Clone(c.query["name"])
 	for i, name := range wanted {
 		wanted[i], _ = params.FromExchange(name, "")
-		if _, err := findParameter(wanted[i]); err != nil {
+		if _, err := lookupParameter(wanted[i]); err != nil {
 			return nil, err
 		}
 	}
@@ -46,40 +49,42 @@ func listParameters(c *call) (iter.Seq[api.Parameter], error) {
 	return slices.Values(list), nil
 }
 
-func findParameter(name string) (params.Parameter, error) {
-	d, ok := params.FindParameter(name)
+func lookupParameter(name string) (params.Parameter, error) {
+	d, ok := params.Lookup(name)
 	if !ok {
 		return d, api.NotFoundf("unknown parameter %q; see: mailraft config show", name)
 	}
 	return d, nil
 }
 
-// planParameters plans to set parameters, and warns if the new values put mail at risk.
-func planParameters(p *plan, order api.ParameterOrder) error {
-	set, err := params.AllFromExchange(order.Set)
+// planParameters plans setting either the parameters in req or a preset. It
+// warns if the new values put mail at risk.
+func planParameters(p *plan, req api.ParameterRequest) error {
+	set, err := params.AllFromExchange(req.Set)
 	if err != nil {
 		return api.BadRequestf("%v", err)
 	}
-	switch order.Preset {
+	switch req.Preset {
 	case "":
 	case "exchange":
 		set = params.ExchangePreset(p.v.Settings().Boundary.Uses)
 	default:
-		return api.NotFoundf("unknown preset %q; the only preset is exchange", order.Preset)
+		return api.NotFoundf("unknown preset %q; the only preset is exchange", req.Preset)
 	}
 	if len(set) == 0 {
 		return api.BadRequestf("no parameter given; want NAME=VALUE")
 	}
-	_, err = planValues(p, set, order.Consent)
+	_, err = planValues(p, set, req.Consent)
 	return err
 }
 
-// planValues plans to give parameters the values in set, where an empty value is the default.
-func planValues(p *plan, set map[string]string, consent string) (shortensHoldTime bool, err error) {
+// planValues plans setting each parameter in set, where an empty value restores
+// the default. It reports whether this shortens the Safety Net's hold time.
+func planValues(p *plan, set map[string]string, confirm string) (shortensHoldTime bool, err error) {
 	old := p.v.Params()
 	next := old
 	for _, name := range slices.Sorted(maps.Keys(set)) {
-		d, err := findParameter(name)
+		d, err := lookupParameter(name)
 		if err != nil {
 			return false, err
 		}
@@ -89,21 +94,23 @@ func planValues(p *plan, set map[string]string, consent string) (shortensHoldTim
 		p.add(setItem(api.ChangeItem{Kind: ops.Parameter, Name: name, From: d.Text(old), To: d.Text(next)}))
 	}
 
-	if err := p.checkLosses(next, consent); err != nil {
+	if err := p.checkLosses(next, confirm); err != nil {
 		return false, err
 	}
 
 	p.warnRisks(next)
-	p.warnRefusals(p.v.Settings(), next)
-	p.addStep(command.KindConfigure, command.Configure{Set: set, Reason: p.order.Reason})
+	p.warnNoShadow(p.v.Settings(), next)
+	p.addStep(command.KindConfigure, command.Configure{Set: set, Reason: p.req.Reason})
 	return next.SafetyNetHoldTime < old.SafetyNetHoldTime, nil
 }
 
-// warnRefusals names the members that will accept no mail with the next parameters. Each message needs a shadow server,
-// and the parameters may allow no member for that.
-func (p *plan) warnRefusals(current *tables.Settings, next params.Params) {
+// warnNoShadow warns about members that next would leave without an eligible
+// shadow server in their shard. Such a member has to use one outside its shard
+// or, failing that, stop accepting mail. It only warns if shadowing is
+// mandatory.
+func (p *plan) warnNoShadow(current *tables.Settings, next params.Params) {
 	needsShadow := next.ShadowRedundancyEnabled && next.RejectMessageOnShadowFailure
-	if !needsShadow || next.ShadowMessagePreference == params.PreferRemote { // this preference allows every member
+	if !needsShadow || next.ShadowMessagePreference == params.PreferRemote { // any member is eligible under this preference
 		return
 	}
 
@@ -112,7 +119,7 @@ func (p *plan) warnRefusals(current *tables.Settings, next params.Params) {
 		canShadow := func(other tables.Member) bool { return s.CanShadow(&other, m.ID) }
 		canShadowInShard := func(other tables.Member) bool { return other.InShard(m.Shard) && canShadow(other) }
 		switch {
-		case !s.Voter(m.ID) || !m.CanDeliver(), slices.ContainsFunc(s.Members, canShadowInShard):
+		case !s.IsVoter(m.ID) || !m.CanDeliver(), slices.ContainsFunc(s.Members, canShadowInShard):
 		case slices.ContainsFunc(s.Members, canShadow):
 			p.warnf(
 				"all mail accepted by %s will also use disk space on the witness or another shard: with shadow-message-preference=%s, "+
@@ -126,8 +133,9 @@ func (p *plan) warnRefusals(current *tables.Settings, next params.Params) {
 	}
 }
 
-// warnRisks warns if the parameters weaken the protection of mail, for example if a failover of a
-// database may need older mail than the Safety Net keeps.
+// warnRisks warns if next weakens mail protection, either by disabling shadow
+// redundancy or because a database failover could need older mail than the
+// Safety Net would retain.
 func (p *plan) warnRisks(next params.Params) {
 	if !next.ShadowRedundancyEnabled {
 		p.warn("UNPROTECTED: shadow-redundancy-enabled is false; mail is accepted once a single member has stored it")

@@ -7,24 +7,26 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// plannedDirectory is the directory as it would be after a plan, so that addresses can be resolved before anything is
-// changed. It implements directory.Lookup.
+// plannedDirectory overlays a plan's changes on the current directory, so that
+// we can see how addresses would resolve before committing anything. It
+// implements directory.Lookup.
 type plannedDirectory struct {
-	present   directory.Lookup
-	domains   map[string]api.Domain        // all domains by their key
-	mailboxes map[string]*api.Mailbox      // changed mailboxes by each of their keys; nil for a removed address
-	groups    map[string]*api.AddressGroup // changed groups by their key; nil for a removed group
+	current   directory.Lookup
+	domains   map[string]api.Domain        // all domains, by key
+	mailboxes map[string]*api.Mailbox      // changed mailboxes, under each of their keys; nil value if removed
+	groups    map[string]*api.AddressGroup // changed groups, by key; nil value if removed
 }
 
 func (d *directoryPlan) newPlannedDirectory() *plannedDirectory {
 	p := &plannedDirectory{
-		present:   d.v,
-		domains:   d.listPlannedDomains(),
+		current:   d.v,
+		domains:   d.plannedDomains(),
 		mailboxes: map[string]*api.Mailbox{},
 		groups:    map[string]*api.AddressGroup{},
 	}
 
-	// Remove the old addresses first, because an address may move from one object to another.
+	// Remove all old addresses before adding new ones, because an address can
+	// move from one object to another.
 	var written command.Directory
 	for _, c := range d.changes {
 		if !isChange(c.item) {
@@ -51,8 +53,10 @@ func (d *directoryPlan) newPlannedDirectory() *plannedDirectory {
 	return p
 }
 
-// listPlannedDomains returns the domains after the plan by their key. As in the state, a domain inherits Verify from its database.
-func (d *directoryPlan) listPlannedDomains() map[string]api.Domain {
+// plannedDomains returns all domains that will exist after the plan is
+// committed, by key. Domains inherit Verify from their database, just as they
+// do in the replicated state.
+func (d *directoryPlan) plannedDomains() map[string]api.Domain {
 	domains := map[string]api.Domain{}
 	for x := range d.v.Domains() {
 		domains[x.Key()] = x
@@ -65,7 +69,7 @@ func (d *directoryPlan) listPlannedDomains() map[string]api.Domain {
 	}
 
 	for key, x := range domains {
-		database, _, _ := d.verifyCheck.findPlanned(x.Database)
+		database, _, _ := d.verifyCheck.plannedDatabase(x.Database)
 		if database.Verify && key != directory.DefaultRoute {
 			x.Verify = true
 			domains[key] = x
@@ -84,7 +88,7 @@ func (p *plannedDirectory) Domain(key string) (api.Domain, bool) {
 func (p *plannedDirectory) Mailbox(key string) (api.Mailbox, bool) {
 	switch m, isChanged := p.mailboxes[key]; {
 	case !isChanged:
-		return p.present.Mailbox(key)
+		return p.current.Mailbox(key)
 	case m == nil:
 		return api.Mailbox{}, false
 	default:
@@ -96,7 +100,7 @@ func (p *plannedDirectory) Mailbox(key string) (api.Mailbox, bool) {
 func (p *plannedDirectory) Group(key string, version uint64) (api.AddressGroup, bool) {
 	switch g, isChanged := p.groups[key]; {
 	case !isChanged:
-		return p.present.Group(key, version)
+		return p.current.Group(key, version)
 	case g == nil:
 		return api.AddressGroup{}, false
 	default:

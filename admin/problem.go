@@ -14,11 +14,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file turns errors into api.Problem, the error reply of the API, with an HTTP status that programs can
-// act on and a text that tells an administrator what to do.
+// This file converts errors to api.Problem, the API's error response. A problem
+// carries an HTTP status for programs and a message that tells the
+// administrator what to do.
 
-// problemFromReply returns the problem for a command that the state machine refused. The state machine
-// refuses with SMTP replies, so the HTTP status is derived from their codes (RFC 3463).
+// problemFromReply converts the state machine's rejection of a command to a
+// problem. Rejections are SMTP replies, so the HTTP status is derived from the
+// reply code and the enhanced status code (RFC 3463).
 func problemFromReply(r *mail.Reply) *api.Problem {
 	status := http.StatusConflict
 	switch {
@@ -34,7 +36,8 @@ func problemFromReply(r *mail.Reply) *api.Problem {
 	return &api.Problem{Status: status, Code: r.Code, Enhanced: r.Enhanced, Text: r.Text}
 }
 
-// problemFromError returns the problem for any error. Unexpected errors are internal ones.
+// problemFromError converts any error to a problem. Unrecognized errors become
+// 500 Internal Server Error.
 func problemFromError(err error) *api.Problem {
 	var p *api.Problem
 	var r *mail.Reply
@@ -43,14 +46,14 @@ func problemFromError(err error) *api.Problem {
 		return p
 	case errors.As(err, &r):
 		return problemFromReply(r)
-	case lacksQuorum(err):
+	case isQuorumError(err):
 		return noQuorum("the change timed out but may still be committed; check before retrying")
 	default:
 		return api.Problemf(http.StatusInternalServerError, "%v", err)
 	}
 }
 
-// The SMTP codes that mark a problem as caused by a missing quorum.
+// These SMTP codes identify a problem caused by loss of quorum.
 const (
 	noQuorumCode     = 421
 	noQuorumEnhanced = "4.3.2"
@@ -65,12 +68,13 @@ func noQuorum(text string) *api.Problem {
 	}
 }
 
-func lacksQuorum(err error) bool {
+func isQuorumError(err error) bool {
 	return errors.Is(err, ErrNoQuorum) || errors.Is(err, context.DeadlineExceeded)
 }
 
-// explainNoQuorum adds to an error about a missing quorum which members do not answer, since when, and
-// what to do. It returns other errors unchanged.
+// explainNoQuorum expands a no-quorum error to say which members are
+// unreachable, for how long, and what to do about it. Other errors, including
+// nil, are returned unchanged.
 func (c *call) explainNoQuorum(err error) error {
 	if err == nil {
 		return nil
@@ -81,27 +85,27 @@ func (c *call) explainNoQuorum(err error) error {
 	}
 
 	c.openView()
-	var silent []string
+	var unreachable []string
 	for _, m := range view.Members(c.v, c.Host.Reports(c.ctx)) {
 		if m.UnreachableFor != 0 && m.State != api.MemberRetired {
-			away := mail.FormatDuration(m.UnreachableFor.Std().Truncate(time.Second))
-			silent = append(silent, fmt.Sprintf("%s has not responded for %s", m.Name, away))
+			downtime := mail.FormatDuration(m.UnreachableFor.Std().Truncate(time.Second))
+			unreachable = append(unreachable, fmt.Sprintf("%s has not responded for %s", m.Name, downtime))
 		}
 	}
 
-	if len(silent) == 0 {
+	if len(unreachable) == 0 {
 		p.Text += `; see "mailraft boundary members"`
 		return &p
 	}
-	p.Text += "; " + strings.Join(silent, ", ")
+	p.Text += "; " + strings.Join(unreachable, ", ")
 	p.Text += `; start them, or if their disks are permanently lost, see "mailraft boundary recover --help"`
 	return &p
 }
 
-// withoutQuorum returns a problem with the given text if err means that there is no quorum, and other
-// errors unchanged.
-func withoutQuorum(err error, text string) error {
-	if lacksQuorum(err) {
+// mapQuorumError replaces a no-quorum error or timeout with a problem
+// containing text. Other errors are returned unchanged.
+func mapQuorumError(err error, text string) error {
+	if isQuorumError(err) {
 		return noQuorum(text)
 	}
 	return err

@@ -11,66 +11,69 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Limits of a server without authentication. Its replies are short.
+// Limits for unauthenticated HTTP servers, whose responses are short.
 const (
-	publicHeaderMax  = 16 << 10
-	publicConnsMax   = 1000
-	publicHeaderTime = 10 * time.Second
-	publicReplyTime  = time.Minute // profiles have their own time in addition
+	maxPublicHeader     = 16 << 10
+	maxPublicConns      = 1000
+	publicHeaderTimeout = 10 * time.Second
+	publicWriteTimeout  = time.Minute // pprof adds a profile's duration to this
 )
 
-// PublicServer returns an HTTP server for clients without authentication, such as health checks. A stranger
-// must not be able to block it by holding connections open. So it disconnects slow clients, and if there
-// are too many connections, it closes the connection that has been inactive for the longest time.
+// PublicServer returns an HTTP server for unauthenticated clients, such as
+// health checkers. To keep an attacker from tying it up by holding connections
+// open, it times out slow clients and, at the connection limit, evicts the
+// connection that has been idle the longest. h cannot rely on reading request
+// bodies.
 func PublicServer(h http.Handler, log hclog.Logger) *http.Server {
-	c := connTracker{places: limit.NewPlaces(publicConnsMax, 0)}
+	c := connTracker{slots: limit.NewSlots(maxPublicConns, 0)}
 	return &http.Server{
 		Handler:           ignoreBodies(h),
-		ReadHeaderTimeout: publicHeaderTime,
-		WriteTimeout:      publicReplyTime,
+		ReadHeaderTimeout: publicHeaderTimeout,
+		WriteTimeout:      publicWriteTimeout,
 		IdleTimeout:       2 * time.Minute,
-		MaxHeaderBytes:    publicHeaderMax,
+		MaxHeaderBytes:    maxPublicHeader,
 		ConnState:         c.trackState,
 		ErrorLog:          log.StandardLogger(nil),
 	}
 }
 
-// ignoreBodies closes the connection after a request with a body. Otherwise net/http would wait
-// for the rest of the body without a limit.
+// ignoreBodies wraps h so that the connection is closed after any request that
+// has a body. Otherwise net/http would wait indefinitely for the rest of the
+// body.
 func ignoreBodies(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ContentLength != 0 {
 			w.Header().Set("Connection", "close")
 			if err := http.NewResponseController(w).SetReadDeadline(time.Now()); err != nil {
-				panic(http.ErrAbortHandler) // the connection is closed
+				panic(http.ErrAbortHandler) // the connection is already closed
 			}
 		}
 		h.ServeHTTP(w, r)
 	})
 }
 
-// connTracker limits the connections of a server. Each connection occupies one of a fixed number of places, and
-// loses it to a new connection if it has made no progress for the longest time.
+// connTracker caps a server's open connections. Once all slots are taken, a new
+// connection evicts the one that has gone longest without making progress.
 type connTracker struct {
-	places *limit.Places
-	conns  sync.Map // from net.Conn to *limit.Place
+	slots *limit.Slots
+	conns sync.Map // map[net.Conn]*limit.Slot
 }
 
-// trackState is called by http.Server when the state of a connection changes.
+// trackState is the http.Server.ConnState hook.
 func (c *connTracker) trackState(conn net.Conn, state http.ConnState) {
 	if state == http.StateNew {
 		const isKnown = false
-		place := c.places.Enter(isKnown, func() { conn.Close() }) // the server reports StateClosed later
-		c.conns.Store(conn, place)
+		slot := c.slots.Acquire(isKnown, func() { conn.Close() }) // on eviction, StateClosed follows
+		c.conns.Store(conn, slot)
 		return
 	}
-	place, ok := c.conns.Load(conn)
+	slot, ok := c.conns.Load(conn)
 	switch {
 	case !ok:
 	case state == http.StateClosed || state == http.StateHijacked:
 		c.conns.Delete(conn)
-		place.(*limit.Place).Leave()
+		slot.(*limit.Slot).Release()
 	default:
-		place.(*limit.Place).RecordProgress()
+		slot.(*limit.Slot).RecordProgress()
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// pipeListener accepts pipes as connections.
+// pipeListener is a net.Listener for in-memory pipes.
 type pipeListener chan net.Conn
 
 func (l pipeListener) Accept() (net.Conn, error) {
@@ -26,7 +26,8 @@ func (l pipeListener) Accept() (net.Conn, error) {
 func (l pipeListener) Close() error   { close(l); return nil }
 func (l pipeListener) Addr() net.Addr { return &net.TCPAddr{} }
 
-// servePipes serves a page of 1 MiB with a PublicServer. dial connects to it.
+// servePipes starts a PublicServer that serves a 1 MiB page, and returns a
+// function that connects to it.
 func servePipes(t *testing.T) (dial func() net.Conn) {
 	l := make(pipeListener)
 	srv := PublicServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -52,7 +53,7 @@ func TestPublicServerDisconnectsSlowClients(t *testing.T) {
 		"silent":                    {reads: true},
 		"half a request":            {sends: get, reads: true},
 		"a header without end":      {sends: get, repeats: "X: y\r\n", reads: true},
-		"a large header":            {sends: get + "X: " + strings.Repeat("y", 2*publicHeaderMax), reads: true},
+		"a large header":            {sends: get + "X: " + strings.Repeat("y", 2*maxPublicHeader), reads: true},
 		"a body that never comes":   {sends: get + "Content-Length: 1000\r\n\r\n", reads: true},
 		"chunks that never come":    {sends: get + "Transfer-Encoding: chunked\r\n\r\n", reads: true},
 		"a slow body":               {sends: get + "Content-Length: 100000\r\n\r\n", repeats: "x", reads: true},
@@ -87,7 +88,7 @@ func TestPublicServerAcceptsNewClientsWhenFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dial := servePipes(t)
 		first := dial()
-		for range publicConnsMax {
+		for range maxPublicConns {
 			defer dial().Close()
 		}
 		if _, err := first.Read(make([]byte, 1)); err == nil {

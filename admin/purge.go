@@ -17,21 +17,23 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// After a flood of mail, an administrator must be able to free the disks without giving up the Safety Net of all other
-// mail. Purged mail cannot be sent again after a failover, so the change needs consent.
+// Purging lets an administrator free disk space, for example after a mail
+// flood, without discarding the rest of the Safety Net. Purged mail can't be
+// resubmitted after a failover, so a purge must be confirmed.
 
-// planPurge plans to delete the selected messages from the Safety Net.
-func planPurge(p *plan, order api.PurgeOrder) error {
+// planPurge plans deleting the selected messages from the Safety Net. Messages
+// that have to be kept are reported as skipped.
+func planPurge(p *plan, req api.PurgeRequest) error {
 	filter, err := api.ParseFilter(p.query)
 	if err != nil {
 		return err
 	}
-	if filter.Client == "" && filter.Sender == "" && order.Retained == "" {
+	if filter.Client == "" && filter.Sender == "" && req.Retained == "" {
 		return api.BadRequestf("nothing selected; use --client, --sender or --retained")
 	}
 
-	filter.Database = cmp.Or(order.Retained, filter.Database)
-	filter.States = []api.State{api.StateAll} // so that the preview also lists the messages that stay in the queue
+	filter.Database = cmp.Or(req.Retained, filter.Database)
+	filter.States = []api.State{api.StateAll} // include queued messages, so they're reported as skipped
 	selection, err := view.NewSelection(p.v, filter)
 	if err != nil {
 		return err
@@ -44,12 +46,12 @@ func planPurge(p *plan, order api.PurgeOrder) error {
 	var bytes int64
 	isUnrestored, unrestored := safetynet.UnrestoredFilter(p.v.Tables, p.now), 0
 	for m := range selection.Messages() {
-		if order.Retained != "" && (!isRetainedOnlyFor(m, order.Retained) || isUnrestored(m)) {
+		if req.Retained != "" && (!isRetainedOnlyFor(m, req.Retained) || isUnrestored(m)) {
 			continue
 		}
 
 		item := newItem(ops.Message, m.ID.String(), ops.Purge)
-		if reason, isKept := safetynet.WhyKept(p.v.Tables, m, requests); isKept {
+		if reason, isKept := safetynet.KeepReason(p.v.Tables, m, requests); isKept {
 			kept = append(kept, skipItem(item, reason))
 			continue
 		}
@@ -62,9 +64,9 @@ func planPurge(p *plan, order api.PurgeOrder) error {
 	}
 
 	done := 0
-	for _, some := range p.v.Batches(ids, idsPerEntry) {
-		done += len(some)
-		p.steps = append(p.steps, step{kind: command.KindPurge, body: command.Purge{IDs: some}, done: done})
+	for _, batch := range p.v.Batches(ids, idsPerEntry) {
+		done += len(batch)
+		p.steps = append(p.steps, step{kind: command.KindPurge, body: command.Purge{IDs: batch}, itemsEnd: done})
 	}
 	p.add(kept...)
 
@@ -76,13 +78,14 @@ func planPurge(p *plan, order api.PurgeOrder) error {
 	if unrestored > 0 {
 		loss += fmt.Sprintf("; users are still missing %d of them after a failover", unrestored)
 	}
-	return p.requireConsent(order.Consent, loss)
+	return p.requireConfirmation(req.Consent, loss)
 }
 
-// isRetainedOnlyFor reports whether every remaining delivery of m went to the database and is past its hold time.
+// isRetainedOnlyFor reports whether m is in the Safety Net solely because of
+// deliveries to database that are being retained past their hold time.
 func isRetainedOnlyFor(m *tables.Message, database string) bool {
 	isOther := func(r tables.Recipient) bool {
-		return r.Held() && !(r.Retained && tables.SameName(r.Database, database))
+		return r.InSafetyNet() && !(r.Retained && tables.SameName(r.Database, database))
 	}
 	return m.IsRetained() && !slices.ContainsFunc(m.Recipients, isOther)
 }

@@ -9,7 +9,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-func TestPurgeNeedsConsentAndLeavesOtherMail(t *testing.T) {
+func TestPurgeNeedsConfirmationAndKeepsOtherMail(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
 	delivered := mail.Outcome{Result: mail.Delivered, Copy: "a", Activation: 1}
@@ -27,20 +27,20 @@ func TestPurgeNeedsConsentAndLeavesOtherMail(t *testing.T) {
 	const path = "/v1/safetynet/purge"
 	bomber := query("sender", "bomber@client.test")
 
-	if err := c.Post(t.Context(), path, query("older", "1s"), api.PurgeOrder{Consent: "test"}, nil); err == nil {
+	if err := c.Post(t.Context(), path, query("older", "1s"), api.PurgeRequest{Consent: "test"}, nil); err == nil {
 		t.Error("mail was purged without a client or sender")
 	}
-	if err := c.Post(t.Context(), path, bomber, api.PurgeOrder{}, nil); err == nil || !strings.Contains(err.Error(), "deletes 1 message") {
+	if err := c.Post(t.Context(), path, bomber, api.PurgeRequest{}, nil); err == nil || !strings.Contains(err.Error(), "deletes 1 message") {
 		t.Errorf("without consent: %v", err)
 	}
-	preview := post[api.Change](t, c, path, bomber, api.PurgeOrder{Order: api.Order{DryRun: true}})
+	preview := post[api.Change](t, c, path, bomber, api.PurgeRequest{ChangeRequest: api.ChangeRequest{DryRun: true}})
 	if preview.Count != 1 || len(preview.Items) != 2 {
 		t.Errorf("the preview is %+v", preview)
 	}
 	if !exists(flood) {
 		t.Fatal("mail was purged without consent")
 	}
-	post[api.Change](t, c, path, bomber, api.PurgeOrder{Consent: "test"})
+	post[api.Change](t, c, path, bomber, api.PurgeRequest{Consent: "test"})
 	for id, want := range map[mail.ID]bool{flood: false, queued: true, other: true} {
 		if exists(id) != want {
 			t.Errorf("message %s exists: %t, want %t", id, !want, want)

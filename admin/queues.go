@@ -17,14 +17,17 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// This file shows and controls queues. A queue consists of the pending recipients that have the same
-// destination, such as a mailbox database or a next hop. Its numbers are counted from the messages for each
-// request, so that a filter can narrow them down.
+// This file lists and controls queues. A queue is the set of pending recipients
+// that share a destination, such as a mailbox database or a next hop. Queue
+// statistics are recomputed from the messages on every request, which allows
+// them to be filtered.
 //
-// Three queues lead to no server. FailQueue has mail that is being returned to its sender, UnroutedQueue has mail
-// for which the directory has no destination, and NoticeQueue has messages whose sender is due a notice.
+// Three queues don't correspond to a server: FailQueue holds mail that is being
+// bounced, UnroutedQueue holds mail that the directory has no destination for,
+// and DSNQueue holds messages that are due a DSN.
 
-// listQueues returns the queues that have selected mail, and those that are suspended even if they are empty.
+// listQueues returns the queues that contain matching mail, sorted by name.
+// Suspended queues are included even if they're empty.
 func listQueues(c *call) (iter.Seq[api.Queue], error) {
 	selection, err := c.parseSelection()
 	if err != nil {
@@ -60,8 +63,8 @@ func listQueues(c *call) (iter.Seq[api.Queue], error) {
 	return slices.Values(slices.SortedFunc(maps.Values(queues), byName)), nil
 }
 
-// summarizeQueues shows what a backlog consists of. It groups pending mail by a property, such as the sender or
-// the error, and returns the largest group first.
+// summarizeQueues breaks down the backlog by a property such as sender or
+// error. The group with the most messages comes first.
 func summarizeQueues(c *call) (iter.Seq[api.QueueGroup], error) {
 	by := cmp.Or(api.Grouping(c.query.Get("by")), api.ByDestination)
 	if !slices.Contains(api.Groupings(), by) {
@@ -87,7 +90,8 @@ func summarizeQueues(c *call) (iter.Seq[api.QueueGroup], error) {
 	return slices.Values(list), nil
 }
 
-// groupRecipients groups the selected pending recipients by a property, one of api.Groupings.
+// groupRecipients tallies the selected pending recipients, keyed by group name.
+// by must be one of api.Groupings.
 func (c *call) groupRecipients(selection *view.Selection, by api.Grouping) (map[string]*groupCount, error) {
 	groups := map[string]*groupCount{}
 	for m := range selection.Messages() {
@@ -112,7 +116,7 @@ func (c *call) groupRecipients(selection *view.Selection, by api.Grouping) (map[
 	return groups, nil
 }
 
-// groupName returns the name of the group that a recipient of a message belongs to.
+// groupName returns the group that m's recipient r falls into.
 func groupName(by api.Grouping, m *tables.Message, r *tables.Recipient, n view.Names, now mail.Time) string {
 	switch by {
 	case api.ByMember:
@@ -140,13 +144,14 @@ func groupName(by api.Grouping, m *tables.Message, r *tables.Recipient, n view.N
 	return "(none)"
 }
 
-// groupCount counts the messages and recipients of a group.
+// groupCount accumulates the statistics for one group.
 type groupCount struct {
 	api.QueueGroup
-	last mail.ID // the message that was counted last
+	last mail.ID // most recently counted message
 }
 
-// add counts a recipient. The recipients of one message must be added in a row, so that the message counts once.
+// add counts recipient r of m. A message's recipients must be added
+// consecutively, or the message will be counted more than once.
 func (g *groupCount) add(m *tables.Message, r *tables.Recipient, now mail.Time) {
 	if g.last != m.ID {
 		g.last = m.ID
@@ -158,8 +163,8 @@ func (g *groupCount) add(m *tables.Message, r *tables.Recipient, now mail.Time) 
 	}
 
 	g.Recipients++
-	class, _ := slices.BinarySearch(api.QueueAges, now.Sub(m.Accepted))
-	g.Ages[class]++
+	bucket, _ := slices.BinarySearch(api.QueueAges, now.Sub(m.Accepted))
+	g.Ages[bucket]++
 	if r.Attempts > 0 {
 		g.Deferred++
 	}
@@ -175,33 +180,33 @@ func newQueueGroup(name string) api.QueueGroup {
 	return api.QueueGroup{Name: name, Ages: make([]int, len(api.QueueAges)+1)}
 }
 
-// planQueues plans to suspend, resume or retry the deliveries of whole queues.
-func planQueues(p *plan, order api.QueueOrder) (err error) {
+// planQueues plans suspending, resuming or retrying entire queues.
+func planQueues(p *plan, req api.QueueRequest) (err error) {
 	op := p.op
-	if err := checkSelection(len(order.Keys) > 0, order.All); err != nil {
+	if err := checkSelection(len(req.Keys) > 0, req.All); err != nil {
 		return err
 	}
-	if slices.Contains(order.Keys, "") {
+	if slices.Contains(req.Keys, "") {
 		return api.BadRequestf("queue name is empty; to change all queues, use --all")
 	}
 	if op == ops.Retry {
-		return planQueueRetry(p, order)
+		return planQueueRetry(p, req)
 	}
 
 	suspended := map[mail.QueueKey]bool{}
 	for sp := range p.v.Suspensions() {
 		suspended[sp.Key] = true
 	}
-	keys := order.Keys
+	keys := req.Keys
 	switch {
-	case order.All && op == ops.Suspend: // one suspension for all queues, including those that do not exist yet
+	case req.All && op == ops.Suspend: // a single suspension, which also covers future queues
 		keys = []mail.QueueKey{mail.EveryQueue}
-	case order.All: // to resume all means to end each suspension
+	case req.All: // lift every existing suspension
 		keys = slices.Sorted(maps.Keys(suspended))
 	}
 
 	for _, k := range keys {
-		if !suspended[k] { // the queue of a removed database can still be resumed
+		if !suspended[k] { // skip the lookup, so a removed database's queue can be resumed
 			if k, err = view.QueueName(p.v, string(k)); err != nil {
 				return err
 			}
@@ -217,34 +222,35 @@ func planQueues(p *plan, order api.QueueOrder) (err error) {
 		p.addChange(item, command.KindQueue, command.QueueChange{
 			Key:     k,
 			Suspend: op == ops.Suspend,
-			Reason:  order.Reason,
-			By:      order.By,
+			Reason:  req.Reason,
+			By:      req.By,
 		})
 	}
 	return nil
 }
 
-// planQueueRetry plans an immediate attempt for the messages of queues that wait for a later attempt.
-// An unreachable destination is still tried at most once a minute.
-func planQueueRetry(p *plan, order api.QueueOrder) (err error) {
-	waiting := map[mail.QueueKey][]mail.ID{}
-	for m := range p.v.Members() { // each member has its own queues, for the messages that it delivers
+// planQueueRetry plans an immediate retry of the deferred messages in the
+// selected queues. This doesn't bypass the circuit breaker, so mail for an
+// unreachable destination still waits up to a minute for the next probe.
+func planQueueRetry(p *plan, req api.QueueRequest) (err error) {
+	deferred := map[mail.QueueKey][]mail.ID{}
+	for m := range p.v.Members() { // each member has separate queues for the messages it delivers
 		for _, key := range p.v.Destinations(m.ID) {
 			for w := range p.v.Due(m.ID, key) {
-				if key != mail.NoticeQueue && w.Next > p.now {
-					waiting[key] = append(waiting[key], w.ID)
+				if key != mail.DSNQueue && w.Next > p.now {
+					deferred[key] = append(deferred[key], w.ID)
 				}
 			}
 		}
 	}
 
-	keys := order.Keys
-	if order.All {
-		keys = slices.Sorted(maps.Keys(waiting))
+	keys := req.Keys
+	if req.All {
+		keys = slices.Sorted(maps.Keys(deferred))
 	}
 
 	for _, k := range keys {
-		if waiting[k] == nil { // k may be a short name, such as that of a database
+		if deferred[k] == nil { // k may be shorthand, such as a database name
 			if k, err = view.QueueName(p.v, string(k)); err != nil {
 				return err
 			}
@@ -254,31 +260,31 @@ func planQueueRetry(p *plan, order api.QueueOrder) (err error) {
 			Kind:   ops.Queue,
 			Name:   string(k),
 			Action: ops.Retry,
-			To:     english.Plural(len(waiting[k]), "message", ""),
+			To:     english.Plural(len(deferred[k]), "message", ""),
 		}
-		if len(waiting[k]) == 0 {
+		if len(deferred[k]) == 0 {
 			item = skipItem(item, "no deferred messages")
 		} else {
 			p.warnSuspended(k)
 		}
 		p.add(item)
 
-		for _, batch := range p.v.Batches(waiting[k], idsPerEntry) {
+		for _, batch := range p.v.Batches(deferred[k], idsPerEntry) {
 			p.addStep(command.KindMessage, command.MessageChange{
 				Op:     ops.Retry,
 				IDs:    batch,
 				Queue:  k,
-				Reason: tables.Short(order.Reason),
-				By:     order.By,
+				Reason: tables.Sanitize(req.Reason),
+				By:     req.By,
 			})
 		}
-		delete(waiting, k) // an order that repeats a name must not multiply the log entries
+		delete(deferred, k) // avoid duplicate log entries if the request repeats a name
 	}
 	return nil
 }
 
-// warnSuspended adds a warning for each of the queues that is suspended, because its mail is not
-// delivered although an administrator has asked for it.
+// warnSuspended adds a warning for each of queues that is suspended. Retrying
+// or resuming mail in such a queue won't get it delivered.
 func (p *plan) warnSuspended(queues ...mail.QueueKey) {
 	for _, k := range queues {
 		if p.v.Settings().IsSuspended(k) {

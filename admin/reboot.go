@@ -13,18 +13,23 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// A server of a site asks for four things around its reboot: ops.Shutdown and ops.Handover before it, and ops.Boot and
-// ops.Failback after it. This file plans them. No administrator has chosen these switchovers, so they are never forced.
-// fsm/failover/reboot.go has the rules.
+// This file plans the operations that a mail server requests when it reboots:
+// ops.Shutdown and ops.Handover on the way down, then ops.Boot and ops.Failback
+// once it's back. The resulting switchovers are unattended, so they're never
+// forced. The eligibility rules are in fsm/failover/reboot.go.
 
 const (
-	// standbyPatience is how long a handover waits for another server that is just returning from its own reboot.
-	standbyPatience = 15 * time.Second
-	// recoveryTime is how long after its boot a server is expected to become ready by itself.
-	recoveryTime = time.Minute
+	// standbyTimeout is how long a handover waits for another server to come
+	// back from its own reboot.
+	standbyTimeout = 15 * time.Second
+	// bootGracePeriod is how long after booting a server is still expected to
+	// become ready without intervention.
+	bootGracePeriod = time.Minute
 )
 
-// announce records the shutdown or the boot of the server of a copy. A restart of its service looks like a boot, and changes nothing.
+// announce plans recording that c's server is shutting down or has booted.
+// Restarting the server's service also looks like a boot, so a boot is ignored
+// unless a shutdown was recorded first.
 func (p *hostPlan) announce(d tables.Database, c api.Copy) {
 	if p.op == ops.Boot && !p.v.ServerOf(d.Name, c.Name).Reboot.IsDown() {
 		return
@@ -34,7 +39,8 @@ func (p *hostPlan) announce(d tables.Database, c api.Copy) {
 	p.addChange(newItem(ops.Copy, d.Name+"/"+c.Name, p.op), command.KindDatabase, change)
 }
 
-// handOver moves the users of a server that shuts down to the best other copy that is ready.
+// handOver plans a switchover from c, whose server is shutting down, to the
+// best eligible copy on another host. It does nothing if c is passive.
 func (p *hostPlan) handOver(d tables.Database, c api.Copy) {
 	if c.Name != d.Active {
 		return
@@ -43,33 +49,36 @@ func (p *hostPlan) handOver(d tables.Database, c api.Copy) {
 	if target, obstacle := p.chooseHandover(d); target != nil {
 		p.activate(d, *target)
 	} else {
-		p.stay(d, obstacle)
+		p.skipMove(d, obstacle)
 	}
 }
 
-// chooseHandover returns the copy that gets the users of this host, or else a sentence about why there is none.
+// chooseHandover returns the copy that should take over this host's users. If
+// none is eligible, it returns nil and a sentence explaining why.
 func (p *hostPlan) chooseHandover(d tables.Database) (target *api.Copy, obstacle string) {
 	obstacle = "There is no other server."
 	for _, x := range failover.RankCopies(p.v.Tables, d, p.now) {
 		if isOnHost(x, p.host) {
 			continue
 		}
-		if obstacle = failover.FindHandoverObstacle(p.v.Tables, d, x, failover.NameServer(x.Name), p.now); obstacle == "" {
+		if obstacle = failover.HandoverObstacle(p.v.Tables, d, x, failover.DefaultServerName(x.Name), p.now); obstacle == "" {
 			return &x, ""
 		}
 	}
 	return nil, obstacle
 }
 
-// awaitStandby delays a handover while the other server returns from its own reboot, as when a script reboots both in a row.
-// The users go on working meanwhile. It leaves a current view open.
+// awaitStandby delays a handover for up to standbyTimeout while the other
+// server comes back from its own reboot, as happens when a script reboots both
+// in quick succession. Users aren't affected by the wait. On success, p has a
+// fresh view open.
 func (p *hostPlan) awaitStandby() error {
-	ctx, cancel := context.WithTimeout(p.ctx, standbyPatience)
+	ctx, cancel := context.WithTimeout(p.ctx, standbyTimeout)
 	defer cancel()
 
-	for !p.order.DryRun && slices.ContainsFunc(slices.Collect(p.v.Databases()), p.expectsStandby) {
+	for !p.req.DryRun && slices.ContainsFunc(slices.Collect(p.v.Databases()), p.expectsStandby) {
 		p.closeView()
-		if !await.Sleep(ctx, 10*reportInterval) {
+		if !await.Sleep(ctx, 10*reportPollInterval) {
 			return p.openCurrentView()
 		}
 		p.openView()
@@ -77,27 +86,29 @@ func (p *hostPlan) awaitStandby() error {
 	return nil
 }
 
-// expectsStandby reports whether a database that is active on this host has no ready copy, but may soon have one.
+// expectsStandby reports whether d is active on this host and has no handover
+// target yet, but may get one soon because another server is rebooting.
 func (p *hostPlan) expectsStandby(d tables.Database) bool {
 	if active := d.ActiveCopy(); active == nil || !isOnHost(*active, p.host) {
 		return false
 	}
 
-	isReturning := func(r tables.ServerRecord) bool {
-		return r.Copy != d.Active && (r.Reboot.IsDown() || p.now.Sub(r.Reboot.BootedAt) < recoveryTime)
+	isRebooting := func(r tables.ServerRecord) bool {
+		return r.Copy != d.Active && (r.Reboot.IsDown() || p.now.Sub(r.Reboot.BootedAt) < bootGracePeriod)
 	}
 	target, _ := p.chooseHandover(d)
-	return target == nil && slices.ContainsFunc(p.v.Servers(d.Name), isReturning)
+	return target == nil && slices.ContainsFunc(p.v.Servers(d.Name), isRebooting)
 }
 
-// failBack returns the users to a copy on this host, if it is the designated one and nothing stands in the way.
+// failBack plans a switchover back to c if it's the designated copy and is
+// currently passive. If something prevents that, the plan reports why.
 func (p *hostPlan) failBack(d tables.Database, c api.Copy) {
 	if c.Name == d.Active || c.Name != d.Designated() {
 		return
 	}
 
-	if obstacle := failover.FindFailbackObstacle(p.v.Tables, d, failover.NameServer(c.Name), p.now); obstacle != "" {
-		p.stay(d, obstacle)
+	if obstacle := failover.FailbackObstacle(p.v.Tables, d, failover.DefaultServerName(c.Name), p.now); obstacle != "" {
+		p.skipMove(d, obstacle)
 	} else {
 		p.activate(d, c)
 	}

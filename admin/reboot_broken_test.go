@@ -17,13 +17,15 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// revert reports that the server of a copy is back with a disk from the given time.
+// revert reports that a copy's server has been reverted to a snapshot taken at
+// snapshotAt.
 func (s *testSite) revert(copy string, snapshotAt mail.Time) {
 	member := map[string]mail.MemberID{"a": admintest.M1, "b": admintest.M2}[copy]
 	s.Must(command.KindRollback, command.Rollback{Member: member, RevertID: uint64(snapshotAt), From: snapshotAt})
 }
 
-// offerFailover proposes an automatic activation of the standby, and leaves the decision to the state machine.
+// offerFailover proposes an automatic activation of the standby, which the
+// state machine may reject.
 func (s *testSite) offerFailover() {
 	d := s.database()
 	other := map[string]string{"a": "b", "b": "a"}[d.Active]
@@ -38,7 +40,7 @@ func (s *testSite) expectCommand(want string) {
 	}
 }
 
-// hold keeps both servers in the named conditions for a minute.
+// hold keeps the two servers in the named conditions for a minute.
 func (s *testSite) hold(a, b string) {
 	findings := map[string][]api.FindingKind{"impaired": {api.FindingUserReplication}, "broken": {api.FindingIMAPBroken}}
 	for range 3 {
@@ -81,7 +83,7 @@ func TestWhereUsersEndUp(t *testing.T) {
 		{"boot while users wait", "aaaa aaaa bbab bbaa", func(s *testSite, a, b string) {
 			s.hold("healthy", "impaired")
 			s.shutDown("a")
-			s.ask("a", ops.Boot)
+			s.hostOp("a", ops.Boot)
 			s.SetHealth("DB1", "a", true)
 			s.hold(a, b)
 			s.offerFailover()
@@ -90,7 +92,7 @@ func TestWhereUsersEndUp(t *testing.T) {
 			s.shutDown("a")
 			s.boot("a")
 			s.hold(a, b)
-			s.ask("a", ops.Failback)
+			s.hostOp("a", ops.Failback)
 		}},
 	} {
 		for i, a := range conditions {
@@ -110,7 +112,7 @@ func TestWaitEndsIfDovecotDoesNotStartAfterTheBoot(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
 		s.hold("healthy", "impaired")
 		s.shutDown("a")
-		s.ask("a", ops.Boot)
+		s.hostOp("a", ops.Boot)
 		s.Pass(40 * time.Second)
 		s.failOver()
 		s.expectActive("a")
@@ -141,7 +143,7 @@ func TestRepeatedRebootsDoNotExtendTheWait(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
 		s.hold("healthy", "impaired")
 		for range 3 {
-			s.ask("a", ops.Boot)
+			s.hostOp("a", ops.Boot)
 			s.SetHealth("DB1", "a", true)
 			s.expectActive("a")
 			s.shutDown("a")
@@ -154,7 +156,7 @@ func TestRepeatedRebootsDoNotExtendTheWait(t *testing.T) {
 
 func TestConfigEditAfterASuccessfulBootCausesNoFailover(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
-		s.ask("a", ops.Shutdown)
+		s.hostOp("a", ops.Shutdown)
 		s.boot("a")
 		s.hold("broken", "healthy")
 		s.offerFailover()
@@ -177,7 +179,7 @@ func TestFailbackRequiresASelfTestAndAComparison(t *testing.T) {
 			s.shutDown("a")
 			s.boot("a")
 			s.ReportServer("a", report)
-			s.ask("a", ops.Failback)
+			s.hostOp("a", ops.Failback)
 			s.expectActive("b")
 			s.expectProblem(want)
 		})
@@ -190,7 +192,7 @@ func TestFailbackIsManualAfterAnHourOfDowntime(t *testing.T) {
 			s.shutDown("a")
 			s.Pass(downtime)
 			s.boot("a")
-			s.ask("a", ops.Failback)
+			s.hostOp("a", ops.Failback)
 
 			s.expectActive("b")
 			s.expectProblem("down for more than an hour")
@@ -202,7 +204,7 @@ func TestFailbackIsManualAfterAnHourOfDowntime(t *testing.T) {
 func TestRevertFailsOverOnceAndFailsBackAfterTheMerge(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
 		snapshotAt := s.Now
-		s.work(time.Minute)
+		s.runHealthy(time.Minute)
 		s.revert("a", snapshotAt)
 		s.offerFailover()
 
@@ -212,12 +214,12 @@ func TestRevertFailsOverOnceAndFailsBackAfterTheMerge(t *testing.T) {
 		s.Must(command.KindDatabase, command.DatabaseChange{
 			Op: ops.Report, Name: "DB1", Copies: []tables.Copy{{Name: "a", DataThrough: snapshotAt}}, Run: tables.RunState{Prepares: true},
 		})
-		s.ask("a", ops.Failback)
+		s.hostOp("a", ops.Failback)
 		s.expectActive("b")
 		s.expectProblem("m1 was reverted")
 
-		s.work(time.Second)
-		s.ask("a", ops.Failback)
+		s.runHealthy(time.Second)
+		s.hostOp("a", ops.Failback)
 		s.revert("a", snapshotAt) // the same report again
 		s.offerFailover()
 		s.expectActive("a")
@@ -228,9 +230,9 @@ func TestFailoverResubmitsEverythingSinceTheSnapshot(t *testing.T) {
 	for _, reverted := range []string{"a", "b"} {
 		runOnSite(t, func(s *testSite) {
 			snapshotAt := s.Now
-			s.work(time.Hour)
+			s.runHealthy(time.Hour)
 			if s.revert(reverted, snapshotAt); reverted == "a" {
-				s.work(time.Minute) // a run from the reverted server proves nothing
+				s.runHealthy(time.Minute) // a run from the reverted server proves nothing
 			}
 
 			v := s.View()
@@ -245,7 +247,7 @@ func TestFailoverResubmitsEverythingSinceTheSnapshot(t *testing.T) {
 func TestRevertedServerStaysActiveWhileActivationIsSuspended(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
 		snapshotAt := s.Now
-		s.work(time.Minute)
+		s.runHealthy(time.Minute)
 		s.Must(command.KindDatabase, command.DatabaseChange{Op: ops.SuspendActivation, Name: "DB1"})
 		s.revert("a", snapshotAt)
 		s.offerFailover()
@@ -256,7 +258,7 @@ func TestRevertedServerStaysActiveWhileActivationIsSuspended(t *testing.T) {
 			t.Errorf("health is %s", health)
 		}
 
-		s.send(http.MethodPost, "/v1/databases/DB1/activate", api.ActivateOrder{Copy: "a", DataThrough: api.MomentAt(snapshotAt)})
+		s.send(http.MethodPost, "/v1/databases/DB1/activate", api.ActivateRequest{Copy: "a", DataThrough: api.MomentAt(snapshotAt)})
 		if st := s.status(); st.Health == "critical" {
 			t.Errorf("the suggested command has left %q", st.Reasons)
 		}
@@ -267,15 +269,15 @@ func TestFailbackIsManualAfterRevertingToAnOldSnapshot(t *testing.T) {
 	for _, hasHandedOver := range []bool{false, true} {
 		runOnSite(t, func(s *testSite) {
 			snapshotAt := s.Now
-			s.work(2 * time.Hour)
+			s.runHealthy(2 * time.Hour)
 			if hasHandedOver {
 				s.shutDown("a")
 				s.boot("a")
 			}
 			s.revert("a", snapshotAt)
 			s.offerFailover()
-			s.work(3 * time.Minute)
-			s.ask("a", ops.Failback)
+			s.runHealthy(3 * time.Minute)
+			s.hostOp("a", ops.Failback)
 
 			s.expectActive("b")
 			s.expectCommand("mailraft database activate DB1 --copy a")

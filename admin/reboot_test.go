@@ -19,17 +19,18 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// testSite is a site whose copy a is active, with a service that answers each phase of a switchover. It runs in virtual time.
+// testSite is a pair that starts with copy a active, and has a fake replication
+// service that completes each switchover phase. It runs in virtual time.
 type testSite struct {
 	*admintest.Boundary
 	t       *testing.T
 	handler http.Handler
 
 	failedIn ops.Op // the phase in which a mailbox fails
-	closings int    // how often the service has ended the users' sessions
+	closings int    // number of times the service has closed user sessions
 }
 
-// runOnSite calls a test with a healthy site.
+// runOnSite runs test against a healthy site.
 func runOnSite(t *testing.T, test func(s *testSite)) {
 	synctest.Test(t, func(t *testing.T) {
 		b := admintest.NewSite(t)
@@ -55,16 +56,17 @@ func (s *testSite) failMailbox(run tables.RunState) {
 	s.reportRun(command.DatabaseChange{Run: run, Failures: 1, Failed: []api.FailedMailbox{{Mailbox: "anna@example.test"}}})
 }
 
-// work lets the time of the log pass, after which both servers and the replication report no fault.
-func (s *testSite) work(d time.Duration) {
+// runHealthy advances the log's clock by d, then has both servers and the
+// replication service report that they're healthy.
+func (s *testSite) runHealthy(d time.Duration) {
 	s.Pass(d)
 	s.ReportServer("a", admintest.HealthyServer())
 	s.ReportServer("b", admintest.HealthyServer())
 	s.reportRun(command.DatabaseChange{})
 }
 
-// answerPhases plays the service of the pair until ctx ends.
-func (s *testSite) answerPhases(ctx context.Context) {
+// fakeReplication acts as the pair's replication service until ctx is done.
+func (s *testSite) fakeReplication(ctx context.Context) {
 	for ctx.Err() == nil {
 		d := s.database()
 		phase, run := ops.None, tables.RunState{CatchUp: d.CatchUp, Switchover: d.Switchover}
@@ -87,10 +89,12 @@ func (s *testSite) answerPhases(ctx context.Context) {
 	}
 }
 
-// send makes a request while the service runs, and returns the reply. A socket would keep the virtual time from passing.
+// send makes a request while the fake service is running, and returns the
+// response. It calls the handler directly, because a socket would stop virtual
+// time from advancing.
 func (s *testSite) send(method, path string, order any) *httptest.ResponseRecorder {
 	ctx, cancel := context.WithCancel(s.t.Context())
-	go s.answerPhases(ctx)
+	go s.fakeReplication(ctx)
 	defer time.Sleep(time.Second)
 	defer cancel()
 	synctest.Wait()
@@ -101,32 +105,33 @@ func (s *testSite) send(method, path string, order any) *httptest.ResponseRecord
 	return reply
 }
 
-// ask sends operations for the host of a copy.
-func (s *testSite) ask(copy string, operations ...ops.Op) {
+// hostOp sends each operation for a copy's host.
+func (s *testSite) hostOp(copy string, operations ...ops.Op) {
 	host := map[string]string{"a": "127.0.0.1", "b": "127.0.0.2"}[copy]
 	for _, op := range operations {
-		s.send(http.MethodPost, "/v1/mailbox-hosts/"+host+"/"+string(op), api.HostOrder{})
+		s.send(http.MethodPost, "/v1/mailbox-hosts/"+host+"/"+string(op), api.HostRequest{})
 	}
 }
 
-func (s *testSite) shutDown(copy string) { s.ask(copy, ops.Shutdown, ops.Handover) }
+func (s *testSite) shutDown(copy string) { s.hostOp(copy, ops.Shutdown, ops.Handover) }
 
-// boot lets a server return, and stay up until it may get the users.
+// boot brings a server back and keeps it up long enough to take over the users.
 func (s *testSite) boot(copy string) {
-	s.ask(copy, ops.Boot)
+	s.hostOp(copy, ops.Boot)
 	s.SetHealth("DB1", copy, true)
-	s.work(time.Minute)
-	s.work(time.Minute)
+	s.runHealthy(time.Minute)
+	s.runHealthy(time.Minute)
 }
 
-// failOver lets the active copy die, and reports whether the leader can activate the other one.
+// failOver kills the active copy and reports whether the leader can activate
+// the other one.
 func (s *testSite) failOver() bool {
 	d := s.database()
 	s.SetHealth("DB1", d.Active, false)
 	other := map[string]string{"a": "b", "b": "a"}[d.Active]
 	activate := command.Activate{Database: "DB1", Copy: other, From: d.Active, Activation: d.Activation, Auto: true, Term: 1}
 	answer, _ := s.Propose(s.t.Context(), command.KindActivate, activate)
-	return answer.Refused == nil
+	return answer.Rejected == nil
 }
 
 func (s *testSite) status() (st api.Status) {
@@ -150,16 +155,16 @@ func (s *testSite) expectProblem(text string) {
 	}
 }
 
-// outcome is what each event does with a passive copy.
+// outcome describes which events move users to a passive copy.
 type outcome struct {
 	status             string // the short answer to "Would a failover work now?"
 	handover, failback bool
-	failoverInReboot   bool // a failover follows at once if the active server shuts down and stays off
+	failoverInReboot   bool // fails over immediately if the active server shuts down and stays off
 	failoverAfterCrash bool
 	plannedSwitch      bool // "--away-from"
 }
 
-func TestEachEventFollowsTheRating(t *testing.T) {
+func TestEachEventRespectsStandbyRating(t *testing.T) {
 	ready := outcome{
 		status: "Yes", handover: true, failback: true, failoverInReboot: true, failoverAfterCrash: true, plannedSwitch: true,
 	}
@@ -194,7 +199,7 @@ func TestEachEventFollowsTheRating(t *testing.T) {
 		"a mailbox far behind": {report(command.DatabaseChange{Exceptions: &tables.Exceptions{Count: 1}}), impaired},
 		"waiting mailboxes":    {report(command.DatabaseChange{Run: tables.RunState{Waiting: 3}}), impaired},
 		"stale passwords":      {find(api.FindingUserReplication), impaired},
-		"a failed rehearsal":   {find(api.FindingRehearsal), impaired},
+		"a failed rehearsal":   {find(api.FindingSelfTest), impaired},
 		"a bypass in Postfix":  {find(api.FindingPostfixBypass), impaired},
 		"different settings": {func(s *testSite, passive string) {
 			s.ReportServer(passive, api.ServerReport{Comparison: &api.Comparison{At: s.Now, Count: 1}})
@@ -238,14 +243,14 @@ func TestEachEventFollowsTheRating(t *testing.T) {
 			})
 			runOnSite(t, func(s *testSite) {
 				tt.cause(s, "b")
-				s.ask("a", ops.Vacate)
+				s.hostOp("a", ops.Vacate)
 				got.plannedSwitch = s.database().Active == "b"
 			})
 			runOnSite(t, func(s *testSite) {
 				s.shutDown("a")
 				s.boot("a")
 				tt.cause(s, "a")
-				s.ask("a", ops.Failback)
+				s.hostOp("a", ops.Failback)
 				got.failback = s.database().Active == "a"
 			})
 
@@ -263,9 +268,9 @@ func TestRebootsInEitherOrderLeaveTheSiteAsItWas(t *testing.T) {
 				s.shutDown(copy)
 				s.boot(copy)
 			}
-			s.ask("b", ops.Failback)
-			s.ask("a", ops.Failback)
-			s.work(time.Second)
+			s.hostOp("b", ops.Failback)
+			s.hostOp("a", ops.Failback)
+			s.runHealthy(time.Second)
 
 			s.expectActive("a")
 			if st := s.status(); st.Health != "healthy" {
@@ -293,14 +298,14 @@ func TestUsersWaitTenMinutesForARebootIfTheStandbyIsImpaired(t *testing.T) {
 		}
 
 		s.boot("a")
-		s.ask("a", ops.Failback)
+		s.hostOp("a", ops.Failback)
 		s.expectActive("a")
 	})
 }
 
-func TestStatusPromisesNoFailoverToASuspendedCopy(t *testing.T) {
+func TestStatusDoesNotPromiseFailoverToSuspendedCopy(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
-		s.ask("b", ops.Vacate)
+		s.hostOp("b", ops.Vacate)
 		s.failMailbox(tables.RunState{})
 		s.shutDown("a")
 
@@ -315,7 +320,7 @@ func TestWaitForARebootEndsWhenDovecotIsBack(t *testing.T) {
 		s.failMailbox(tables.RunState{})
 		s.shutDown("a")
 		s.Pass(time.Second)
-		s.ask("a", ops.Boot)
+		s.hostOp("a", ops.Boot)
 		if s.failOver() {
 			t.Error("the failover has come between the boot and the start of Dovecot")
 		}
@@ -338,9 +343,9 @@ func TestUsersWaitForARebootIfTheHandoverFindsAFailingMailbox(t *testing.T) {
 	})
 }
 
-func TestReplicationThatEndsWithTheShutdownDelaysNoFailover(t *testing.T) {
+func TestReplicationFailureAtShutdownDoesNotDelayFailover(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
-		s.ask("a", ops.Shutdown)
+		s.hostOp("a", ops.Shutdown)
 		s.reportRun(command.DatabaseChange{Failures: 1, Failed: []api.FailedMailbox{{Mailbox: api.AllMailboxes}}})
 		if !s.failOver() {
 			t.Error("the failover waits")
@@ -352,7 +357,7 @@ func TestHandoverWaitsForAServerThatIsBooting(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
 		s.shutDown("a")
 		s.SetHealth("DB1", "a", false)
-		time.AfterFunc(standbyPatience/2, func() {
+		time.AfterFunc(standbyTimeout/2, func() {
 			s.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Boot, Name: "DB1", Copies: []tables.Copy{{Name: "a"}}})
 			s.SetHealth("DB1", "a", true)
 		})
@@ -362,7 +367,7 @@ func TestHandoverWaitsForAServerThatIsBooting(t *testing.T) {
 	})
 }
 
-func TestHandoverGoesOnAfterAFailedCatchUp(t *testing.T) {
+func TestHandoverContinuesAfterFailedCatchUp(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
 		s.failedIn = ops.CatchUp
 		s.shutDown("a")
@@ -370,20 +375,22 @@ func TestHandoverGoesOnAfterAFailedCatchUp(t *testing.T) {
 	})
 }
 
-func TestUsersDoNotReturn(t *testing.T) {
-	activateB := func(s *testSite) { s.send(http.MethodPost, "/v1/databases/DB1/activate", api.ActivateOrder{Copy: "b"}) }
+func TestNoFailbackAfterCrashOrManualActivation(t *testing.T) {
+	activateB := func(s *testSite) {
+		s.send(http.MethodPost, "/v1/databases/DB1/activate", api.ActivateRequest{Copy: "b"})
+	}
 	for name, leave := range map[string]func(*testSite){
 		"after a crash":                          func(s *testSite) { s.failOver() },
 		"after an administrator's switch":        func(s *testSite) { activateB(s); s.shutDown("a") },
 		"if an administrator keeps them":         func(s *testSite) { s.shutDown("a"); activateB(s) },
-		"after a crash that follows a reboot":    func(s *testSite) { s.ask("a", ops.Shutdown); s.boot("a"); s.failOver() },
-		"after an administrator ends their wait": func(s *testSite) { s.ask("a", ops.Shutdown); activateB(s) },
+		"after a crash that follows a reboot":    func(s *testSite) { s.hostOp("a", ops.Shutdown); s.boot("a"); s.failOver() },
+		"after an administrator ends their wait": func(s *testSite) { s.hostOp("a", ops.Shutdown); activateB(s) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			runOnSite(t, func(s *testSite) {
 				leave(s)
 				s.boot("a")
-				s.ask("a", ops.Failback)
+				s.hostOp("a", ops.Failback)
 
 				s.expectActive("b")
 				if st := s.status(); st.Health != "healthy" {
@@ -410,18 +417,18 @@ func TestRebootObeysSuspensions(t *testing.T) {
 			s.shutDown("a")
 			change(s, ops.SuspendActivation, copies)
 			s.boot("a")
-			s.ask("a", ops.Failback)
+			s.hostOp("a", ops.Failback)
 			s.expectActive("b")
 			s.expectProblem("have not failed back to m1 since it shut down: Automatic activation is suspended.")
 
 			change(s, ops.ResumeActivation, copies)
-			s.ask("a", ops.Failback)
+			s.hostOp("a", ops.Failback)
 			s.expectActive("a")
 		})
 	}
 }
 
-func TestFailbackEndsIfItsServerShutsDownAgain(t *testing.T) {
+func TestFailbackAbortsIfItsServerShutsDownAgain(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
 		s.shutDown("a")
 		s.boot("a")
@@ -429,7 +436,7 @@ func TestFailbackEndsIfItsServerShutsDownAgain(t *testing.T) {
 			s.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Shutdown, Name: "DB1", Copies: []tables.Copy{{Name: "a"}}})
 		})
 
-		s.ask("a", ops.Failback)
+		s.hostOp("a", ops.Failback)
 		s.expectActive("b")
 	})
 }
@@ -437,22 +444,22 @@ func TestFailbackEndsIfItsServerShutsDownAgain(t *testing.T) {
 func TestFailbackWaitsUntilTheServerHasStayedUp(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
 		s.shutDown("a")
-		s.ask("a", ops.Boot)
-		s.work(time.Minute)
-		s.ask("a", ops.Failback)
+		s.hostOp("a", ops.Boot)
+		s.runHealthy(time.Minute)
+		s.hostOp("a", ops.Failback)
 		s.expectProblem("m1 has just booted")
 	})
 }
 
-func TestFailedFailbackEndsSessionsOnlyThreeTimes(t *testing.T) {
+func TestFailedFailbackClosesSessionsOnlyThreeTimes(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
 		s.shutDown("a")
 		s.boot("a")
 
 		s.failedIn, s.closings = ops.Switchover, 0
 		for minute := range 3 * 60 {
-			s.ask("a", ops.Failback)
-			s.work(time.Minute)
+			s.hostOp("a", ops.Failback)
+			s.runHealthy(time.Minute)
 			if minute == 5 && s.closings != 1 {
 				t.Errorf("the sessions were ended %d times in the first minutes", s.closings)
 			}
@@ -465,39 +472,39 @@ func TestFailedFailbackEndsSessionsOnlyThreeTimes(t *testing.T) {
 	})
 }
 
-func TestFailbackThatFailsBeforeItEndsSessionsIsRepeated(t *testing.T) {
+func TestFailbackThatFailsBeforeClosingSessionsIsRetried(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
 		s.shutDown("a")
 		s.boot("a")
 
 		s.failedIn = ops.CatchUp
 		for range 5 {
-			s.ask("a", ops.Failback)
-			s.work(time.Minute)
+			s.hostOp("a", ops.Failback)
+			s.runHealthy(time.Minute)
 		}
 
 		s.failedIn = ""
-		s.ask("a", ops.Failback)
+		s.hostOp("a", ops.Failback)
 		s.expectActive("a")
 	})
 }
 
 func TestBootCancelsAnUnfinishedHandover(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
-		s.ask("a", ops.Shutdown)
+		s.hostOp("a", ops.Shutdown)
 		s.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Switchover, Name: "DB1", Wait: mail.DurationOf(time.Minute)})
 
-		s.ask("a", ops.Boot)
+		s.hostOp("a", ops.Boot)
 		if s.database().Switchover != 0 {
 			t.Error("users still wait")
 		}
 	})
 }
 
-func TestSwitchToAnImpairedServerWarns(t *testing.T) {
+func TestSwitchoverToImpairedServerWarns(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
 		s.ReportServer("b", admintest.HealthyServer(api.FindingUserReplication))
-		reply := s.send(http.MethodPost, "/v1/databases/DB1/activate", api.ActivateOrder{Copy: "b"}).Body.String()
+		reply := s.send(http.MethodPost, "/v1/databases/DB1/activate", api.ActivateRequest{Copy: "b"}).Body.String()
 		if !strings.Contains(reply, "passwords may be out of date") {
 			t.Errorf("the reply is %s", reply)
 		}

@@ -11,17 +11,21 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// A domain can be verified: if the directory does not list a recipient, the members ask the mailbox server
-// whether it exists, and remember the answer. This file sets verification up, and shows and discards the answers.
+// This file administers recipient verification. In a verified domain, members
+// ask the mailbox server about any recipient that isn't in the directory, and
+// cache its reply. The code here checks that verification will work before it's
+// enabled, and shows and flushes the cached replies.
 //
-// Verification is on if the domain or its mailbox database has the option Verify. For an accepted domain, whose
-// mailboxes are ours, the active copy of the database is asked. For a relay domain, its next hop is asked.
+// A domain is verified if Verify is set on it or on its mailbox database. We
+// query the database's active copy for an accepted domain (one whose mailboxes
+// we host), and the next hop for a relay domain.
 
-// verifyCheck checks a change that switches verification on. It refuses the change if the mailbox server cannot
-// tell a real recipient from an invented address, because verification would then be useless.
+// verifyCheck validates a change that enables recipient verification. It
+// rejects the change if the mailbox server can't tell a real recipient from a
+// made-up one, which would make verification useless.
 type verifyCheck struct {
 	*call
-	databases map[string]tables.Database // that the same change adds or sets, by name in lower case
+	databases map[string]tables.Database // added or modified by the same change, by lowercase name
 	warnings  []string
 }
 
@@ -29,8 +33,9 @@ func newVerifyCheck(c *call) *verifyCheck {
 	return &verifyCheck{call: c, databases: map[string]tables.Database{}}
 }
 
-// findPlanned returns a database as it is after the change, and the address of its active copy.
-func (c *verifyCheck) findPlanned(name string) (d tables.Database, server string, exists bool) {
+// plannedDatabase returns the named database as it will be after the change,
+// along with the address of its active copy.
+func (c *verifyCheck) plannedDatabase(name string) (d tables.Database, server string, exists bool) {
 	if d, exists = c.databases[strings.ToLower(name)]; !exists {
 		d, exists = c.v.Database(name)
 	}
@@ -40,13 +45,14 @@ func (c *verifyCheck) findPlanned(name string) (d tables.Database, server string
 	return d, server, exists
 }
 
-// checkDomain returns an error if the domain will be verified and its server cannot be asked. It asks
-// only if the domain was not verified before, or gets another server.
+// checkDomain returns an error if d will be verified but its server isn't
+// suitable. The server is only probed if verification is being enabled or the
+// domain is moving to another database or next hop.
 func (c *verifyCheck) checkDomain(d api.Domain) error {
 	verify, server := d.Verify, d.NextHop
 	if d.Kind == directory.Accepted {
 		var database tables.Database
-		database, server, _ = c.findPlanned(d.Database)
+		database, server, _ = c.plannedDatabase(d.Database)
 		verify = verify || database.Verify
 	}
 	old, _ := c.v.Domain(d.Key())
@@ -54,14 +60,15 @@ func (c *verifyCheck) checkDomain(d api.Domain) error {
 	if !verify || wasChecked {
 		return nil
 	}
-	return c.askServer(server, d)
+	return c.probeServer(server, d)
 }
 
-func (c *verifyCheck) askServer(server string, d api.Domain) error {
-	if d.Name == directory.DefaultRoute { // it does not inherit Verify from its database
+// probeServer returns an error unless server can verify recipients in d.
+func (c *verifyCheck) probeServer(server string, d api.Domain) error {
+	if d.Name == directory.DefaultRoute { // the default route doesn't inherit Verify from its database
 		return nil
 	}
-	if err := c.refuseOnWitness("does not connect to mailbox servers"); err != nil {
+	if err := c.rejectOnWitness("does not connect to mailbox servers"); err != nil {
 		return err
 	}
 
@@ -69,7 +76,8 @@ func (c *verifyCheck) askServer(server string, d api.Domain) error {
 		return api.Conflictf("domain %s: no changes made: %v", d.Name, err)
 	}
 
-	// An accepted domain never refuses postmaster at RCPT (RFC 5321 §4.5.1), so that address must lead to a mailbox.
+	// We always accept postmaster at RCPT for an accepted domain (RFC 5321
+	// §4.5.1), so warn if that mail would have nowhere to go.
 	postmaster := "postmaster@" + d.Key()
 	_, isMailbox := c.v.Mailbox(postmaster)
 	_, isGroup := c.v.Group(postmaster, directory.CurrentVersion)
@@ -82,15 +90,16 @@ func (c *verifyCheck) askServer(server string, d api.Domain) error {
 	return nil
 }
 
-// checkDatabase notes that the change turns the database old into next. If that switches verification on, it
-// checks the server for each domain of the database that was not verified yet.
+// checkDatabase records that the change replaces old with next. If that enables
+// verification, it probes the server for each of the database's domains that
+// isn't already verified.
 func (c *verifyCheck) checkDatabase(old, next tables.Database) error {
 	c.databases[strings.ToLower(next.Name)] = next
-	_, server, _ := c.findPlanned(next.Name)
+	_, server, _ := c.plannedDatabase(next.Name)
 	startsVerifying := next.Verify && !old.Verify
 	for x := range c.v.Domains() {
 		if startsVerifying && !x.Verify && x.Database == next.Name {
-			if err := c.askServer(server, x); err != nil {
+			if err := c.probeServer(server, x); err != nil {
 				return err
 			}
 		}
@@ -98,7 +107,7 @@ func (c *verifyCheck) checkDatabase(old, next tables.Database) error {
 	return nil
 }
 
-func formatSettings(d tables.Database) string {
+func formatDatabaseSettings(d tables.Database) string {
 	var words []string
 	if d.Verify {
 		words = append(words, "verify")
@@ -109,42 +118,44 @@ func formatSettings(d tables.Database) string {
 	return strings.Join(words, " ")
 }
 
-// describeAnswers returns the last answer of the mailbox server about a recipient, or nil if it is not asked.
-func (c *call) describeAnswers(address string) *api.ServerAnswers {
+// verificationStatus returns what's known of the mailbox server's replies about
+// address. It returns nil if the address is invalid or isn't subject to
+// verification.
+func (c *call) verificationStatus(address string) *api.RecipientVerification {
 	a, err := mail.ParseAddress(address)
 	if err != nil {
 		return nil
 	}
-	if _, asked := directory.FindUnlisted(c.v, a); !asked {
+	if _, isVerified := directory.NeedsVerification(c.v, a); !isVerified {
 		return nil
 	}
 	known, _ := c.v.KnownRecipient(directory.RecipientKey(a))
-	answers := &api.ServerAnswers{
+	result := &api.RecipientVerification{
 		Since:    known.Since,
 		Accepted: known.Accepted,
-		Refused:  known.Refused,
+		Refused:  known.RejectedSince,
 		Refusal:  known.Reply,
 	}
-	answers.Last, answers.LastTime = c.Recipients.LastAnswer(a)
-	return answers
+	result.Last, result.LastTime = c.Recipients.LastReply(a)
+	return result
 }
 
-// planForgetting discards the remembered answers of mailbox servers about recipients.
-func planForgetting(p *plan, order api.RecipientsOrder) error {
-	if len(order.Addresses) == 0 || len(order.Addresses) > command.RecipientsPerRow {
+// planCacheFlush plans flushing the cached verification results for req.Addresses.
+func planCacheFlush(p *plan, req api.RecipientsRequest) error {
+	if len(req.Addresses) == 0 || len(req.Addresses) > command.RecipientsPerRow {
 		return api.BadRequestf("want 1 to %d addresses", command.RecipientsPerRow)
 	}
-	for _, text := range order.Addresses {
+	for _, text := range req.Addresses {
 		a, err := mail.ParseAddress(text)
 		if err != nil {
 			return api.BadRequestf("%q is not a valid address", text)
 		}
-		if _, asked := directory.FindUnlisted(p.v, a); !asked {
+		if _, isVerified := directory.NeedsVerification(p.v, a); !isVerified {
 			return api.Conflictf("%s is not verified against a mailbox server; see: %s",
 				text, mail.ShellCommand("mailraft directory resolve", text))
 		}
 		p.add(newItem(ops.Recipient, text, ops.Forget))
 	}
-	p.addStep(command.KindRecipients, command.RecipientAnswers{Forget: order.Addresses, By: order.By, Reason: order.Reason})
+	p.addStep(command.KindRecipients, command.RecipientAnswers{Flush: req.Addresses, By: req.By, Reason: req.Reason})
 	return nil
 }

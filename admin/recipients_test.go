@@ -13,23 +13,23 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// mailboxServer is a server that has exactly these addresses.
+// mailboxServer is a fake server that knows only the listed addresses.
 type mailboxServer []string
 
 func (mailboxServer) Check(context.Context, string, string) error { return nil }
 
-func (mailboxServer) LastAnswer(mail.Address) (string, mail.Time) { return "", 0 }
+func (mailboxServer) LastReply(mail.Address) (string, mail.Time) { return "", 0 }
 
 func (m mailboxServer) IsUnknown(_ context.Context, _, address string) bool {
 	return !slices.Contains(m, address)
 }
 
-func TestVerificationWarnsIfMailForPostmasterWouldBeReturned(t *testing.T) {
+func TestVerificationWarnsIfPostmasterMailWouldBounce(t *testing.T) {
 	const postmaster = "postmaster@example.test"
 	accepted := api.Domain{Name: "example.test", Kind: api.Accepted, Database: "DB1", Verify: true}
 	relay := api.Domain{Name: "relay.test", Kind: api.Relay, NextHop: "smtp://next:25", Verify: true}
-	byDomain := api.DirectoryOrder{Domains: []api.Domain{accepted}}
-	byImport := api.ImportOrder{Document: api.Document{Databases: []api.DocumentDatabase{{Name: "DB1", Verify: new(true)}}}}
+	byDomain := api.DirectoryRequest{Domains: []api.Domain{accepted}}
+	byImport := api.ImportRequest{Document: api.Document{Databases: []api.DocumentDatabase{{Name: "DB1", Verify: new(true)}}}}
 	alias := api.Mailbox{Address: "anna@example.test", Database: "DB1", Aliases: []string{postmaster}}
 	group := api.AddressGroup{Address: postmaster, Members: []string{"anna@example.test"}}
 	for _, tt := range []struct {
@@ -40,12 +40,12 @@ func TestVerificationWarnsIfMailForPostmasterWouldBeReturned(t *testing.T) {
 		want       bool
 	}{
 		{name: "domain", path: "/v1/directory", order: byDomain, want: true},
-		{name: "database", path: "/v1/databases", order: api.DatabaseOrder{Op: ops.Set, Name: "DB1", Verify: new(true)}, want: true},
+		{name: "database", path: "/v1/databases", order: api.DatabaseRequest{Op: ops.Set, Name: "DB1", Verify: new(true)}, want: true},
 		{name: "import", path: "/v1/import", order: byImport, want: true},
 		{name: "the server has it", path: "/v1/directory", order: byDomain, server: mailboxServer{postmaster}},
 		{name: "alias", path: "/v1/directory", order: byDomain, listed: command.Directory{Mailboxes: []api.Mailbox{alias}}},
 		{name: "group", path: "/v1/directory", order: byDomain, listed: command.Directory{Groups: []api.AddressGroup{group}}},
-		{name: "a relay domain refuses it at RCPT", path: "/v1/directory", order: api.DirectoryOrder{Domains: []api.Domain{relay}}},
+		{name: "a relay domain refuses it at RCPT", path: "/v1/directory", order: api.DirectoryRequest{Domains: []api.Domain{relay}}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			b := admintest.New(t)

@@ -10,51 +10,53 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// This file keeps the audit trail, which tells who changed what, and why. Each change is recorded twice: in
-// the log of the member that got the request, and in the events of the boundary, which are replicated and so
-// must stay small.
+// This file maintains the audit trail of who changed what, and why. Each change
+// is written both to the log of the member that handled the request and to the
+// cluster's events. Events are replicated, so they have to be kept small.
 
-// logChanges writes a line to the log of this member for each object that an administrator has changed.
-// index is the log entry of the change. The values may be logged, because the state contains no passwords.
+// logChanges logs a line on this member for each changed object. index is the
+// Raft log index of the change. Values are safe to log because the replicated
+// state contains no passwords.
 func (c *call) logChanges(index uint64, items ...api.ChangeItem) {
 	for _, i := range items {
-		if !isRecorded(i) {
+		if !isAudited(i) {
 			continue
 		}
 		from, to := shortenValues(i.From, i.To)
 		c.Logger.Info("changed by an administrator", "kind", i.Kind, "name", i.Name, "action", i.Action,
-			"from", from, "to", to, "by", c.order.By, "reason", c.order.Reason, "index", index)
+			"from", from, "to", to, "by", c.req.By, "reason", c.req.Reason, "index", index)
 	}
 }
 
-// isRecorded reports whether an item belongs into the log and the events. Reports about copies do not,
-// because programs send them every few seconds.
-func isRecorded(i api.ChangeItem) bool { return isChange(i) && i.Action != ops.Report }
+// isAudited reports whether i belongs in the audit trail. Copy reports are
+// excluded because they arrive every few seconds.
+func isAudited(i api.ChangeItem) bool { return isChange(i) && i.Action != ops.Report }
 
-// Limits of the record in one log entry.
+// Limits on the audit record in a single log entry.
 const (
-	recordedChanges = 1000      // objects; only their number is recorded for the others
-	recordedValues  = 64 * 1024 // bytes of old and new values; for the other objects only their names are recorded
+	maxAuditChanges    = 1000      // further changes are only counted
+	maxAuditValueBytes = 64 * 1024 // old and new values combined; further changes omit their values
 )
 
-// newRecord returns the record for the items, within the limits above. Its field Nonce is a random number, by which
-// the state machine recognizes a repeated log entry.
-func newRecord(o api.Order, items []api.ChangeItem) command.Record {
-	r := command.Record{Nonce: max(rand.Uint64(), 1), By: tables.Short(o.By), Reason: tables.Short(o.Reason)}
+// newRecord builds the audit record for items, subject to maxAuditChanges and
+// maxAuditValueBytes. The record's random nonce lets the state machine detect a
+// duplicate log entry.
+func newRecord(req api.ChangeRequest, items []api.ChangeItem) command.Record {
+	r := command.Record{Nonce: max(rand.Uint64(), 1), By: tables.Sanitize(req.By), Reason: tables.Sanitize(req.Reason)}
 	size := 0
 	for _, i := range items {
 		switch {
-		case !isRecorded(i):
+		case !isAudited(i):
 			continue
-		case len(r.Changes) == recordedChanges:
+		case len(r.Changes) == maxAuditChanges:
 			r.Omitted++
 			continue
 		}
 
-		e := tables.BoundaryEvent{Object: i.Kind, Name: tables.Short(i.Name), Action: i.Action}
+		e := tables.BoundaryEvent{Object: i.Kind, Name: tables.Sanitize(i.Name), Action: i.Action}
 		from, to := shortenValues(i.From, i.To)
 		size += len(from) + len(to)
-		if size <= recordedValues {
+		if size <= maxAuditValueBytes {
 			e.From, e.To = from, to
 		}
 		r.Changes = append(r.Changes, e)
@@ -64,35 +66,37 @@ func newRecord(o api.Order, items []api.ChangeItem) command.Record {
 }
 
 const (
-	valueMax    = 2000 // bytes of a value in the log; a group can have 100,000 members
-	valueBefore = 100  // bytes of the unchanged part that are kept on both sides of a difference
+	maxValue    = 2000 // bytes logged per value; a group can have 100,000 members
+	diffContext = 100  // unchanged bytes kept on either side of a difference
 )
 
-// shortenValues shortens long values to the part in which they differ.
+// shortenValues trims an old and a new value to the region where they differ,
+// plus some context. It leaves them alone if both fit in maxValue bytes.
 func shortenValues(from, to string) (string, string) {
-	if max(len(from), len(to)) <= valueMax {
+	if max(len(from), len(to)) <= maxValue {
 		return from, to
 	}
-	start, end := 0, 0 // lengths of the common prefix and the common suffix
+	start, end := 0, 0 // lengths of the common prefix and suffix
 	for start < min(len(from), len(to)) && from[start] == to[start] {
 		start++
 	}
 	for end < min(len(from), len(to))-start && from[len(from)-1-end] == to[len(to)-1-end] {
 		end++
 	}
-	start, end = max(start-valueBefore, 0), max(end-valueBefore, 0)
+	start, end = max(start-diffContext, 0), max(end-diffContext, 0)
 	return shortenValue(from, start, end), shortenValue(to, start, end)
 }
 
-// shortenValue removes start bytes at the beginning and end bytes at the end, and what exceeds valueMax.
+// shortenValue drops the first start and last end bytes of s and truncates the
+// result to maxValue bytes, marking omissions with an ellipsis.
 func shortenValue(s string, start, end int) string {
 	short := s[start : len(s)-end]
 	if start > 0 {
 		short = "…" + short
 	}
-	isTooLong := len(short) > valueMax
+	isTooLong := len(short) > maxValue
 	if isTooLong {
-		short = short[:valueMax]
+		short = short[:maxValue]
 	}
 	if end > 0 || isTooLong {
 		short += "…"

@@ -22,7 +22,7 @@ func TestChangesAreLoggedWithOldAndNewValue(t *testing.T) {
 	s := newServer(admintest.New(t))
 	s.Logger = hclog.New(&hclog.LoggerOptions{Output: &out, DisableTime: true})
 	c := clientOf(t, s)
-	by := api.Order{By: "root", Reason: "ticket 7"}
+	by := api.ChangeRequest{By: "root", Reason: "ticket 7"}
 	if _, err := s.Proposer.Propose(t.Context(), command.KindTermStart, command.TermStart{Term: 2, Leader: admintest.M1}); err != nil {
 		t.Fatal(err)
 	}
@@ -32,18 +32,18 @@ func TestChangesAreLoggedWithOldAndNewValue(t *testing.T) {
 		body any
 		want []string
 	}{
-		{"/v1/directory", api.DirectoryOrder{Order: by, Mailboxes: []api.Mailbox{{Address: "ann@example.test", Database: "DB1"}}, Domains: []api.Domain{{Name: "example.test", Kind: api.Accepted, Database: "DB1"}}},
+		{"/v1/directory", api.DirectoryRequest{ChangeRequest: by, Mailboxes: []api.Mailbox{{Address: "ann@example.test", Database: "DB1"}}, Domains: []api.Domain{{Name: "example.test", Kind: api.Accepted, Database: "DB1"}}},
 			[]string{`kind=domain name=example.test action=set from="accepted any-mailbox database=DB1" to="accepted database=DB1" by=root reason="ticket 7"`,
 				`kind=mailbox name=ann@example.test action=add from="" to=database=DB1`}},
-		{"/v1/directory", api.DirectoryOrder{Order: by, Mailboxes: []api.Mailbox{{Address: "ann@example.test", Database: "DB1"}}}, nil},
-		{"/v1/directory", api.DirectoryOrder{Order: by, NextHops: []api.NextHop{{Address: "smtp://out.test:25", Credential: "isp"}}}, []string{`kind=next-hop name=smtp://out.test:25 action=add`}},
-		{"/v1/parameters", api.ParameterOrder{Order: by, Set: map[string]string{"min-voters": "1"}}, []string{`kind=parameter name=min-voters action=set from=3 to=1 by=root`}},
-		{"/v1/databases", api.DatabaseOrder{Order: by, Op: "copy-add", Name: "DB1", Copies: []api.Copy{{Name: "b", Addr: "lmtp://127.0.0.2:24"}}}, []string{`kind=copy name=DB1/b action=add`}},
-		{"/v1/databases/DB1/activate", api.ActivateOrder{Order: by, Copy: "b"}, []string{`kind=database name=DB1 action=activate from="copy a, activation 1" to="copy b, activation 2`}},
-		{"/v1/leader", api.LeaderOrder{Order: by, Member: "m2"}, []string{`kind=member name=m2 action=lead`}},
-		{"/v1/leader", api.LeaderOrder{Order: by, Member: "m1"}, nil}, // it leads already
-		{"/v1/queues/suspend", api.QueueOrder{Order: by, Keys: []mail.QueueKey{"DB1"}}, []string{`kind=queue name=db/DB1 action=suspend`}},
-		{"/v1/directory", api.DirectoryOrder{Order: api.Order{By: "root", DryRun: true}, Remove: []api.ObjectName{{Kind: "mailbox", Name: "ann@example.test"}}}, nil},
+		{"/v1/directory", api.DirectoryRequest{ChangeRequest: by, Mailboxes: []api.Mailbox{{Address: "ann@example.test", Database: "DB1"}}}, nil},
+		{"/v1/directory", api.DirectoryRequest{ChangeRequest: by, NextHops: []api.NextHop{{Address: "smtp://out.test:25", Credential: "isp"}}}, []string{`kind=next-hop name=smtp://out.test:25 action=add`}},
+		{"/v1/parameters", api.ParameterRequest{ChangeRequest: by, Set: map[string]string{"min-voters": "1"}}, []string{`kind=parameter name=min-voters action=set from=3 to=1 by=root`}},
+		{"/v1/databases", api.DatabaseRequest{ChangeRequest: by, Op: "copy-add", Name: "DB1", Copies: []api.Copy{{Name: "b", Addr: "lmtp://127.0.0.2:24"}}}, []string{`kind=copy name=DB1/b action=add`}},
+		{"/v1/databases/DB1/activate", api.ActivateRequest{ChangeRequest: by, Copy: "b"}, []string{`kind=database name=DB1 action=activate from="copy a, activation 1" to="copy b, activation 2`}},
+		{"/v1/leader", api.LeaderRequest{ChangeRequest: by, Member: "m2"}, []string{`kind=member name=m2 action=lead`}},
+		{"/v1/leader", api.LeaderRequest{ChangeRequest: by, Member: "m1"}, nil}, // it leads already
+		{"/v1/queues/suspend", api.QueueRequest{ChangeRequest: by, Keys: []mail.QueueKey{"DB1"}}, []string{`kind=queue name=db/DB1 action=suspend`}},
+		{"/v1/directory", api.DirectoryRequest{ChangeRequest: api.ChangeRequest{By: "root", DryRun: true}, Remove: []api.ObjectName{{Kind: "mailbox", Name: "ann@example.test"}}}, nil},
 	} {
 		out.Reset()
 		post[any](t, c, tt.path, nil, tt.body)
@@ -74,15 +74,16 @@ func TestChangesAreLoggedWithOldAndNewValue(t *testing.T) {
 func TestLongValuesAreShortenedToTheirDifference(t *testing.T) {
 	long := strings.Repeat("x@example.test,", 1000)
 	from, to := shortenValues(long+"old"+long, long+"new"+long)
-	if !strings.Contains(from, "old") || !strings.Contains(to, "new") || len(from)+len(to) > 2*valueMax {
+	if !strings.Contains(from, "old") || !strings.Contains(to, "new") || len(from)+len(to) > 2*maxValue {
 		t.Errorf("the difference is lost or too long: %q, %q", from, to)
 	}
-	if from, to := shortenValues("", long); from != "" || len(to) > valueMax+len("…") {
+	if from, to := shortenValues("", long); from != "" || len(to) > maxValue+len("…") {
 		t.Errorf("%q, %d bytes", from, len(to))
 	}
 }
 
-// If a later step of a change fails, the events name only the objects that were changed before.
+// If a change fails partway through, the events list only the objects that were
+// actually changed.
 func TestEventsNameOnlyWhatWasChanged(t *testing.T) {
 	b := admintest.New(t)
 	var ids []string
@@ -91,7 +92,7 @@ func TestEventsNameOnlyWhatWasChanged(t *testing.T) {
 	}
 	b.AfterEntry = func(*tables.View) { b.NoQuorum = true } // after the first step
 	c := clientOf(t, newServer(b))
-	order := api.MessageOrder{Order: api.Order{By: "root"}, To: "dan@example.test"}
+	order := api.MessageRequest{ChangeRequest: api.ChangeRequest{By: "root"}, To: "dan@example.test"}
 	err := c.Post(t.Context(), "/v1/messages/redirect", url.Values{"recipient": {"bob@example.test"}, "id": ids}, order, nil)
 	if err == nil {
 		t.Fatal("the change was completed without a quorum")
@@ -102,16 +103,16 @@ func TestEventsNameOnlyWhatWasChanged(t *testing.T) {
 	}
 }
 
-// Even with very many objects, the record of a change is small enough for a log entry.
-func TestRecordIsLimited(t *testing.T) {
+// A change's audit record must fit in a log entry, however many objects it affects.
+func TestAuditRecordSizeIsLimited(t *testing.T) {
 	var items []api.ChangeItem
-	for i := range recordedChanges + 5 {
+	for i := range maxAuditChanges + 5 {
 		items = append(items, api.ChangeItem{Kind: "domain", Name: fmt.Sprint(i), Action: "set", From: strings.Repeat("a", 99)}, api.ChangeItem{Kind: "domain", Action: "none"})
 	}
 	items = append(items, api.ChangeItem{Kind: "copy", Name: "DB1/b", Action: "report"}) // by a program, every few seconds
-	r := newRecord(api.Order{By: "ann"}, items)
+	r := newRecord(api.ChangeRequest{By: "ann"}, items)
 	last := r.Changes[len(r.Changes)-1]
-	if len(r.Changes) != recordedChanges || r.Omitted != 5 || r.Changes[0].From == "" || last.From != "" || last.Name == "" {
+	if len(r.Changes) != maxAuditChanges || r.Omitted != 5 || r.Changes[0].From == "" || last.From != "" || last.Name == "" {
 		t.Errorf("%d changes and %d more, the last one is %+v", len(r.Changes), r.Omitted, last)
 	}
 }

@@ -10,19 +10,27 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// Clients checks the certificates of remote clients.
+// Clients authenticates remote API clients and renews their certificates.
 type Clients interface {
-	// Role returns one of tables.ClientRoles, or an error that says why the client is rejected. It is called for
-	// each request, so that removing a client also affects open connections.
+	// Role returns the client's role, one of tables.ClientRoles, or an error
+	// explaining why the client is rejected. It's called on every request, so
+	// removing a client takes effect even on open connections.
 	Role(*http.Request) (tables.Role, error)
-	// Renew signs the client's key again. csr is the request in DER. The reply is a JSON document.
+	// Renew issues a new certificate to the client that sent r. csr is a
+	// DER-encoded certificate signing request. The result is sent to the client
+	// as JSON.
 	Renew(r *http.Request, csr []byte) (any, error)
 }
 
-// Remote returns the handler for clients on other hosts, and is the access control of the API. The role in the
-// client's certificate decides what the client may do: a mailbox server may only report about its copies, a
-// monitor sees only numbers, a helpdesk looks after the mail of single users, a reader sees everything except the
-// content of mail, and a client may do everything.
+// Remote returns the API handler for clients on other hosts. It enforces access
+// control based on the role of the client's certificate:
+//   - mailbox: can only report on database copies and see which is active
+//   - monitor: can only see cluster health and statistics
+//   - helpdesk: can manage individual users' mail
+//   - reader: can see everything except message content
+//   - client: has full access
+//
+// Clients of any role can renew their own certificate.
 func (s *Server) Remote(clients Clients) http.Handler {
 	handler := s.API()
 	health := s.Health()
@@ -60,29 +68,33 @@ func (s *Server) Remote(clients Clients) http.Handler {
 	})
 }
 
-// Limits of a request of a role that may not do everything. The cluster port limits the number of its connections.
+// Per-request limits for all roles except tables.RoleClient. The number of
+// connections is limited separately, by the cluster port.
 const (
-	limitedBodyMax   = 1 << 20 // bytes; the largest request is a report with a thousand failed and all healthy mailboxes
-	limitedBodyTime  = 30 * time.Second
-	limitedReplyTime = time.Hour // a reply keeps a view of the state open
+	maxLimitedBody      = 1 << 20 // bytes; fits the largest request, a report of 1,000 failed and all healthy mailboxes
+	limitedReadTimeout  = 30 * time.Second
+	limitedWriteTimeout = time.Hour // a streaming response holds a state view open
 )
 
-// limitRequest returns a copy of a request that cannot hold much memory, or hold it for long.
+// limitRequest sets deadlines on the connection and returns a copy of r with a
+// size-limited body. This bounds how much memory a client can tie up, and for
+// how long.
 func limitRequest(w http.ResponseWriter, r *http.Request) *http.Request {
-	limited := *r // net/http needs its own body in the original
-	limited.Body = http.MaxBytesReader(w, r.Body, limitedBodyMax)
+	limited := *r // net/http needs the original to keep its own Body
+	limited.Body = http.MaxBytesReader(w, r.Body, maxLimitedBody)
 	conn := http.NewResponseController(w)
-	_ = conn.SetWriteDeadline(time.Now().Add(limitedReplyTime)) // fails only if the connection is closed
+	_ = conn.SetWriteDeadline(time.Now().Add(limitedWriteTimeout)) // fails only if the connection is closed
 
-	// Without a body, a read deadline would end the whole request.
+	// If there's no body to read, an expiring read deadline would cancel the
+	// whole request.
 	if r.ContentLength != 0 {
-		_ = conn.SetReadDeadline(time.Now().Add(limitedBodyTime))
+		_ = conn.SetReadDeadline(time.Now().Add(limitedReadTimeout))
 	}
 	return &limited
 }
 
-// newReportHandler returns the handler for mailbox servers. It knows only their two routes, so that no
-// spelling of a path can reach another route.
+// newReportHandler returns the handler for mailbox servers. It uses a separate
+// mux with only their two routes, so a crafted path can't reach any others.
 func (s *Server) newReportHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle(reportRoute.pattern, s.serve(reportRoute.handler))
@@ -93,40 +105,42 @@ func (s *Server) newReportHandler() http.Handler {
 	return mux
 }
 
-// Monitor returns the handler of the socket for local monitoring programs. It allows only requests for
-// the status.
+// Monitor returns the handler for the local monitoring socket. It serves only
+// GET /v1/status.
 func (s *Server) Monitor() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		s.serveMonitor(w, r, "you can only run status and check as this user; for other commands, use sudo")
 	})
 }
 
-// serveMonitor replies to a request for the status, and answers every other request with the refusal.
-func (s *Server) serveMonitor(w http.ResponseWriter, r *http.Request, refusal string) {
+// serveMonitor serves the monitor role's view of the status. Any other request
+// gets 403 Forbidden with deniedText as the message.
+func (s *Server) serveMonitor(w http.ResponseWriter, r *http.Request, deniedText string) {
 	if r.Method == http.MethodGet && r.URL.Path == "/v1/status" {
-		writeReply(w, status.ForMonitor(s.Status(r.Context())))
+		writeJSON(w, status.ForMonitor(s.Status(r.Context())))
 		return
 	}
-	writeProblem(w, api.Forbiddenf("%s", refusal))
+	writeProblem(w, api.Forbiddenf("%s", deniedText))
 }
 
-// renewCertificate gives a client a new certificate. Every role may ask for one.
+// renewCertificate issues the client a new certificate. It's open to all roles.
 func renewCertificate(c *call, clients Clients) error {
-	var order struct {
+	var req struct {
 		CSR []byte `json:"csr"`
 	}
-	if err := c.readOrder(&order); err != nil {
+	if err := c.decodeBody(&req); err != nil {
 		return err
 	}
-	reply, err := clients.Renew(c.r, order.CSR)
+	resp, err := clients.Renew(c.r, req.CSR)
 	if err == nil {
-		writeReply(c.w, reply)
+		writeJSON(c.w, resp)
 	}
 	return err
 }
 
-// isReadOnly reports whether clients with the role tables.RoleReader may send a request: it
-// changes nothing, does not return the content of mail, and does not make a member read mailboxes.
+// isReadOnly reports whether a request is permitted for tables.RoleReader. Such
+// a request must not change anything, return message content, or make a member
+// read mailboxes.
 func isReadOnly(method, path string) bool {
 	return method == http.MethodGet && !strings.HasSuffix(path, "/content") && !strings.HasSuffix(path, "/verify")
 }

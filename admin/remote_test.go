@@ -78,7 +78,7 @@ func TestMailboxServersCanOnlyReport(t *testing.T) {
 	}
 }
 
-// clients gives all clients the same role. The empty role rejects them.
+// clients assigns the same role to every client. An empty role rejects them all.
 type clients tables.Role
 
 func (c clients) Role(*http.Request) (tables.Role, error) {
@@ -90,7 +90,7 @@ func (c clients) Role(*http.Request) (tables.Role, error) {
 
 func (c clients) Renew(*http.Request, []byte) (any, error) { return nil, nil }
 
-// Replies of mail servers contain addresses, which a monitoring system must not see.
+// Replies from mail servers contain addresses, which monitoring systems mustn't see.
 func TestMonitorsSeeNoAddresses(t *testing.T) {
 	b := admintest.New(t)
 	b.Member.Unusable = []api.UnusableDestination{{Name: "DB1", Error: "550 5.1.1 <anna@example.test> is unknown"}}
@@ -108,7 +108,8 @@ func TestMonitorsSeeNoAddresses(t *testing.T) {
 	}
 }
 
-// The socket in /run/mailraft is for monitoring programs, and needs no certificate.
+// The socket in /run/mailraft is meant for monitoring and doesn't require a
+// certificate.
 func TestMonitoringSocketAllowsOnlyTheStatus(t *testing.T) {
 	b := admintest.New(t)
 	b.Member.Unusable = []api.UnusableDestination{{Name: "DB1", Error: "550 5.1.1 <anna@example.test> is unknown"}}
@@ -132,7 +133,7 @@ func TestMonitoringSocketAllowsOnlyTheStatus(t *testing.T) {
 
 func TestOnlyClientsMaySendLargeRequests(t *testing.T) {
 	s := newServer(admintest.New(t))
-	body := `{"csr":"` + strings.Repeat("A", limitedBodyMax) + `"}`
+	body := `{"csr":"` + strings.Repeat("A", maxLimitedBody) + `"}`
 	for role, want := range map[tables.Role]int{
 		tables.RoleMonitor: http.StatusBadRequest,
 		tables.RoleReader:  http.StatusBadRequest,
@@ -147,7 +148,7 @@ func TestOnlyClientsMaySendLargeRequests(t *testing.T) {
 	}
 }
 
-func TestPatternsThatNeedMuchMemoryAreRefused(t *testing.T) {
+func TestMemoryIntensivePatternsAreRejected(t *testing.T) {
 	for pattern, isAllowed := range map[string]bool{
 		`^5\d{2} .*(quota|\pL+ full)`: true,
 		`(mailbox is full){1000}`:     false,

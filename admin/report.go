@@ -11,38 +11,40 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// planCopyReport plans to record a report of the program that replicates mailboxes between the copies of a
-// database. The report says up to which time a passive copy is complete. After a failover to that copy, only
-// the mail since about that time must be sent again.
-// That time is called DataThrough. A report may also list mailboxes that could not be replicated, and needs no time
-// then. A report about the active copy, which gets the mail itself, changes nothing.
+// planCopyReport plans recording a report from the program that replicates a
+// database's mailboxes. The report gives a passive copy's data-through time, up
+// to which the copy is known to be in sync. After a failover to that copy, only
+// mail delivered since about then has to be resubmitted. The time is optional
+// if the report lists failed mailboxes or has a RunState. Reports about the
+// active copy are ignored, since it receives mail directly.
 //
-// Mailbox servers get the reply, and are less trusted than administrators. So the reply must say nothing
-// about the boundary except for the names and times of the copies.
-func planCopyReport(p *plan, order api.CopyReport) error {
-	d, err := p.findDatabase()
+// The response goes to mailbox servers, which are less trusted than
+// administrators. It must not reveal anything about the cluster beyond the
+// copies' names and times.
+func planCopyReport(p *plan, req api.CopyReport) error {
+	d, err := p.requestedDatabase()
 	if err != nil {
 		return err
 	}
 
-	if order.DataThrough.IsZero() && len(order.Failed) == 0 && order.RunState == (api.RunState{}) {
+	if req.DataThrough.IsZero() && len(req.Failed) == 0 && req.RunState == (api.RunState{}) {
 		return api.BadRequestf("data_through is required: the time as of which the copy is in sync")
 	}
-	if !slices.Contains([]tables.Damage{tables.Undamaged, tables.RolledBack, tables.Emptied}, order.Damage) {
+	if !slices.Contains([]tables.Damage{tables.Undamaged, tables.RolledBack, tables.Emptied}, req.Damage) {
 		return api.BadRequestf("damage must be %q or %q", tables.RolledBack, tables.Emptied)
 	}
-	if order.Healthy.Len() > tables.HealthyMax {
-		return api.BadRequestf("healthy is limited to %d names; omit the rest", tables.HealthyMax)
+	if req.Healthy.Len() > tables.MaxHealthy {
+		return api.BadRequestf("healthy is limited to %d names; omit the rest", tables.MaxHealthy)
 	}
-	if order.Compared != nil && len(order.Compared.Mailboxes) > tables.ComparedMax {
-		return api.BadRequestf("compared is limited to %d mailboxes; omit the rest", tables.ComparedMax)
+	if req.Compared != nil && len(req.Compared.Mailboxes) > tables.MaxCompared {
+		return api.BadRequestf("compared is limited to %d mailboxes; omit the rest", tables.MaxCompared)
 	}
-	if err := completeReport(d, &order); err != nil {
+	if err := completeReport(d, &req); err != nil {
 		return err
 	}
 
-	c := d.Copy(order.Copy)
-	through := order.DataThrough.Of(p.now)
+	c := d.Copy(req.Copy)
+	through := req.DataThrough.Resolve(p.now)
 	item := api.ChangeItem{
 		Kind:   ops.Copy,
 		Name:   d.Name + "/" + c.Name,
@@ -52,13 +54,13 @@ func planCopyReport(p *plan, order api.CopyReport) error {
 	}
 
 	record := d.ReplicationOf(c.Name)
-	hadFailures := record.Failures > 0 || record.Exceptions != nil // the report clears them
-	hasFailures := len(order.Failed) > 0 || order.Exceptions != nil || hadFailures
-	hasQuarantine := order.Quarantine != nil || d.Quarantine != nil
+	hadFailures := record.Failures > 0 || record.Exceptions != nil // this report may clear them
+	hasFailures := len(req.Failed) > 0 || req.Exceptions != nil || hadFailures
+	hasQuarantine := req.Quarantine != nil || d.Quarantine != nil
 	switch {
 	case c.Name == d.Active:
 		item = skipItem(item, "it is the active copy; if it was restored, activate it with data-through")
-	case through == c.DataThrough && !hasFailures && !hasQuarantine && order.RunState == (api.RunState{}):
+	case through == c.DataThrough && !hasFailures && !hasQuarantine && req.RunState == (api.RunState{}):
 		item.Action = ops.None
 	}
 	p.add(item)
@@ -67,66 +69,68 @@ func planCopyReport(p *plan, order api.CopyReport) error {
 		Op:         ops.Report,
 		Name:       d.Name,
 		Copies:     []api.Copy{{Name: c.Name, DataThrough: through}},
-		From:       order.From,
-		Failures:   len(order.Failed),
-		Run:        order.RunState,
-		Compared:   order.Compared,
-		Quarantine: order.Quarantine.Shorten(),
+		From:       req.From,
+		Failures:   len(req.Failed),
+		Run:        req.RunState,
+		Compared:   req.Compared,
+		Quarantine: req.Quarantine.Shorten(),
 	}
-	for _, f := range order.Failed[:min(len(order.Failed), failover.FailedMax)] { // keeps the log entry small
-		change.Failed = append(change.Failed, api.FailedMailbox{Mailbox: tables.Short(f.Mailbox), Error: tables.Short(f.Error)})
+	for _, f := range req.Failed[:min(len(req.Failed), failover.MaxFailedMailboxes)] { // keep the log entry small
+		change.Failed = append(change.Failed, api.FailedMailbox{Mailbox: tables.Sanitize(f.Mailbox), Error: tables.Sanitize(f.Error)})
 	}
-	for _, u := range order.Unreplicated[:min(len(order.Unreplicated), len(d.Copies))] {
+	for _, u := range req.Unreplicated[:min(len(req.Unreplicated), len(d.Copies))] {
 		if d.Copy(u.Copy) == nil {
 			return noSuchCopy(d, u.Copy)
 		}
 		change.Unreplicated = append(change.Unreplicated, u.Shorten())
 	}
-	if order.Exceptions != nil {
-		change.Exceptions, change.HealthyDigest = shortenExceptions(*order.Exceptions), order.Healthy.Digest()
+	if req.Exceptions != nil {
+		change.Exceptions, change.HealthyDigest = shortenExceptions(*req.Exceptions), req.Healthy.Digest()
 		if change.HealthyDigest != record.HealthyDigest {
-			change.Healthy = order.Healthy
+			change.Healthy = req.Healthy
 		}
 	}
 	p.addStep(command.KindDatabase, change)
 	return nil
 }
 
-// shortenExceptions limits the size of a report in the log. An exception that is left out gets the earliest time.
+// shortenExceptions trims x to keep the log entry small. A mailbox that's
+// dropped from x.Named falls back to x.Earliest.
 func shortenExceptions(x api.Exceptions) *api.Exceptions {
-	x.Named = slices.DeleteFunc(x.Named, func(m api.Exception) bool { return tables.Short(m.Mailbox) != m.Mailbox })
-	x.Named = x.Named[:min(len(x.Named), tables.NamedMax)]
-	x.Naming.Delimiters = tables.Short(x.Naming.Delimiters)
+	x.Named = slices.DeleteFunc(x.Named, func(m api.Exception) bool { return tables.Sanitize(m.Mailbox) != m.Mailbox })
+	x.Named = x.Named[:min(len(x.Named), tables.MaxNamed)]
+	x.Naming.Delimiters = tables.Sanitize(x.Naming.Delimiters)
 	return &x
 }
 
-// completeReport adds the names that a report may leave out if the database has two copies. It
-// returns an error unless the report then names two different copies.
-func completeReport(d tables.Database, order *api.CopyReport) error {
-	for _, name := range []string{order.Copy, order.From} {
+// completeReport fills in req.Copy and req.From, which are optional if the
+// database has exactly two copies. It returns an error unless they end up
+// naming two different copies of d.
+func completeReport(d tables.Database, req *api.CopyReport) error {
+	for _, name := range []string{req.Copy, req.From} {
 		if name != "" && d.Copy(name) == nil {
 			return noSuchCopy(d, name)
 		}
 	}
 
-	findOther := func(name string) string {
+	otherCopy := func(name string) string {
 		return d.Copies[slices.IndexFunc(d.Copies, func(c api.Copy) bool { return c.Name != name })].Name
 	}
 	switch {
 	case len(d.Copies) < 2:
 		return api.Conflictf("database %s has no passive copy", d.Name)
-	case len(d.Copies) > 2 && (order.Copy == "" || order.From == ""):
+	case len(d.Copies) > 2 && (req.Copy == "" || req.From == ""):
 		return api.Conflictf(
 			"database %s has %d copies, so the report must specify the synced copy and its source: %s", d.Name, len(d.Copies),
 			mail.ShellCommand("mailraft database report", d.Name, "--copy", "NAME", "--from", "NAME", "--data-through", "TIME"))
-	case order.Copy == "" && order.From == "":
-		order.Copy, order.From = findOther(d.Active), d.Active
-	case order.Copy == "":
-		order.Copy = findOther(order.From)
-	case order.From == "":
-		order.From = findOther(order.Copy)
-	case order.Copy == order.From:
-		return api.BadRequestf("copy %s cannot be synced from itself; specify the other copy as the source", order.Copy)
+	case req.Copy == "" && req.From == "":
+		req.Copy, req.From = otherCopy(d.Active), d.Active
+	case req.Copy == "":
+		req.Copy = otherCopy(req.From)
+	case req.From == "":
+		req.From = otherCopy(req.Copy)
+	case req.Copy == req.From:
+		return api.BadRequestf("copy %s cannot be synced from itself; specify the other copy as the source", req.Copy)
 	}
 	return nil
 }

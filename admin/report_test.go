@@ -59,7 +59,7 @@ func TestReportsNeedBothNamesOnlyWithMoreThanTwoCopies(t *testing.T) {
 	}
 }
 
-func TestFailedMailboxesAreNamedUntilAGoodReport(t *testing.T) {
+func TestFailedMailboxesAreListedUntilSuccessfulReport(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
 	addCopy(b, tables.Copy{Name: "b"})
@@ -72,7 +72,7 @@ func TestFailedMailboxesAreNamedUntilAGoodReport(t *testing.T) {
 	for range 3 {
 		post[api.Change](t, c, reportPath, nil, bad)
 	}
-	if r := replicationOf(t, c); r.Failures != 100 || len(r.Failed) != failover.FailedMax || r.LossFrom == 0 {
+	if r := replicationOf(t, c); r.Failures != 100 || len(r.Failed) != failover.MaxFailedMailboxes || r.LossFrom == 0 {
 		t.Errorf("%+v", r)
 	}
 	if n := len(get[api.List[api.BoundaryEvent]](t, c, "/v1/events").Items); n != events {
@@ -128,7 +128,8 @@ func TestReplicaIsStaleLongBeforeAFailoverLosesMail(t *testing.T) {
 	}
 }
 
-// A copy that is asked by IMAP gets no duplicates. It can still lack mail that the Safety Net has deleted.
+// A copy that's checked over IMAP won't receive duplicates, but it can still be
+// missing mail that has left the Safety Net.
 func TestCopyWithIMAPIsReportedOnlyWhenItIsStale(t *testing.T) {
 	b := admintest.New(t)
 	b.AcceptSamples()
@@ -142,7 +143,7 @@ func TestCopyWithIMAPIsReportedOnlyWhenItIsStale(t *testing.T) {
 	}
 }
 
-func TestCopyThatIsKnownToBeBehindIsNotAdvisedToBeLive(t *testing.T) {
+func TestLiveModeIsNotSuggestedForCopyThatIsBehind(t *testing.T) {
 	b := admintest.New(t)
 	addCopy(b, tables.Copy{Name: "b", DataThrough: b.Now})
 	b.Pass(7 * time.Hour)
@@ -151,7 +152,7 @@ func TestCopyThatIsKnownToBeBehindIsNotAdvisedToBeLive(t *testing.T) {
 	}
 }
 
-// reportException reports that Bob's mailbox is complete, and that Anna's is a day behind.
+// reportException reports that Bob's mailbox is in sync and Anna's is a day behind.
 func reportException(t *testing.T, b *admintest.Boundary, c *api.Client, isDisabled bool) {
 	anna := api.Exception{Mailbox: "anna@example.test", Through: b.Now.Add(-24 * time.Hour), Disabled: isDisabled}
 	report := api.CopyReport{DataThrough: at(b.Now), Healthy: api.NewNameSet("bob@example.test")}
@@ -188,20 +189,20 @@ func TestStatusWarnsOfAnExceptionUnlessItIsDisabled(t *testing.T) {
 	}
 }
 
-func TestDryRunOfAnActivationBeginsAtTheEarliestException(t *testing.T) {
+func TestActivationDryRunStartsAtEarliestException(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
 	addCopy(b, tables.Copy{Name: "b"})
 	b.Pass(26 * time.Hour)
 	reportException(t, b, c, false)
 
-	reply := post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b", Order: api.Order{DryRun: true}})
+	reply := post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "b", ChangeRequest: api.ChangeRequest{DryRun: true}})
 	if reply.DataThrough.Sub(reply.Start) != 25*time.Hour { // with the slack
 		t.Errorf("the copy is complete up to %v, and the request begins at %v", reply.DataThrough, reply.Start)
 	}
 }
 
-func TestReportByHandCoversExceptionsOnlyIfItIsRepeated(t *testing.T) {
+func TestManualReportCoversExceptionsOnlyIfRepeated(t *testing.T) {
 	for run, behind := range map[api.RunState]time.Duration{{}: 24 * time.Hour, {Prepares: true}: 0, {Seeded: true}: 0} {
 		b := admintest.New(t)
 		c := newClient(t, b)
@@ -223,7 +224,7 @@ func TestReportByHandCoversExceptionsOnlyIfItIsRepeated(t *testing.T) {
 }
 
 func planActivationOfB(t *testing.T, c *api.Client) api.Activation {
-	return post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b", Order: api.Order{DryRun: true}})
+	return post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "b", ChangeRequest: api.ChangeRequest{DryRun: true}})
 }
 
 func TestActivationWarnsOfADisabledAccountThatIsBehind(t *testing.T) {
@@ -248,13 +249,13 @@ func TestMaintenanceWarnsOfAnExceptionThatIsOlderThanTheSafetyNet(t *testing.T) 
 	report.Exceptions = replicationOf(t, c).Exceptions
 	post[api.Change](t, c, reportPath, nil, report)
 
-	change := post[api.Change](t, c, "/v1/mailbox-hosts/127.0.0.1/vacate", nil, api.HostOrder{Order: api.Order{DryRun: true}})
+	change := post[api.Change](t, c, "/v1/mailbox-hosts/127.0.0.1/vacate", nil, api.HostRequest{ChangeRequest: api.ChangeRequest{DryRun: true}})
 	if warnings := strings.Join(change.Warnings, "\n"); !strings.Contains(warnings, "cannot be resubmitted: mailboxes that are behind") {
 		t.Errorf("the warnings are: %s", warnings)
 	}
 }
 
-func TestWarningOfQuarantinedMailOutlastsAFailoverAndAFailedRun(t *testing.T) {
+func TestQuarantineWarningSurvivesFailoverAndFailedRun(t *testing.T) {
 	b := admintest.New(t)
 	c := newClient(t, b)
 	addCopy(b, tables.Copy{Name: "b"})
@@ -271,7 +272,7 @@ func TestWarningOfQuarantinedMailOutlastsAFailoverAndAFailedRun(t *testing.T) {
 		t.Errorf("a monitor sees %s", s)
 	}
 
-	post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b"})
+	post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "b"})
 	failed := []api.FailedMailbox{{Mailbox: api.AllMailboxes}}
 	post[api.Change](t, c, reportPath, nil, api.CopyReport{Copy: "a", Failed: failed})
 	if !isWarned() {

@@ -15,13 +15,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// advance lets a request send all mail that it can send now.
+// advance makes a resubmit request send everything that it currently can.
 func advance(b *admintest.Boundary, id uint64) {
 	for b.Must(command.KindAdvance, command.Advance{Request: id, Rows: 64}).More {
 	}
 }
 
-func TestEndedRequestOfAFailoverCanBeDismissed(t *testing.T) {
+func TestFinishedFailoverRequestCanBeDismissed(t *testing.T) {
 	b := admintest.NewSite(t)
 	b.Pass(50 * time.Hour) // longer than the hold time, so the request has a gap
 	b.Must(command.KindActivate, command.Activate{Database: "DB1", Copy: "b", From: "a", Activation: 1})
@@ -31,7 +31,7 @@ func TestEndedRequestOfAFailoverCanBeDismissed(t *testing.T) {
 	if n := get[api.Status](t, c, "/v1/status").Requests.Incomplete; n != 1 {
 		t.Fatalf("%d requests are incomplete", n)
 	}
-	post[api.Change](t, c, "/v1/requests/cancel", nil, api.ChangeRequestsOrder{IDs: []string{"1"}})
+	post[api.Change](t, c, "/v1/requests/cancel", nil, api.UpdateResubmitRequest{IDs: []string{"1"}})
 	if n := get[api.Status](t, c, "/v1/status").Requests.Incomplete; n != 0 {
 		t.Errorf("after the dismissal, %d requests are incomplete", n)
 	}
@@ -41,8 +41,8 @@ func TestRequests(t *testing.T) {
 	b := admintest.New(t)
 	delivered, _, _, _ := b.AcceptSamples()
 	c := newClient(t, b)
-	made := post[api.AddedRequest](t, c, "/v1/requests", nil, api.AddRequestOrder{Database: "db1", Start: at(admintest.Start),
-		Order: api.Order{By: "op", Reason: "T-1"}, CorrelationID: "x", Rate: 7, Unresponsive: "m3"})
+	made := post[api.AddedRequest](t, c, "/v1/requests", nil, api.CreateResubmitRequest{Database: "db1", Start: at(admintest.Start),
+		ChangeRequest: api.ChangeRequest{By: "op", Reason: "T-1"}, CorrelationID: "x", Rate: 7, Unresponsive: "m3"})
 	if made.ID != "1" || made.Index != b.Index {
 		t.Fatalf("made %+v", made)
 	}
@@ -64,7 +64,7 @@ func TestRequests(t *testing.T) {
 	if d := get[api.OneMessage](t, c, "/v1/messages/"+delivered.String()).Detail; !slices.Equal(d.Resubmitted, []mail.ID{list[0].ID}) {
 		t.Errorf("made of the origin: %v", d.Resubmitted)
 	}
-	beside := post[api.AddedRequest](t, c, "/v1/requests", nil, api.AddRequestOrder{Database: "DB1"})
+	beside := post[api.AddedRequest](t, c, "/v1/requests", nil, api.CreateResubmitRequest{Database: "DB1"})
 	advance(b, 2)
 	r = get[api.OneRequest](t, c, "/v1/requests/"+beside.ID)
 	if r.State != api.RequestCompleted || !slices.Equal(r.LeftOut, []api.LeftOut{{Reason: "underway", Count: 2}}) {
@@ -89,7 +89,7 @@ func TestRequests(t *testing.T) {
 	if done := get[api.List[api.Message]](t, c, "/v1/messages", "request", "1").Items; len(done) != 1 || done[0].ID != list[0].ID {
 		t.Errorf("its messages, when it has ended: %+v", done)
 	}
-	again := post[api.AddedRequest](t, c, "/v1/requests", nil, api.AddRequestOrder{Database: "DB1"})
+	again := post[api.AddedRequest](t, c, "/v1/requests", nil, api.CreateResubmitRequest{Database: "DB1"})
 	advance(b, 3)
 	r = get[api.OneRequest](t, c, "/v1/requests/"+again.ID)
 	if !slices.Equal(r.LeftOut, []api.LeftOut{{Reason: "already", Count: 2}}) || r.Matched != 4 || r.Sent != 2 {
@@ -131,10 +131,10 @@ func TestRequestErrors(t *testing.T) {
 		{"/v1/requests", query("database", "DB9"), nil, 404},
 		{"/v1/messages", query("request", "x"), nil, 400},
 		{"/v1/messages", query("request", "99"), nil, 404},
-		{"/v1/requests", nil, api.AddRequestOrder{}, 422},
-		{"/v1/requests", nil, api.AddRequestOrder{Database: "DB9"}, 404},
-		{"/v1/requests", nil, api.AddRequestOrder{Recipients: []string{"no address"}}, 422},
-		{"/v1/requests", nil, api.AddRequestOrder{Database: "DB1", Unresponsive: "m9"}, 404},
+		{"/v1/requests", nil, api.CreateResubmitRequest{}, 422},
+		{"/v1/requests", nil, api.CreateResubmitRequest{Database: "DB9"}, 404},
+		{"/v1/requests", nil, api.CreateResubmitRequest{Recipients: []string{"no address"}}, 422},
+		{"/v1/requests", nil, api.CreateResubmitRequest{Database: "DB1", Unresponsive: "m9"}, 404},
 		{"/v1/requests", nil, map[string]string{"data_base": "DB1"}, 400},
 		{"/v1/requests", nil, map[string]string{"database": "DB1", "start": "soon"}, 400},
 		{"/v1/requests", nil, map[string]any{"database": "DB1", "recipients": []string{}}, 400},
@@ -142,10 +142,10 @@ func TestRequestErrors(t *testing.T) {
 		{"/v1/requests", nil, map[string]string{"database": "DB1", "sender": ""}, 400},
 		{"/v1/requests", nil, map[string]string{"database": "DB1", "start": ""}, 400},
 		{"/v1/requests", nil, map[string]string{"database": "DB1", "resubmit_to": ""}, 400},
-		{"/v1/requests/cancel", nil, api.ChangeRequestsOrder{}, 400},
-		{"/v1/requests/cancel", nil, api.ChangeRequestsOrder{IDs: []string{"1", "2"}}, 404},
-		{"/v1/requests/cancel", nil, api.ChangeRequestsOrder{IDs: []string{"1", ""}}, 404},
-		{"/v1/requests/forget", nil, api.ChangeRequestsOrder{IDs: []string{"1"}}, 404},
+		{"/v1/requests/cancel", nil, api.UpdateResubmitRequest{}, 400},
+		{"/v1/requests/cancel", nil, api.UpdateResubmitRequest{IDs: []string{"1", "2"}}, 404},
+		{"/v1/requests/cancel", nil, api.UpdateResubmitRequest{IDs: []string{"1", ""}}, 404},
+		{"/v1/requests/forget", nil, api.UpdateResubmitRequest{IDs: []string{"1"}}, 404},
 	} {
 		var err error
 		if tt.body == nil {
@@ -177,19 +177,19 @@ func TestActivate(t *testing.T) {
 		_ = c.Get(t.Context(), "/v1/databases/DB1/active", query("after", "1", "wait", "5m"), &a)
 		polled <- a
 	}()
-	tried := post[api.Activation](t, c, "/v1/databases/db1/activate", nil, api.ActivateOrder{Copy: "b", Order: api.Order{DryRun: true}})
+	tried := post[api.Activation](t, c, "/v1/databases/db1/activate", nil, api.ActivateRequest{Copy: "b", ChangeRequest: api.ChangeRequest{DryRun: true}})
 	if tried.Activation != 2 || tried.From != "a" || tried.FromActivation != 1 || tried.DataThrough != b.Now-60_000 || tried.Start != tried.DataThrough-3_600_000 || tried.Request != "" {
 		t.Errorf("dry run: %+v", tried)
 	}
 	var p *api.Problem
-	err := c.Post(t.Context(), "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b", From: "b", FromActivation: 7}, new(any))
+	err := c.Post(t.Context(), "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "b", From: "b", FromActivation: 7}, new(any))
 	if !errors.As(err, &p) || p.Status != 409 {
 		t.Errorf("wrong active copy expected: %v", err)
 	}
 	if p := tried.Plan; p.Sent != 2 || p.Matched != 2 || p.Messages != 1 || p.Bytes != 1000 || p.Partial || p.Index != tried.AsOf.Index || p.Rate != 2000 {
 		t.Errorf("planned: %+v", p)
 	}
-	a := post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b", From: "a", FromActivation: 1})
+	a := post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "b", From: "a", FromActivation: 1})
 	if a.Request != "1" || a.Start != tried.Start || a.End != b.Now+1 || a.StartReason != tried.StartReason || a.Index != b.Index || len(a.Warnings) != 1 {
 		t.Errorf("activated: %+v", a)
 	}
@@ -197,7 +197,7 @@ func TestActivate(t *testing.T) {
 		t.Errorf("polled: %+v", got)
 	}
 	// Another activation before the first request has sent anything includes all of its mail.
-	again := post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "a", DataThrough: moment("0"), Order: api.Order{DryRun: true}})
+	again := post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "a", DataThrough: moment("0"), ChangeRequest: api.ChangeRequest{DryRun: true}})
 	if again.Start != a.Start || again.Plan.Sent != 2 || !strings.HasSuffix(again.StartReason, "including mail still pending from an earlier activation") {
 		t.Errorf("taken over: %+v %+v", again, again.Plan)
 	}
@@ -208,7 +208,7 @@ func TestActivate(t *testing.T) {
 	second := ok
 	second.Recipient = 1
 	b.Report(m.ID, ok, second)
-	again = post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "a", DataThrough: moment("1h"), Order: api.Order{DryRun: true}})
+	again = post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "a", DataThrough: moment("1h"), ChangeRequest: api.ChangeRequest{DryRun: true}})
 	if again.Plan.Sent != 2 || again.Plan.Matched != 4 {
 		t.Errorf("restored: %+v", again.Plan)
 	}
@@ -227,7 +227,7 @@ func TestRequestAndPlanReportExpiredMailAsGap(t *testing.T) {
 	b.Pass(72 * time.Hour)
 	held := b.Now.Add(-48 * time.Hour)
 	c := newClient(t, b)
-	o := api.AddRequestOrder{Database: "DB1", Start: at(admintest.Start + 60_000), Order: api.Order{DryRun: true}}
+	o := api.CreateResubmitRequest{Database: "DB1", Start: at(admintest.Start + 60_000), ChangeRequest: api.ChangeRequest{DryRun: true}}
 	want := []api.RequestGap{{Start: admintest.Start + 60_000, End: held}}
 	p := post[api.AddedRequest](t, c, "/v1/requests", nil, o)
 	if !slices.Equal(p.Plan.Gaps, want) || p.ID != "" || p.Plan.Partial {
@@ -244,7 +244,7 @@ func TestRequestAndPlanReportExpiredMailAsGap(t *testing.T) {
 	}
 }
 
-// Progress depends on the number of deliveries, which may be distributed unevenly over time.
+// Progress is measured in deliveries, because they may be unevenly spread over time.
 func TestProgressCountsDeliveries(t *testing.T) {
 	b := admintest.New(t)
 	ok := mail.Outcome{Result: mail.Delivered, Reply: mail.Reply{Code: 250, Text: "ok"}, Copy: "a", Activation: 1}
@@ -268,24 +268,24 @@ func TestProgressCountsDeliveries(t *testing.T) {
 	}
 }
 
-func TestRequestSaysWhyNothingMatches(t *testing.T) {
+func TestRequestExplainsWhyNothingMatches(t *testing.T) {
 	b := admintest.New(t)
 	_, deferred, _, _ := b.AcceptSamples()
 	b.Report(deferred, mail.Outcome{Result: mail.Failed, Reply: mail.Reply{Code: 552, Enhanced: "5.2.2"}, Copy: "a", Activation: 1})
 	c := newClient(t, b)
 
 	for i, row := range []struct {
-		order   api.AddRequestOrder
+		order   api.CreateResubmitRequest
 		warning string
 		noMatch bool
 	}{
-		{api.AddRequestOrder{Recipients: []string{"dan@example.test"}}, "because this mail bounced", true},
-		{api.AddRequestOrder{Recipients: []string{"bob@example.test"}, Start: at(b.Now)}, "has matching mail outside it", true},
-		{api.AddRequestOrder{Recipients: []string{"bob@example.test"}, Returned: true}, "nothing matches in the Safety Net", true},
-		{api.AddRequestOrder{Recipients: []string{"typo@example.test"}}, "nothing matches in the Safety Net", true},
-		{api.AddRequestOrder{Database: "DB1"}, "is not included", false},
-		{api.AddRequestOrder{Recipients: []string{"bob@example.test"}}, "", false},
-		{api.AddRequestOrder{Recipients: []string{"dan@example.test"}, Returned: true}, "", false},
+		{api.CreateResubmitRequest{Recipients: []string{"dan@example.test"}}, "because this mail bounced", true},
+		{api.CreateResubmitRequest{Recipients: []string{"bob@example.test"}, Start: at(b.Now)}, "has matching mail outside it", true},
+		{api.CreateResubmitRequest{Recipients: []string{"bob@example.test"}, Returned: true}, "nothing matches in the Safety Net", true},
+		{api.CreateResubmitRequest{Recipients: []string{"typo@example.test"}}, "nothing matches in the Safety Net", true},
+		{api.CreateResubmitRequest{Database: "DB1"}, "is not included", false},
+		{api.CreateResubmitRequest{Recipients: []string{"bob@example.test"}}, "", false},
+		{api.CreateResubmitRequest{Recipients: []string{"dan@example.test"}, Returned: true}, "", false},
 	} {
 		var added api.AddedRequest
 		for _, row.order.DryRun = range []bool{true, false} {
@@ -302,11 +302,11 @@ func TestRequestSaysWhyNothingMatches(t *testing.T) {
 	}
 }
 
-func TestRequestWarnsAboutANamedMessageThatItLeavesOut(t *testing.T) {
+func TestRequestWarnsAboutSkippedQueueID(t *testing.T) {
 	b := admintest.New(t)
 	delivered, _, queued, _ := b.AcceptSamples()
 
-	added := post[api.AddedRequest](t, newClient(t, b), "/v1/requests", nil, api.AddRequestOrder{IDs: []mail.ID{queued, delivered}})
+	added := post[api.AddedRequest](t, newClient(t, b), "/v1/requests", nil, api.CreateResubmitRequest{IDs: []mail.ID{queued, delivered}})
 	if len(added.Warnings) != 1 || !strings.Contains(added.Warnings[0], queued.String()) {
 		t.Errorf("the warnings are %q, want one about %s", added.Warnings, queued)
 	}

@@ -15,82 +15,89 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// route is one kind of request. Besides its handler, it has the types that the OpenAPI document shows, so that the
-// document is generated from the same table as the server. The functions below make routes from plain functions, and
-// do what all requests have in common: opening the state, JSON, and errors.
+// route is an API endpoint. Besides the handler, it records the request and
+// response types, so that the server and the OpenAPI document can be built from
+// the same table.
+//
+// The constructors in this file turn plain functions into routes. They take
+// care of opening a view of the state, JSON encoding and error handling.
 type route struct {
-	pattern string            // method and path, as http.ServeMux expects them
-	ops     []ops.Op          // values of {op} in the path
-	order   any               // it shows the type of the request body; nil if there is none
-	reply   any               // it shows the type of the reply; nil if that is not JSON
-	media   string            // media type of a reply that is not JSON
-	handler func(*call) error // if it returns an error, it must not have written a reply
+	pattern   string            // method and path, in http.ServeMux syntax
+	ops       []ops.Op          // allowed values of {op} in the path
+	request   any               // zero value of the request body's type; nil if there is no body
+	response  any               // zero value of the response's type; nil if it isn't JSON
+	mediaType string            // media type of a non-JSON response
+	handler   func(*call) error // must not both write a response and return an error
 }
 
-// answerFunc makes a reply, or the items of a list.
-type answerFunc[T any] func(*call) (T, error)
+// responseFunc computes a response or, for a list route, its items.
+type responseFunc[T any] func(*call) (T, error)
 
-// listRoute returns a route with a list from the state as the reply. Items are sent as they are found, so that long
-// lists need little memory.
-func listRoute[T any](pattern string, find answerFunc[iter.Seq[T]]) route {
+// listRoute returns a route that responds with a list read from the state.
+// Items are streamed, so long lists use little memory.
+func listRoute[T any](pattern string, list responseFunc[iter.Seq[T]]) route {
 	handler := func(c *call) error {
 		limit, err := api.ParseLimit(c.query)
 		if err != nil {
 			return err
 		}
-		items, err := readView(c, find)
+		items, err := readView(c, list)
 		if err == nil {
 			writeList(c, items, limit)
 		}
 		return err
 	}
-	return route{pattern: pattern, reply: api.List[T]{}, handler: handler}
+	return route{pattern: pattern, response: api.List[T]{}, handler: handler}
 }
 
-// jsonRoute returns a route whose reply is the document or the error that answer returns.
-func jsonRoute[T any](pattern string, answer answerFunc[T]) route {
+// jsonRoute returns a route that responds with respond's result as JSON. Unlike
+// showRoute, it doesn't open a view.
+func jsonRoute[T any](pattern string, respond responseFunc[T]) route {
 	handler := func(c *call) error {
-		reply, err := answer(c)
-		c.closeView() // a slow client must not keep it open
+		resp, err := respond(c)
+		c.closeView() // don't let a slow client hold the view open
 		if err == nil {
-			writeReply(c.w, reply)
+			writeJSON(c.w, resp)
 		}
 		return err
 	}
-	return route{pattern: pattern, reply: *new(T), handler: handler}
+	return route{pattern: pattern, response: *new(T), handler: handler}
 }
 
-// showRoute returns a route with one document from the state as the reply.
-func showRoute[T any](pattern string, describe answerFunc[T]) route {
+// showRoute returns a route that responds with a single document read from the state.
+func showRoute[T any](pattern string, describe responseFunc[T]) route {
 	return jsonRoute(pattern, func(c *call) (T, error) { return readView(c, describe) })
 }
 
-// orderRoute returns a route that carries out an order, which is the JSON body of a request for an action.
-func orderRoute[T, R any, P orderPointer[T]](pattern string, execute func(c *call, order T) (R, error)) route {
-	rt := jsonRoute(pattern, func(c *call) (reply R, err error) {
-		var order T
-		if err := c.readOrder(&order); err != nil {
-			return reply, err
+// actionRoute returns a route that decodes a JSON request body of type T,
+// passes it to execute, and responds with the result.
+func actionRoute[T, R any, P requestPointer[T]](pattern string, execute func(c *call, req T) (R, error)) route {
+	rt := jsonRoute(pattern, func(c *call) (resp R, err error) {
+		var req T
+		if err := c.decodeBody(&req); err != nil {
+			return resp, err
 		}
-		c.order = P(&order).Common()
-		setRequester(c.order, c.r)
-		reply, err = execute(c, order)
-		return reply, c.explainNoQuorum(err)
+		c.req = P(&req).Common()
+		setRequester(c.req, c.r)
+		resp, err = execute(c, req)
+		return resp, c.explainNoQuorum(err)
 	})
-	rt.order = *new(T)
+	rt.request = *new(T)
 	return rt
 }
 
-// orderPointer is a pointer to a document that embeds api.Order.
-type orderPointer[T any] interface {
+// requestPointer is the constraint for a pointer to a request body that embeds
+// api.ChangeRequest.
+type requestPointer[T any] interface {
 	*T
-	Common() *api.Order
+	Common() *api.ChangeRequest
 }
 
-// changeRoute returns a route that plans a change from the current state, and commits it. allowed are
-// the values of {op} in the pattern.
-func changeRoute[T any, P orderPointer[T]](pattern string, makePlan func(p *plan, order T) error, allowed ...ops.Op) route {
-	rt := orderRoute[T, api.Change, P](pattern, func(c *call, order T) (change api.Change, err error) {
+// changeRoute returns a route that calls makePlan on an up-to-date view of the
+// state and then commits the plan. allowed lists the valid values of {op} in
+// pattern.
+func changeRoute[T any, P requestPointer[T]](pattern string, makePlan func(p *plan, req T) error, allowed ...ops.Op) route {
+	rt := actionRoute[T, api.Change, P](pattern, func(c *call, req T) (change api.Change, err error) {
 		p := &plan{call: c, op: ops.Op(c.r.PathValue("op"))}
 		if allowed != nil && !slices.Contains(allowed, p.op) {
 			return change, api.NotFoundf("unknown operation %q; want one of %s", p.op, ops.List(allowed))
@@ -98,7 +105,7 @@ func changeRoute[T any, P orderPointer[T]](pattern string, makePlan func(p *plan
 		if err := c.openCurrentView(); err != nil {
 			return change, err
 		}
-		if err := makePlan(p, order); err != nil {
+		if err := makePlan(p, req); err != nil {
 			return change, err
 		}
 		return p.commit()
@@ -107,27 +114,31 @@ func changeRoute[T any, P orderPointer[T]](pattern string, makePlan func(p *plan
 	return rt
 }
 
-// userNameMax limits the name in api.HeaderUser, in bytes.
-const userNameMax = 100
+// maxUserName is the maximum length in bytes of the name in api.HeaderUser.
+const maxUserName = 100
 
-// setRequester sets By to the name in the client's certificate, so that a remote client cannot act under
-// another name. A client that serves several users can add the name of the user, which gives it no rights.
-func setRequester(o *api.Order, r *http.Request) {
+// setRequester overwrites req.By with the name in the client's certificate, if
+// any, so that a remote client can't impersonate someone else. A client that
+// acts for several users can append a username with api.HeaderUser, which is
+// informational and grants no rights.
+func setRequester(req *api.ChangeRequest, r *http.Request) {
 	if r.TLS != nil && len(r.TLS.PeerCertificates) > 0 {
-		o.By = tables.ClientPrefix + r.TLS.PeerCertificates[0].Subject.CommonName
+		req.By = tables.ClientPrefix + r.TLS.PeerCertificates[0].Subject.CommonName
 	}
 	if user := r.Header.Get(api.HeaderUser); user != "" {
-		o.By += tables.ForUser + mail.CleanText(user, userNameMax)
+		req.By += tables.UserSeparator + mail.CleanText(user, maxUserName)
 	}
 }
 
-// bodyMax limits the size of a request. The largest ones import a directory.
-const bodyMax = 64 << 20
+// maxBody is the maximum size of a request body in bytes. Directory imports are
+// the largest.
+const maxBody = 64 << 20
 
-// readOrder decodes the body of a request. It rejects unknown fields, because they are probably
-// misspelled, and ignoring them would change something else than was asked for.
-func (c *call) readOrder(into any) error {
-	d := json.NewDecoder(http.MaxBytesReader(c.w, c.r.Body, bodyMax))
+// decodeBody decodes the JSON request body, which may be empty. Unknown fields
+// are rejected because they're probably typos, and ignoring one could result in
+// a change that the client didn't intend.
+func (c *call) decodeBody(into any) error {
+	d := json.NewDecoder(http.MaxBytesReader(c.w, c.r.Body, maxBody))
 	d.DisallowUnknownFields()
 	if err := d.Decode(into); err != nil && !errors.Is(err, io.EOF) {
 		return api.BadRequestf("body: %v", err)
@@ -135,13 +146,14 @@ func (c *call) readOrder(into any) error {
 	return nil
 }
 
-func writeReply(w http.ResponseWriter, doc any) {
+func writeJSON(w http.ResponseWriter, doc any) {
 	w.Header().Set("Content-Type", "application/json")
 	_ = mail.NewJSONEncoder(w).Encode(doc)
 }
 
-// writeList sends an api.List, or only its items if the client asks for lines. It writes the JSON by hand,
-// so that the list need not be in memory.
+// writeList streams up to limit items as an api.List, or as one JSON value per
+// line if the client asks for api.TypeLines. The envelope is written manually
+// to avoid holding the whole list in memory.
 func writeList[T any](c *call, items iter.Seq[T], limit int) {
 	w := c.w
 	asLines := c.r.Header.Get("Accept") == api.TypeLines
@@ -169,15 +181,15 @@ func writeList[T any](c *call, items iter.Seq[T], limit int) {
 		return
 	}
 	fmt.Fprintf(w, "]%s", more)
-	if len(c.silent) > 0 {
+	if len(c.unreachable) > 0 {
 		_, _ = io.WriteString(w, `,"unreachable_members":`)
-		c.writeItem(e, c.silent)
+		c.writeItem(e, c.unreachable)
 	}
 	_, _ = io.WriteString(w, "}\n")
 }
 
-// writeItem writes an item of a list. If that fails, it aborts the connection, so that the client
-// does not take an incomplete list for a complete one.
+// writeItem encodes one list item. On failure, it aborts the connection so that
+// the client can't mistake a truncated list for a complete one.
 func (c *call) writeItem(e *json.Encoder, item any) {
 	if c.ctx.Err() != nil || e.Encode(item) != nil {
 		panic(http.ErrAbortHandler)

@@ -6,19 +6,21 @@ import (
 	"mailraft/admin/api"
 )
 
-// routeDoc is what docs/reference/openapi.json says about a route, besides its types.
+// routeDoc is a route's documentation in docs/reference/openapi.json, apart
+// from its types.
 type routeDoc struct {
 	summary string
-	query   []string // names of query parameters
+	query   []string // query parameter names
 }
 
-// withLimit returns the query parameters of a list, each of which accepts a limit.
+// withLimit adds "limit", which every list endpoint accepts, to the given query
+// parameters.
 func withLimit(names ...string) []string {
 	others := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return name == "limit" })
 	return append([]string{"limit"}, others...)
 }
 
-// routeDocs describes each route, by its pattern.
+// routeDocs documents each route, keyed by pattern.
 var routeDocs = map[string]routeDoc{
 	"GET /v1/messages": {
 		summary: "List messages",

@@ -9,13 +9,14 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// routes are all requests that the API answers: the method and path of each, and the function that answers it.
-// route.go explains the kinds of routes. docs/reference/openapi.json is generated from this table and from routedoc_test.go.
+// routes lists every API endpoint and the function that implements it. See
+// route.go for the different kinds of route. docs/reference/openapi.json is
+// generated from this table and routedoc_test.go.
 var routes = []route{
 	// Mail
 	listRoute("GET /v1/messages", listMessages),
 	showRoute("GET /v1/messages/{id}", showMessage),
-	{pattern: "GET /v1/messages/{id}/content", media: "message/rfc822", handler: serveContent},
+	{pattern: "GET /v1/messages/{id}/content", mediaType: "message/rfc822", handler: serveContent},
 	changeRoute("POST /v1/messages/{op}", planMessages, api.MessageVerbs...),
 	listRoute("GET /v1/track", listEvents),
 	showRoute("GET /v1/tracking", searchTracking),
@@ -29,81 +30,82 @@ var routes = []route{
 	listRoute("GET /v1/parameters", listParameters),
 	changeRoute("POST /v1/parameters", planParameters),
 	listRoute("GET /v1/domains", listObjects((*tables.View).Domains)),
-	showRoute("GET /v1/domains/{name}", showObject("domain", lookUpDomain)),
+	showRoute("GET /v1/domains/{name}", showObject("domain", lookupDomain)),
 	listRoute("GET /v1/mailboxes", listObjects(uniqueMailboxes)),
-	showRoute("GET /v1/mailboxes/{name}", showObject("mailbox", lookUpMailbox)),
+	showRoute("GET /v1/mailboxes/{name}", showObject("mailbox", lookupMailbox)),
 	listRoute("GET /v1/groups", listObjects((*tables.View).Groups)),
-	showRoute("GET /v1/groups/{name}", showObject("group", lookUpGroup)),
+	showRoute("GET /v1/groups/{name}", showObject("group", lookupGroup)),
 	listRoute("GET /v1/next-hops", listObjects((*tables.View).NextHops)),
 	showRoute("GET /v1/next-hops/{name}", showObject("next hop", (*tables.View).NextHop)),
 	listRoute("GET /v1/resolve", resolveAddresses),
-	changeRoute("POST /v1/recipients/forget", planForgetting),
+	changeRoute("POST /v1/recipients/forget", planCacheFlush),
 	showRoute("GET /v1/directory", exportDirectory),
 	changeRoute("POST /v1/directory", planDirectory),
-	orderRoute("POST /v1/import", importDirectory),
+	actionRoute("POST /v1/import", importDirectory),
 
 	// Mailbox databases
 	listRoute("GET /v1/databases", listObjects(view.Databases)),
-	showRoute("GET /v1/databases/{name}", showObject("database", lookUpDatabase)),
+	showRoute("GET /v1/databases/{name}", showObject("database", lookupDatabase)),
 	jsonRoute("GET /v1/databases/{name}/active", pollActiveCopy),
-	{pattern: "GET /v1/databases/{name}/verify", reply: api.List[api.MailboxCheck]{}, handler: serveVerification},
+	{pattern: "GET /v1/databases/{name}/verify", response: api.List[api.MailboxCheck]{}, handler: serveVerification},
 	changeRoute("POST /v1/databases", planDatabase),
-	orderRoute("POST /v1/databases/{name}/activate", activateCopy),
+	actionRoute("POST /v1/databases/{name}/activate", activateCopy),
 	changeRoute("POST /v1/mailbox-hosts/{host}/{op}", planMailboxHost,
 		ops.Vacate, ops.Return, ops.Resume, ops.Shutdown, ops.Handover, ops.Boot, ops.Failback),
-	orderRoute("POST /v1/databases/{name}/server", recordServerReport),
+	actionRoute("POST /v1/databases/{name}/server", recordServerReport),
 	reportRoute,
 	rolesRoute,
 
 	// Resubmit requests
 	listRoute("GET /v1/requests", listRequests),
 	showRoute("GET /v1/requests/{id}", showRequest),
-	orderRoute("POST /v1/requests", addRequest),
+	actionRoute("POST /v1/requests", addRequest),
 	changeRoute("POST /v1/requests/{op}", planRequests, ops.Suspend, ops.Resume, ops.Cancel),
 
-	// The boundary
+	// The cluster
 	showRoute("GET /v1/status", showStatus),
 	showRoute("GET /v1/rates", showRates),
 	listRoute("GET /v1/events", listBoundaryEvents),
-	orderRoute("POST /v1/alerts/test", testAlert),
+	actionRoute("POST /v1/alerts/test", testAlert),
 	listRoute("GET /v1/members", listMembers),
-	listRoute("GET /v1/members/former", listObjects((*tables.View).Formers)),
+	listRoute("GET /v1/members/former", listObjects((*tables.View).FormerMembers)),
 	changeRoute("POST /v1/members/{name}/{op}", planMember, ops.Drain, ops.Undrain, ops.Remove),
-	orderRoute("POST /v1/members/{name}/set", findMovedMember),
+	actionRoute("POST /v1/members/{name}/set", setMemberAddress),
 	changeRoute("POST /v1/time/confirm", planTimeConfirmation),
 	changeRoute("POST /v1/upgrade/finish", planUpgradeFinish),
-	changeRoute("POST /v1/rollback/confirm", planConfirmation),
-	orderRoute("POST /v1/leader", transferLeader),
-	orderRoute("POST /v1/tokens", createToken),
+	changeRoute("POST /v1/rollback/confirm", planRollbackConfirmation),
+	actionRoute("POST /v1/leader", transferLeader),
+	actionRoute("POST /v1/tokens", createToken),
 	listRoute("GET /v1/tokens", listTokens),
 	changeRoute("POST /v1/tokens/{id}/revoke", planRevocation),
 	listRoute("GET /v1/clients", listObjects((*tables.View).Peers)),
 	changeRoute("POST /v1/clients/{name}/{op}", planClientRemoval, ops.Remove),
 	showRoute("GET /v1/ca", showCA),
 	changeRoute("POST /v1/ca/{op}", planCA, ops.Rotate, ops.Finish),
-	orderRoute("POST /v1/state/hash", compareStates),
-	orderRoute("POST /v1/salvage", findStranded),
+	actionRoute("POST /v1/state/hash", compareStates),
+	actionRoute("POST /v1/salvage", findStranded),
 	jsonRoute("POST "+api.PathSalvaged, acceptSalvaged),
 	jsonRoute("POST "+api.PathSupplied+"{id}", supplyContent),
-	{pattern: "POST /v1/snapshot", media: api.TypeBackup, handler: serveBackup},
+	{pattern: "POST /v1/snapshot", mediaType: api.TypeBackup, handler: serveBackup},
 }
 
-// Mailbox servers may use only these routes.
+// These are the only routes available to mailbox servers.
 var (
 	reportRoute = changeRoute("POST /v1/databases/{name}/report", planCopyReport)
 	rolesRoute  = jsonRoute("GET /v1/databases/{name}/roles", showRoles)
 )
 
-// listObjects adapts a function that needs only the state to listRoute.
-func listObjects[T any](find func(*tables.View) iter.Seq[T]) answerFunc[iter.Seq[T]] {
-	return func(c *call) (iter.Seq[T], error) { return find(c.v), nil }
+// listObjects adapts a function that only needs a state view for use with listRoute.
+func listObjects[T any](list func(*tables.View) iter.Seq[T]) responseFunc[iter.Seq[T]] {
+	return func(c *call) (iter.Seq[T], error) { return list(c.v), nil }
 }
 
-// showObject adapts a function that looks up an object to showRoute. The path has the name of the object.
-func showObject[T any](kind string, lookUp func(v *tables.View, name string) (T, bool)) answerFunc[api.One[T]] {
+// showObject adapts a lookup function for use with showRoute. The object's name
+// comes from {name} in the path, and kind describes it in the not-found error.
+func showObject[T any](kind string, lookup func(v *tables.View, name string) (T, bool)) responseFunc[api.One[T]] {
 	return func(c *call) (one api.One[T], err error) {
 		name := c.r.PathValue("name")
-		item, exists := lookUp(c.v, name)
+		item, exists := lookup(c.v, name)
 		if !exists {
 			return one, api.NotFoundf("%s %q not found", kind, name)
 		}

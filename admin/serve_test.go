@@ -38,19 +38,20 @@ func newServer(b *admintest.Boundary) *Server {
 	})
 }
 
-// passingServers are mailbox servers that pass every check, and were never asked about a recipient.
+// passingServers fakes mailbox servers that pass every check and have never
+// been queried about a recipient.
 type passingServers struct{}
 
 func (passingServers) Check(context.Context, string, string) error    { return nil }
 func (passingServers) IsUnknown(context.Context, string, string) bool { return false }
-func (passingServers) LastAnswer(mail.Address) (string, mail.Time)    { return "", 0 }
+func (passingServers) LastReply(mail.Address) (string, mail.Time)     { return "", 0 }
 
 func newClient(t *testing.T, b *admintest.Boundary) *api.Client {
 	t.Helper()
 	return clientOf(t, newServer(b))
 }
 
-// clientOf serves the API on a Unix socket and returns a client of it.
+// clientOf serves the API on a Unix socket and returns a client for it.
 func clientOf(t *testing.T, s *Server) *api.Client {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "s")
@@ -67,8 +68,8 @@ func clientOf(t *testing.T, s *Server) *api.Client {
 	return c
 }
 
-// checkErrors returns the handler of the API, and reports errors that docs/reference/openapi.json does not list for the
-// route.
+// checkErrors wraps the API handler, and fails the test if a route returns an
+// error that docs/reference/openapi.json doesn't list for it.
 func checkErrors(t *testing.T, s *Server) http.Handler {
 	api := s.API()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -91,8 +92,8 @@ func (r *statusRecorder) WriteHeader(status int) {
 	r.ResponseWriter.WriteHeader(status)
 }
 
-// A member may lag behind when a client asks for an object that was created a moment ago.
-func TestMissingObjectIsSearchedInCurrentState(t *testing.T) {
+// A client may request a newly created object from a member that hasn't caught up yet.
+func TestMissingObjectIsLookedUpAgainAfterCatchUp(t *testing.T) {
 	b := admintest.New(t)
 	s := newServer(b)
 	s.CatchUp = func(context.Context) error {
@@ -119,7 +120,7 @@ func TestParametersThatPreventMailAreReported(t *testing.T) {
 	b.Must(command.KindMemberSet, command.MemberSet{Member: admintest.M3, Settings: &tables.MemberSettings{SMTP: "127.0.0.1:2525", Site: "south"}})
 	c := newClient(t, b)
 	for preference, want := range map[string]string{"remote-only": "", "local-only": "m3 will stop accepting mail"} {
-		order := api.ParameterOrder{Set: map[string]string{"shadow-message-preference": preference}}
+		order := api.ParameterRequest{Set: map[string]string{"shadow-message-preference": preference}}
 		if got := strings.Join(post[api.Change](t, c, "/v1/parameters", nil, order).Warnings, "; "); !strings.HasPrefix(got, want) || (got == "") != (want == "") {
 			t.Errorf("%s: warnings %q, want %q", preference, got, want)
 		}

@@ -14,8 +14,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Config has the parts of a member that a Server needs in order to answer administrators. The member passes
-// them in, so that this package depends on neither Raft nor disks.
+// Config holds a Server's dependencies. The member supplies them, which keeps
+// this package independent of Raft and disk storage.
 type Config struct {
 	Self     mail.MemberID
 	State    State
@@ -26,48 +26,54 @@ type Config struct {
 	CA       CA
 	Backup   Backup
 	Repair   Repair
-	// CatchUp returns when the state of this member includes everything that was committed before
-	// the call. Without a quorum it fails after commit-timeout.
+	// CatchUp blocks until this member's state includes everything committed
+	// before the call. Without a quorum, it fails after commit-timeout.
 	CatchUp func(ctx context.Context) error
-	// FindMember makes this member look for another member at an address. It returns an error if that
-	// member does not answer there.
+	// FindMember tells this member to contact member id at addr. It returns an
+	// error if that member doesn't respond there.
 	FindMember func(ctx context.Context, id mail.MemberID, addr string) error
 	Recipients Recipients
 	Inventory  InventoryFunc // lists the messages in a mailbox
-	// Salvage accepts a message from a data directory that is out of use.
+	// Salvage queues a stranded message from an old data directory and returns
+	// its new queue ID.
 	Salvage func(ctx context.Context, c command.Accept, content io.Reader) (mail.ID, error)
-	// TestAlert sends a test alert from this member. For a dry run, it only returns the text.
+	// TestAlert sends a test alert from this member. If dryRun is set, it only
+	// returns the alert's text.
 	TestAlert func(ctx context.Context, dryRun bool) (api.AlertTest, error)
-	// Tracking searches the tracking records of all members.
+	// Tracking searches the tracking records on all members.
 	Tracking func(ctx context.Context, q api.Filter) (api.Tracked, error)
-	// Rates returns the mail of the boundary in the last minutes.
+	// Rates returns cluster-wide mail statistics for the given number of recent
+	// minutes.
 	Rates   func(minutes int) api.Rates
-	Metrics []prometheus.Collector // metrics of other packages, for /metrics
-	Names   []string               // host names of the health listener
+	Metrics []prometheus.Collector // other packages' metrics, served at /metrics
+	Names   []string               // hostnames that /metrics accepts in the Host header
 	Logger  hclog.Logger
 }
 
-// Recipients has the answers of mailbox servers about recipients that the directory does not list.
+// Recipients queries mailbox servers about recipients that aren't in the directory.
 type Recipients interface {
-	// Check returns an error if a server cannot be asked for recipients of a domain.
+	// Check returns an error if server can't be used to verify recipients in domain.
 	Check(ctx context.Context, server, domain string) error
-	// IsUnknown reports whether a server says that a recipient does not exist.
+	// IsUnknown reports whether server says that address doesn't exist. It
+	// returns false if there is no clear reply.
 	IsUnknown(ctx context.Context, server, address string) bool
-	// LastAnswer returns the last answer that this member has got about a recipient, and its time, which
-	// is zero if there is none.
-	LastAnswer(mail.Address) (text string, at mail.Time)
+	// LastReply returns the most recent reply that this member received about a
+	// recipient, and when it arrived. The time is zero if there is none.
+	LastReply(mail.Address) (text string, at mail.Time)
 }
 
-// Server answers the requests of the API and of the health listener.
+// Server provides the HTTP handlers for the admin API and the health listener.
+// Use New to create one.
 type Server struct {
 	Config
 	reporter *status.Reporter
 	logged   recentRequests
-	running  context.Context // ends when Stop is called
+	running  context.Context // canceled by Stop
 	stop     context.CancelFunc
 }
 
-// New returns a server. It opens no listener: API, Remote and Health return handlers.
+// New returns a Server. It doesn't open any listeners; the caller serves the
+// handlers returned by API, Remote, Monitor and Health.
 func New(c Config) *Server {
 	r := &status.Reporter{
 		State:   c.State,
@@ -81,15 +87,15 @@ func New(c Config) *Server {
 	return &Server{Config: c, reporter: r, running: running, stop: stop}
 }
 
-// Status returns the status of the boundary. The numbers of the queue may be some seconds old.
+// Status returns the cluster's status. Queue statistics may be a few seconds old.
 func (s *Server) Status(ctx context.Context) api.Status {
 	v := s.State.View()
 	defer v.Close()
 	return s.reporter.RecentStatus(ctx, v)
 }
 
-// showStatus returns the status of the boundary. It counts the queue again, unless the queue is long
-// or the client accepts recent numbers.
+// showStatus returns the cluster's status. It rescans the queue unless the
+// queue is long or the client allows cached statistics with recent=true.
 func showStatus(c *call) (api.Status, error) {
 	if c.isTrue("recent") {
 		return c.reporter.RecentStatus(c.ctx, c.v), nil
@@ -97,11 +103,11 @@ func showStatus(c *call) (api.Status, error) {
 	return c.reporter.Status(c.ctx, c.v), nil
 }
 
-// Stop ends the requests that wait for an event, so that the HTTP server can shut down.
+// Stop releases any long-polling requests so that the HTTP server can shut down.
 func (s *Server) Stop() { s.stop() }
 
-// API returns the handler for all requests below /v1/. It allows everything, so it must be served
-// only on the Unix socket, and through Remote.
+// API returns the handler for all endpoints under /v1/. It performs no access
+// control, so it must only be exposed on the Unix socket or through Remote.
 func (s *Server) API() http.Handler {
 	mux := http.NewServeMux()
 	for _, r := range routes {
@@ -113,8 +119,10 @@ func (s *Server) API() http.Handler {
 	return mux
 }
 
-// Health returns the handler of the health listener.
+// Health returns the handler for the health listener, which serves /livez,
+// /readyz, /active/ and /metrics.
 func (s *Server) Health() http.Handler { return s.reporter.Health() }
 
-// Active returns the part of Health that tells load balancers the active copy.
+// Active returns a handler for just the /active/ part of Health, which tells
+// load balancers which database copy is active.
 func (s *Server) Active() http.Handler { return s.reporter.Active() }

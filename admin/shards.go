@@ -11,28 +11,31 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// A quorum does not protect mail, because only the members of one shard store a message, and a shard may have only two
-// members. This file keeps administrators from leaving mail on a single disk by accident. It also refuses the requests
-// that a witness, the member without a shard, must not serve.
+// This file keeps administrators from accidentally leaving mail on a single
+// disk when they remove or replace a member. Having a quorum isn't enough,
+// because a message is only stored by the members of one shard, and a shard may
+// have just two. The file also rejects requests that a witness, which belongs
+// to no shard, must not serve.
 
-// planSingleDisk requires consent to a removal that leaves mail on fewer than two disks. The removal of a stolen member
-// only gets a warning, because it is urgent.
-func planSingleDisk(p *plan, removed tables.Member, order api.MemberOrder) error {
+// checkRedundancy requires confirmation if removing a member would leave any
+// mail on fewer than two disks. Removing a compromised member is urgent, so in
+// that case it only warns.
+func checkRedundancy(p *plan, removed tables.Member, req api.MemberRequest) error {
 	staysInShard := func(o tables.Member) bool { return o.InShard(removed.Shard) && !o.Draining }
-	if !removed.Witness && !slices.ContainsFunc(findRemaining(p.v.Settings(), removed), staysInShard) {
+	if !removed.Witness && !slices.ContainsFunc(remainingMembers(p.v.Settings(), removed), staysInShard) {
 		p.warnf("removing the last member of shard %d loses its tracking records; \"mailraft message track\" will no longer find its mail",
 			removed.Shard.Number())
 	}
 
 	text := "without " + removed.Name + ", some mail would no longer be on two disks"
-	switch p.countDisksLeft(removed, order.Now) {
+	switch p.countDisksLeft(removed, req.Now) {
 	case enoughDisks:
 		return nil
 	case 0:
 		text = "without " + removed.Name + ", some mail may be LOST because no other member is known to have it"
 	}
 
-	if !order.Stolen && !p.hasConsent(order.Consent, removed.Name) {
+	if !req.Stolen && !p.isConfirmed(req.Consent, removed.Name) {
 		return api.Forbiddenf(
 			"%s. First start any members that are down, or add one to the shard, and wait for them to fetch the mail. If %s has failed, "+
 				"replace it instead. To remove a whole shard, drain its members and wait for its mail to expire. To accept the risk, "+
@@ -43,16 +46,18 @@ func planSingleDisk(p *plan, removed tables.Member, order api.MemberOrder) error
 	return nil
 }
 
-// checkReplacement refuses a token that would shut out a member whose disk is still needed. If the member is down, its
-// disk may be gone, so the administrator can consent. The reply t then says what is at risk.
-func (c *call) checkReplacement(order api.TokenOrder, t *api.Token) error {
-	m, isMember := c.v.MemberNamed(order.Replace)
+// checkReplacement rejects a replacement token that would lock out a member
+// whose disk is still needed. If the member is down, its disk may already be
+// gone, so the administrator can confirm the replacement anyway. In that case,
+// the mail at risk is described in t.
+func (c *call) checkReplacement(req api.TokenRequest, t *api.Token) error {
+	m, isMember := c.v.MemberNamed(req.Replace)
 	if !isMember {
 		return nil
 	}
 
-	const atOnce = true // the member is shut out as soon as its successor joins
-	disks := c.countDisksLeft(m, atOnce)
+	const immediately = true // the member is locked out as soon as its successor joins
+	disks := c.countDisksLeft(m, immediately)
 	reports := c.Host.Reports(c.ctx)
 	if _, isRunning := reports.ByMember[m.ID]; isRunning && disks < enoughDisks {
 		return api.Conflictf(
@@ -64,7 +69,8 @@ func (c *call) checkReplacement(order api.TokenOrder, t *api.Token) error {
 		return nil
 	}
 
-	// No other member is known to have all mail, so ask the members for each message.
+	// Some mail isn't known to be on any other member, so ask the members about
+	// each message.
 	var err error
 	t.Unstored, err = c.Contents.Unstored(c.ctx, m.ID)
 	isChecking := func(o tables.Member) bool { return reports.ByMember[o.ID].Scrub.IsPending() }
@@ -81,26 +87,36 @@ func (c *call) checkReplacement(order api.TokenOrder, t *api.Token) error {
 	}
 
 	t.Warning += fmt.Sprintf(". Do not erase %s's disk. Start that member, or salvage the mail in its data directory", m.Name)
-	if c.hasConsent(order.Consent, m.Name) {
+	if c.isConfirmed(req.Consent, m.Name) {
 		return nil
 	}
 	return api.Forbiddenf("%s. To list the messages at risk, use --dry-run. To create the token anyway, use %s",
 		t.Warning, mail.ShellCommand("--confirm", m.Name))
 }
 
+// enoughDisks is the number of disks that every message should be stored on.
 const enoughDisks = 2
 
-// countDisksLeft returns on how many disks the worst protected message of a member remains without it, but at most
-// enoughDisks. A running member of the message's shard counts, because it fetches missing content. A new or returning
-// member may need hours for that. So if the member leaves at once, another one counts only if it says that it lacks nothing.
-// The state cannot tell that, because it does not forget what a restored or damaged disk once had. The report alone is not
-// enough either, because a member learns of the mail of its outage a moment before it looks for the content.
-func (c *call) countDisksLeft(m tables.Member, atOnce bool) int {
+// countDisksLeft returns the smallest number of disks that any of m's messages
+// would be left on without m, capped at enoughDisks.
+//
+// A running member of the message's shard normally counts as a disk, because it
+// will fetch any content it's missing. That can take hours for a new or
+// returning member, though. If m is leaving immediately, another member
+// therefore only counts if both its own report and the replicated state show
+// that it has all its mail. Neither is enough alone: the state still credits a
+// restored or corrupted disk with what it used to have, and a returning member
+// learns about the mail it missed shortly before it starts looking for the
+// content.
+func (c *call) countDisksLeft(m tables.Member, immediately bool) int {
 	v, reports := c.v, c.Host.Reports(c.ctx).ByMember
-	lacksMail := func(o tables.Member) bool { return atOnce && (!reports[o.ID].HasAllMail() || v.IsFilling(&o, o.Since)) }
-	others := slices.DeleteFunc(findRemaining(v.Settings(), m), lacksMail)
+	isMissingMail := func(o tables.Member) bool {
+		return immediately && (!reports[o.ID].HasAllMail() || v.IsBackfilling(&o, o.Since))
+	}
+	others := slices.DeleteFunc(remainingMembers(v.Settings(), m), isMissingMail)
 
-	// The messages, which may be millions, are read only if a shard is short of members.
+	// There may be millions of messages, so only scan them if some shard is
+	// short of members.
 	isShort := func(shard tables.Shard) bool {
 		return tables.Count(others, func(o tables.Member) bool { return o.Up && o.InShard(shard) }) < enoughDisks
 	}
@@ -110,23 +126,25 @@ func (c *call) countDisksLeft(m tables.Member, atOnce bool) int {
 	}
 
 	for msg := range v.Messages(mail.ID{}) {
-		stores := func(o tables.Member) bool { return o.Has(msg) || o.Up && o.InShard(msg.Shard) }
-		if m.Keeps(msg) && !msg.Lost() {
+		stores := func(o tables.Member) bool { return o.HasContent(msg) || o.Up && o.InShard(msg.Shard) }
+		if m.MustStore(msg) && !msg.Lost() {
 			disks = min(disks, tables.Count(others, stores))
 		}
 	}
 	return disks
 }
 
-// findRemaining returns the members that stay when the given one and those that are already leaving are gone.
-func findRemaining(s *tables.Settings, removed tables.Member) []tables.Member {
+// remainingMembers returns the members other than removed that are neither
+// retired nor leaving.
+func remainingMembers(s *tables.Settings, removed tables.Member) []tables.Member {
 	return slices.DeleteFunc(slices.Clone(s.Members), func(m tables.Member) bool {
 		return m.ID == removed.ID || m.Retired != 0 || m.Leaving
 	})
 }
 
-// refuseOnWitness returns an error with the reason if this member is a witness.
-func (s *Server) refuseOnWitness(reason string) error {
+// rejectOnWitness returns an error if this member is a witness. reason
+// completes the sentence "NAME is a witness and ...".
+func (s *Server) rejectOnWitness(reason string) error {
 	v := s.State.View()
 	defer v.Close()
 	if self, _ := v.Member(s.Self); self.Witness {

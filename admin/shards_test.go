@@ -12,13 +12,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Shapes, as the shard of each member.
+// Topologies, listing each member's shard.
 var (
 	pair     = []int{1, 1, admintest.Witness}
 	twoPairs = []int{1, 1, 2, 2, admintest.Witness}
 )
 
-func TestNoRemovalLeavesMailOnOneDiskWithoutConsent(t *testing.T) {
+func TestRemovalThatLeavesMailOnOneDiskNeedsConfirmation(t *testing.T) {
 	const (
 		refusal  = "To accept the risk, use --confirm"
 		warning  = "warning: without m2, some mail would no longer be on two disks"
@@ -33,17 +33,17 @@ func TestNoRemovalLeavesMailOnOneDiskWithoutConsent(t *testing.T) {
 		name, member string
 		shape        []int
 		do           func(*admintest.Boundary)
-		order        api.MemberOrder
+		order        api.MemberRequest
 		want         string // part of the error or of a warning; if it is empty, the removal must succeed
 	}{
 		{name: "one of two", shape: pair, member: "m2", want: refusal},
-		{name: "with consent", shape: pair, member: "m2", order: api.MemberOrder{Consent: "m2"}, want: warning},
-		{name: "at once", shape: pair, member: "m2", order: api.MemberOrder{Now: true}, want: refusal},
-		{name: "stolen", shape: pair, member: "m2", order: api.MemberOrder{Stolen: true}, want: warning},
+		{name: "with consent", shape: pair, member: "m2", order: api.MemberRequest{Consent: "m2"}, want: warning},
+		{name: "at once", shape: pair, member: "m2", order: api.MemberRequest{Now: true}, want: refusal},
+		{name: "stolen", shape: pair, member: "m2", order: api.MemberRequest{Stolen: true}, want: warning},
 		{name: "dead", shape: pair, member: "m2", do: func(b *admintest.Boundary) { b.Fail(2) }, want: refusal},
 		{name: "after a third has joined", shape: pair, member: "m2", do: addThird},
-		{name: "before the third has the mail", shape: pair, member: "m2", order: api.MemberOrder{Now: true}, do: addThird, want: refusal},
-		{name: "the last disk", shape: twoPairs, member: "m2", order: api.MemberOrder{Now: true, Consent: "m2"}, want: "may be LOST",
+		{name: "before the third has the mail", shape: pair, member: "m2", order: api.MemberRequest{Now: true}, do: addThird, want: refusal},
+		{name: "the last disk", shape: twoPairs, member: "m2", order: api.MemberRequest{Now: true, Consent: "m2"}, want: "may be LOST",
 			do: func(b *admintest.Boundary) { b.Must(command.KindMemberRemove, command.MemberRemove{Member: 1}) }},
 		{name: "the witness", shape: pair, member: "w1"},
 		{name: "one of three", shape: []int{1, 1, 1}, member: "m2"},
@@ -61,7 +61,7 @@ func TestNoRemovalLeavesMailOnOneDiskWithoutConsent(t *testing.T) {
 		{name: "a drained shard without mail", shape: twoPairs, member: "m3", do: drainShard, want: tracking},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			b := admintest.NewShape(t, tt.shape...)
+			b := admintest.NewTopology(t, tt.shape...)
 			b.AcceptOn(1, 1, 2)
 			if tt.do != nil {
 				tt.do(b)
@@ -79,11 +79,11 @@ func TestNoRemovalLeavesMailOnOneDiskWithoutConsent(t *testing.T) {
 }
 
 func TestOneOfTwoIsReplacedOnlyAfterItHasStopped(t *testing.T) {
-	b := admintest.NewShape(t, pair...)
+	b := admintest.NewTopology(t, pair...)
 	b.AcceptOn(1, 1, 2)
 	c := newClient(t, b)
 	replace := func() error {
-		return c.Post(t.Context(), "/v1/tokens", nil, api.TokenOrder{Replace: "m2"}, new(api.Token))
+		return c.Post(t.Context(), "/v1/tokens", nil, api.TokenRequest{Replace: "m2"}, new(api.Token))
 	}
 	b.Reported = map[mail.MemberID]api.MemberReport{2: {}}
 	if err := replace(); err == nil || !strings.Contains(err.Error(), "m2 is running") {
@@ -95,26 +95,26 @@ func TestOneOfTwoIsReplacedOnlyAfterItHasStopped(t *testing.T) {
 	}
 }
 
-func TestReplacingTheOnlyDiskWithSomeMailNeedsConsent(t *testing.T) {
+func TestReplacingSoleHolderNeedsConfirmation(t *testing.T) {
 	lackMessage := func(b *admintest.Boundary, id mail.ID) {
 		b.Member.Refill.Missing = 1
-		b.LastContents = []api.Unstored{{ID: id}}
+		b.UnstoredMessages = []api.Unstored{{ID: id}}
 	}
 	for name, tt := range map[string]struct {
 		do                  func(*admintest.Boundary, mail.ID)
-		order               api.TokenOrder
+		order               api.TokenRequest
 		isRefused, isWarned bool
 	}{
 		"m1 has all mail":              {do: func(*admintest.Boundary, mail.ID) {}},
 		"m1 fetches from another disk": {do: func(b *admintest.Boundary, _ mail.ID) { b.Member.Refill.Missing = 1 }},
 		"m1 checks after damage":       {do: func(b *admintest.Boundary, _ mail.ID) { b.Member.Scrub.Urgent = true }, isRefused: true},
 		"m1 lacks a message":           {do: lackMessage, isRefused: true},
-		"consent for another member":   {do: lackMessage, order: api.TokenOrder{Consent: "m1"}, isRefused: true},
-		"consent":                      {do: lackMessage, order: api.TokenOrder{Consent: "m2"}, isWarned: true},
-		"dry run":                      {do: lackMessage, order: api.TokenOrder{Order: api.Order{DryRun: true}}, isWarned: true},
+		"consent for another member":   {do: lackMessage, order: api.TokenRequest{Consent: "m1"}, isRefused: true},
+		"consent":                      {do: lackMessage, order: api.TokenRequest{Consent: "m2"}, isWarned: true},
+		"dry run":                      {do: lackMessage, order: api.TokenRequest{ChangeRequest: api.ChangeRequest{DryRun: true}}, isWarned: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := admintest.NewShape(t, pair...)
+			b := admintest.NewTopology(t, pair...)
 			tt.do(b, b.AcceptOn(1, 1, 2))
 			b.Fail(2)
 
@@ -132,7 +132,7 @@ func TestReplacingTheOnlyDiskWithSomeMailNeedsConsent(t *testing.T) {
 	}
 }
 
-func TestNoMemberLeavesAtOnceWhileAnotherLacksMail(t *testing.T) {
+func TestNoImmediateRemovalWhileAnotherMemberIsMissingMail(t *testing.T) {
 	complete := api.MemberReport{MemberStatus: api.MemberStatus{Leader: admintest.M1, LeaseLeft: 8_000}}
 	fetching, counting, refusing := complete, complete, complete
 	fetching.Refill.Missing, counting.Refill.Counting, refusing.Refusal = 1, true, &api.Check{Name: api.CheckDisk}
@@ -160,18 +160,18 @@ func TestNoMemberLeavesAtOnceWhileAnotherLacksMail(t *testing.T) {
 		// The second copy is on the third member, or on all three until the disk of m2 loses it.
 		for _, holders := range [][]mail.MemberID{{1, 3}, {1, 2, 3}} {
 			t.Run(fmt.Sprint(name, holders), func(t *testing.T) {
-				b := admintest.NewShape(t, 1, 1, 1)
+				b := admintest.NewTopology(t, 1, 1, 1)
 				b.AcceptOn(1, holders...)
 				if tt.do != nil {
 					tt.do(b)
 				}
 				b.Reported = map[mail.MemberID]api.MemberReport{2: tt.second, 3: complete}
 				c := newClient(t, b)
-				err := c.Post(t.Context(), "/v1/tokens", nil, api.TokenOrder{Replace: "m3"}, new(api.Token))
+				err := c.Post(t.Context(), "/v1/tokens", nil, api.TokenRequest{Replace: "m3"}, new(api.Token))
 				if (err != nil) != tt.isRefused {
 					t.Errorf("replace: %v", err)
 				}
-				err = c.Post(t.Context(), "/v1/members/m3/remove", nil, api.MemberOrder{Now: true}, new(api.Change))
+				err = c.Post(t.Context(), "/v1/members/m3/remove", nil, api.MemberRequest{Now: true}, new(api.Change))
 				if (err != nil) != tt.isRefused {
 					t.Errorf("remove at once: %v", err)
 				}
@@ -180,16 +180,16 @@ func TestNoMemberLeavesAtOnceWhileAnotherLacksMail(t *testing.T) {
 	}
 }
 
-func TestWitnessRefusesWhatNeedsMailOrMailboxServers(t *testing.T) {
-	b := admintest.NewShape(t, pair...)
+func TestWitnessRejectsRequestsThatNeedMailOrMailboxServers(t *testing.T) {
+	b := admintest.NewTopology(t, pair...)
 	id := b.AcceptOn(1, 1, 2)
 	b.Member.ID = 3
 	c := newClient(t, b)
-	_, backupErr := c.Save(t.Context(), false)
+	_, backupErr := c.Backup(t.Context(), false)
 	for name, err := range map[string]error{
 		"content": c.Get(t.Context(), "/v1/messages/"+id.String()+"/content", nil, new(any)),
 		"verify":  c.Get(t.Context(), "/v1/databases/DB1/verify", nil, new(any)),
-		"salvage": c.Post(t.Context(), "/v1/salvage", nil, api.SalvageOrder{}, new(any)),
+		"salvage": c.Post(t.Context(), "/v1/salvage", nil, api.SalvageRequest{}, new(any)),
 		"backup":  backupErr,
 	} {
 		if err == nil || !strings.Contains(err.Error(), "w1 is a witness") {
@@ -199,14 +199,14 @@ func TestWitnessRefusesWhatNeedsMailOrMailboxServers(t *testing.T) {
 }
 
 func TestRemoteOnlyWarnsIfAllMailGoesToTheWitness(t *testing.T) {
-	b := admintest.NewShape(t, pair...)
+	b := admintest.NewTopology(t, pair...)
 	b.Must(command.KindMemberUp, command.MemberChange{Member: 3, Addr: "127.0.0.1:3", Site: "south"})
 	v := b.View()
 	defer v.Close()
 	next := v.Params()
 	next.ShadowMessagePreference = "remote-only"
 	var p plan
-	p.warnRefusals(v.Settings(), next)
+	p.warnNoShadow(v.Settings(), next)
 	warnings := p.warnings
 	if len(warnings) != 2 || !strings.HasPrefix(warnings[0], "all mail accepted by m1 will also use disk space on the witness") {
 		t.Errorf("want a warning each for m1 and m2: %q", warnings)

@@ -15,8 +15,8 @@ import (
 )
 
 var (
-	deliveredToA = mail.Outcome{Result: mail.Delivered, Copy: "a", Activation: 1}
-	dryRunOrder  = api.Order{DryRun: true}
+	deliveredToA  = mail.Outcome{Result: mail.Delivered, Copy: "a", Activation: 1}
+	dryRunRequest = api.ChangeRequest{DryRun: true}
 )
 
 func TestRecipientIncludesSubaddressesOfTheSameMailbox(t *testing.T) {
@@ -56,7 +56,7 @@ func TestRecipientIncludesSubaddressesOfTheSameMailbox(t *testing.T) {
 
 			c := newClient(t, b)
 			for _, isHelpdesk := range []bool{false, true} {
-				order := api.AddRequestOrder{Order: dryRunOrder, Recipients: []string{anna}, OwnMail: isHelpdesk}
+				order := api.CreateResubmitRequest{ChangeRequest: dryRunRequest, Recipients: []string{anna}, OwnMail: isHelpdesk}
 				if n := post[api.AddedRequest](t, c, "/v1/requests", nil, order).Plan.Total.Sent; n != tt.want {
 					t.Errorf("resubmits %d messages, want %d (helpdesk: %t)", n, tt.want, isHelpdesk)
 				}
@@ -79,7 +79,7 @@ func TestDestructiveCommandsIgnoreSubaddresses(t *testing.T) {
 	anna := query("recipient", "anna@example.test")
 
 	for op, want := range map[ops.Op]int{ops.Remove: 1, ops.Bounce: 1, ops.Suspend: 1, ops.Retry: 3} {
-		if n := post[api.Change](t, c, "/v1/messages/"+string(op), anna, api.MessageOrder{Order: dryRunOrder}).Count; n != want {
+		if n := post[api.Change](t, c, "/v1/messages/"+string(op), anna, api.MessageRequest{ChangeRequest: dryRunRequest}).Count; n != want {
 			t.Errorf("%s changes %d messages, want %d", op, n, want)
 		}
 	}
@@ -98,20 +98,20 @@ func TestRequestWarnsAboutUnmatchedRecipientsAndRelayedMail(t *testing.T) {
 	relayed := b.Accept(2, "shop@client.test", 1000, "zoe@far.test")
 	b.Report(relayed, mail.Outcome{Result: mail.Relayed})
 	c := newClient(t, b)
-	warnings := func(order api.AddRequestOrder) string {
+	warnings := func(order api.CreateResubmitRequest) string {
 		return fmt.Sprint(post[api.AddedRequest](t, c, "/v1/requests", nil, order).Warnings)
 	}
 
-	got := warnings(api.AddRequestOrder{Recipients: []string{"bne@example.test", "anna@example.test", "crl@example.test"}})
+	got := warnings(api.CreateResubmitRequest{Recipients: []string{"bne@example.test", "anna@example.test", "crl@example.test"}})
 	if !strings.Contains(got, "bne@") || !strings.Contains(got, "crl@") || strings.Contains(got, "anna@") {
 		t.Errorf("with two typos: %s", got)
 	}
-	for _, order := range []api.AddRequestOrder{{IDs: []mail.ID{relayed}}, {Recipients: []string{"zoe@far.test"}}} {
+	for _, order := range []api.CreateResubmitRequest{{IDs: []mail.ID{relayed}}, {Recipients: []string{"zoe@far.test"}}} {
 		if got := warnings(order); !strings.Contains(got, "relayed to another mail system and cannot be resubmitted") {
 			t.Errorf("%+v: %s", order, got)
 		}
 	}
-	if got := warnings(api.AddRequestOrder{Recipients: []string{"nobody@far.test"}}); strings.Contains(got, "relayed") {
+	if got := warnings(api.CreateResubmitRequest{Recipients: []string{"nobody@far.test"}}); strings.Contains(got, "relayed") {
 		t.Errorf("without any mail: %s", got)
 	}
 }

@@ -14,42 +14,59 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// A switchover is a planned activation while the active copy still runs. The Safety Net can only send received mail
-// again, so users would miss their last flags, moves and sent mail. If the service of a Dovecot pair replicates the
-// two copies, a switchover therefore waits for it:
+// This file coordinates switchovers with the replication service. A switchover
+// is a planned activation while the active copy is still running. The Safety
+// Net can only redeliver incoming mail, so users would lose their latest flag
+// changes, moves and sent mail unless those are replicated first. If the two
+// copies form a Dovecot pair, we therefore wait for replication:
 //
-//  1. The database gets a deadline for a catch-up, which the service sees when it asks for the roles. The service copies its
-//     backlog while users still work, and reports with that deadline. If a mailbox has failed, the switchover ends here.
-//  2. The database gets a deadline for the last run. Its mail waits in the queue.
-//  3. The service keeps users out of the active copy, ends their sessions, synchronizes, and reports with that deadline.
-//  4. If no mailbox has failed, the other copy is activated. Otherwise the deadline is removed, and users return.
+//  1. We set a catch-up deadline on the database, which the service sees when
+//     it polls showRoles. It replicates its backlog while users are still
+//     connected, then sends a report that echoes the deadline. If any mailbox
+//     failed, the switchover is aborted.
+//  2. We set a deadline for the final sync. New mail for the database now waits
+//     in the queue.
+//  3. The service locks users out of the active copy, closes their sessions,
+//     syncs, and sends a report that echoes this deadline.
+//  4. If every mailbox synced, the other copy is activated. Otherwise we clear
+//     the deadline and users can log in again.
 //
-// If this member dies meanwhile, the deadline passes, and users return as well.
+// If this member dies partway through, the deadline expires, which also lets
+// users back in.
 //
-// A forced switchover has the same round, so that one failed mailbox does not cost all other users their last changes. It
-// activates the copy whatever the result is, and does not wait for a service that is known not to work.
+// A forced switchover goes through the same steps, so that one failing mailbox
+// doesn't cost every other user their latest changes. However, it activates the
+// copy regardless of the result, and doesn't wait for a service that's known to
+// be broken.
 
-// switchoverTime limits the catch-up, and then how long users are kept out.
-const switchoverTime = 2 * time.Minute
+// switchoverTimeout limits each of the two phases, and therefore how long users
+// can be locked out.
+const switchoverTimeout = 2 * time.Minute
 
-// forcedTime limits the last run of a forced switchover, and the age of the last report of a service that counts as working.
-const forcedTime = 30 * time.Second
+// forcedTimeout limits a forced switchover's final sync. It's also how recently
+// the replication service must have reported to be considered working.
+const forcedTimeout = 30 * time.Second
 
-// shutdownCatchUpTime limits the catch-up of a handover, because its host waits only for seconds.
-const shutdownCatchUpTime = 5 * time.Second
+// shutdownCatchUpTimeout limits the catch-up phase of a handover, because a
+// host that is shutting down only waits a matter of seconds.
+const shutdownCatchUpTimeout = 5 * time.Second
 
-// urgency says what a switchover waits for.
+// urgency determines how long a switchover waits and what can abort it.
 type urgency struct {
-	isForced     bool // the copy is activated even if the last run fails
+	isForced     bool // activate the copy even if the final sync fails
 	isShutdown   bool // the active server is shutting down
-	isUnattended bool // a server has asked for it, so it obeys the suspensions of automatic activations
+	isUnattended bool // requested by a server, so suspensions of automatic activation apply
 }
 
-// reportInterval is the pause between two looks for the report, during which users may be kept out.
-const reportInterval = 20 * time.Millisecond
+// reportPollInterval is how often we check for the replication service's
+// report. It's short because users may be locked out while we wait.
+const reportPollInterval = 20 * time.Millisecond
 
-// prepareSwitchover returns nil as soon as a command may be proposed. It waits only if the command is a switchover
-// between two partners.
+// prepareSwitchover runs the catch-up and final sync if body is a command that
+// switches over from a healthy copy to its replication partner. It returns
+// immediately for any other command, or if the switchover is forced and the
+// replication service isn't working. A nil error means that the command can be
+// proposed.
 func (c *call) prepareSwitchover(body any, u urgency) error {
 	activate, isActivation := body.(command.Activate)
 	if !isActivation {
@@ -66,60 +83,69 @@ func (c *call) prepareSwitchover(body any, u urgency) error {
 		return nil
 	}
 
-	const margin = 5 * time.Second // the activation must come before users return
-	catchUpTime, lastRunTime := switchoverTime-margin, switchoverTime-margin
+	const margin = 5 * time.Second // leave time to activate before the lockout expires
+	catchUpTimeout, finalSyncTimeout := switchoverTimeout-margin, switchoverTimeout-margin
 	switch {
 	case u.isShutdown:
-		catchUpTime = shutdownCatchUpTime
+		catchUpTimeout = shutdownCatchUpTimeout
 	case u.isForced:
-		catchUpTime, lastRunTime = forcedTime/2, forcedTime
+		catchUpTimeout, finalSyncTimeout = forcedTimeout/2, forcedTimeout
 	}
 
-	if err := c.runPhase(ops.CatchUp, activate, catchUpTime, u); err != nil {
+	if err := c.runPhase(ops.CatchUp, activate, catchUpTimeout, u); err != nil {
 		return err
 	}
-	return c.runPhase(ops.Switchover, activate, lastRunTime, u)
+	return c.runPhase(ops.Switchover, activate, finalSyncTimeout, u)
 }
 
-// runPhase asks the service for the catch-up or for the last run, and returns nil if the switchover may go on.
-func (c *call) runPhase(phase ops.Op, activate command.Activate, limit time.Duration, u urgency) error {
+// runPhase asks the replication service to perform a phase (ops.CatchUp or
+// ops.Switchover) and waits up to timeout for its report. It returns nil if the
+// switchover can continue, which a forced one does even if the phase failed. If
+// a failure aborts the switchover, runPhase clears the deadline.
+func (c *call) runPhase(phase ops.Op, activate command.Activate, timeout time.Duration, u urgency) error {
 	c.openView()
 	d, _ := c.v.Database(activate.Database)
-	if d.Activation != activate.Activation { // it will be refused, and must not close the copy that is active now
+	if d.Activation != activate.Activation { // stale and will be rejected; don't lock users out of the new active copy
 		return nil
 	}
 
-	change := command.DatabaseChange{Op: phase, Name: d.Name, Wait: mail.Duration(switchoverTime.Milliseconds())}
+	change := command.DatabaseChange{Op: phase, Name: d.Name, Wait: mail.Duration(switchoverTimeout.Milliseconds())}
 	if _, err := c.propose(command.KindDatabase, change); err != nil {
 		return err
 	}
 
-	// A busy server may never catch up while its users work. A shutdown locks them out anyway, so it goes on to the last run.
+	// A busy server may never catch up while users are connected. A shutdown
+	// will disconnect them anyway, so in that case continue to the final sync.
 	mayFail := u.isForced || u.isShutdown && phase == ops.CatchUp
-	fault, details := c.awaitReport(phase, activate, limit, u)
-	if fault == "" || mayFail && c.ctx.Err() == nil {
+	failure, details := c.awaitReport(phase, activate, timeout, u)
+	if failure == "" || mayFail && c.ctx.Err() == nil {
 		return nil
 	}
 
-	change.Wait, change.Reason = 0, fault
-	_, _ = c.Proposer.Propose(context.WithoutCancel(c.ctx), command.KindDatabase, change) // if this fails, the deadline passes
+	change.Wait, change.Reason = 0, failure
+	_, _ = c.Proposer.Propose(context.WithoutCancel(c.ctx), command.KindDatabase, change) // if this fails, the deadline simply expires
 	problem := api.Conflictf("users of %s remain on copy %s because %s; to switch over without the unreplicated changes, add --force",
-		d.Name, activate.From, cmp.Or(details, fault))
+		d.Name, activate.From, cmp.Or(details, failure))
 	problem.Forceable = true
 	return problem
 }
 
-// isWorking reports whether the service has just reported a round that can be expected to copy the last changes.
+// isWorking reports whether the replication service's last report is recent and
+// healthy enough that we can expect it to sync the latest changes.
 func isWorking(r *tables.Replication, now mail.Time) bool {
-	hasFailedAsAWhole := len(r.Failed) > 0 && r.Failed[0].Mailbox == api.AllMailboxes
-	return now.Sub(r.Reported) < forcedTime && !r.Unseeded && !hasFailedAsAWhole
+	allFailed := len(r.Failed) > 0 && r.Failed[0].Mailbox == api.AllMailboxes
+	return now.Sub(r.Reported) < forcedTimeout && !r.Unseeded && !allFailed
 }
 
-// awaitReport waits for the report that answers a phase. It returns why users would miss something on the new
-// copy, or "". It also returns "" after another activation, which makes the state machine refuse this one.
-// fault names no user. If mailboxes have failed, details is the same text with their names and errors.
-func (c *call) awaitReport(phase ops.Op, activate command.Activate, limit time.Duration, u urgency) (fault, details string) {
-	ctx, cancel := context.WithTimeout(c.ctx, limit)
+// awaitReport waits up to timeout for the replication service to report on a
+// phase. If the phase didn't succeed, failure explains why without naming any
+// users. If mailboxes failed to sync, details also gives their names and
+// errors.
+//
+// Both results are empty on success. They're also empty if another activation
+// has intervened, since the state machine will then reject this one.
+func (c *call) awaitReport(phase ops.Op, activate command.Activate, timeout time.Duration, u urgency) (failure, details string) {
+	ctx, cancel := context.WithTimeout(c.ctx, timeout)
 	defer cancel()
 
 	for {
@@ -130,45 +156,48 @@ func (c *call) awaitReport(phase ops.Op, activate command.Activate, limit time.D
 		c.closeView()
 
 		r := d.ReplicationOf(activate.Copy)
-		asked, answered := d.Switchover, r.Switchover
+		requested, reported := d.Switchover, r.Switchover
 		if phase == ops.CatchUp {
-			asked, answered = d.CatchUp, r.CatchUp
+			requested, reported = d.CatchUp, r.CatchUp
 		}
 
 		switch {
 		case d.Activation != activate.Activation:
 			return "", ""
-		case asked == 0:
+		case requested == 0:
 			return "another switchover of this database interrupted this one", ""
 		case isBarred:
 			return "the other copy is no longer eligible for activation", ""
-		case answered == asked && r.Failures == 0:
+		case reported == requested && r.Failures == 0:
 			return "", ""
-		case answered == asked:
+		case reported == requested:
 			return "some mailboxes failed to sync", (&api.Replication{Failures: r.Failures, Failed: r.Failed}).DescribeFailures()
 		case !isSourceHealthy:
 			return "the active copy stopped responding", ""
 		}
 
-		if !await.Sleep(ctx, reportInterval) {
+		if !await.Sleep(ctx, reportPollInterval) {
 			return "replication did not catch up in time", ""
 		}
 	}
 }
 
-// isBarred reports whether the target of a switchover was suspended meanwhile, or its server has begun to shut down.
+// isBarred reports whether the switchover's target copy has been removed or
+// suspended, or its server has started shutting down.
 func (c *call) isBarred(d tables.Database, activate command.Activate) bool {
 	target := d.Copy(activate.Copy)
 	return target == nil || failover.IsSuspended(c.v.Tables, d, *target) || c.v.ServerOf(d.Name, target.Name).Reboot.IsDown()
 }
 
-// showRoles tells the replication which copy is active. The reply needs a quorum, because the replication replaces
-// damaged mailboxes of the copy that it takes for the passive one.
+// showRoles tells the replication service which copy is active, along with any
+// switchover deadline. It requires a quorum, because a stale response would be
+// dangerous: the service overwrites damaged mailboxes on the copy it believes
+// is passive.
 func showRoles(c *call) (roles api.Roles, err error) {
 	if err := c.openCurrentView(); err != nil {
 		return roles, err
 	}
-	d, err := c.findDatabase()
+	d, err := c.requestedDatabase()
 	roles = api.Roles{Active: d.Active, Activation: d.Activation, LogTime: c.v.Applied().Time, Switchover: d.PendingSwitchover(c.now)}
 	if d.CatchUp > c.now {
 		roles.CatchUp = d.CatchUp

@@ -17,7 +17,8 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// newPair returns a boundary whose healthy copies a and b are replicated by a service that prepares switchovers.
+// newPair returns a cluster with two healthy copies, a and b, whose replication
+// service prepares switchovers.
 func newPair(t *testing.T) (*admintest.Boundary, *api.Client) {
 	b := admintest.New(t)
 	c := newClient(t, b)
@@ -35,7 +36,8 @@ func rolesOf(t *testing.T, c *api.Client) api.Roles {
 	return roles
 }
 
-// startSwitchover asks for a switchover of DB1, and returns when that waits for the last run.
+// startSwitchover requests a switchover of DB1 and returns once it's waiting
+// for the final sync.
 func startSwitchover(t *testing.T, c *api.Client, path string, order any) <-chan error {
 	result := make(chan error, 1)
 	go func() { result <- c.Post(t.Context(), path, nil, order, new(any)) }()
@@ -52,7 +54,8 @@ func startSwitchover(t *testing.T, c *api.Client, path string, order any) <-chan
 	return result
 }
 
-// switchWithService asks for a switchover, answers it as the service with these failures, and returns the result.
+// switchWithService requests a switchover, responds as the replication service
+// with the given failures, and returns the result.
 func switchWithService(t *testing.T, c *api.Client, path string, order any, failed ...api.FailedMailbox) error {
 	result := startSwitchover(t, c, path, order)
 	run := api.RunState{Prepares: true, Switchover: rolesOf(t, c).Switchover}
@@ -60,22 +63,22 @@ func switchWithService(t *testing.T, c *api.Client, path string, order any, fail
 	return <-result
 }
 
-func TestSwitchoverWaitsForALastRun(t *testing.T) {
+func TestSwitchoverWaitsForFinalSync(t *testing.T) {
 	_, c := newPair(t)
-	if err := switchWithService(t, c, "/v1/databases/DB1/activate", api.ActivateOrder{Copy: "b"}); err != nil {
+	if err := switchWithService(t, c, "/v1/databases/DB1/activate", api.ActivateRequest{Copy: "b"}); err != nil {
 		t.Fatal(err)
 	}
 	if got, want := rolesOf(t, c), (api.Roles{Active: "b", Activation: 2}); got != want {
 		t.Errorf("roles %+v, want %+v", got, want)
 	}
-	if err := switchWithService(t, c, "/v1/mailbox-hosts/b.example.test/vacate", api.HostOrder{}); err != nil {
+	if err := switchWithService(t, c, "/v1/mailbox-hosts/b.example.test/vacate", api.HostRequest{}); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func TestUsersReturnIfTheLastRunFails(t *testing.T) {
+func TestUsersReturnIfFinalSyncFails(t *testing.T) {
 	_, c := newPair(t)
-	err := switchWithService(t, c, "/v1/databases/DB1/activate", api.ActivateOrder{Copy: "b"}, api.FailedMailbox{Mailbox: "anna"})
+	err := switchWithService(t, c, "/v1/databases/DB1/activate", api.ActivateRequest{Copy: "b"}, api.FailedMailbox{Mailbox: "anna"})
 	if p := (*api.Problem)(nil); !errors.As(err, &p) || !p.Forceable || !strings.Contains(p.Text, "anna") {
 		t.Errorf("got %v, want a problem that names the mailbox, and can be forced", err)
 	}
@@ -84,11 +87,11 @@ func TestUsersReturnIfTheLastRunFails(t *testing.T) {
 	}
 }
 
-func TestFailedCatchUpClosesNoCopy(t *testing.T) {
+func TestFailedCatchUpLeavesCopyOpen(t *testing.T) {
 	_, c := newPair(t)
 	result := make(chan error, 1)
 	go func() {
-		result <- c.Post(t.Context(), "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b"}, new(any))
+		result <- c.Post(t.Context(), "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "b"}, new(any))
 	}()
 	for rolesOf(t, c).CatchUp == 0 {
 		time.Sleep(time.Millisecond)
@@ -107,9 +110,9 @@ func TestFailedCatchUpClosesNoCopy(t *testing.T) {
 	}
 }
 
-func TestForcedSwitchoverHasALastRunThatMayFail(t *testing.T) {
+func TestForcedSwitchoverToleratesFailedFinalSync(t *testing.T) {
 	_, c := newPair(t)
-	order := api.ActivateOrder{Copy: "b", Force: true}
+	order := api.ActivateRequest{Copy: "b", Force: true}
 	if err := switchWithService(t, c, "/v1/databases/DB1/activate", order, api.FailedMailbox{Mailbox: "anna"}); err != nil {
 		t.Fatal(err)
 	}
@@ -120,27 +123,28 @@ func TestForcedSwitchoverHasALastRunThatMayFail(t *testing.T) {
 
 func TestSwitchoverStopsWaitingForADeadServer(t *testing.T) {
 	b, c := newPair(t)
-	result := startSwitchover(t, c, "/v1/databases/DB1/activate", api.ActivateOrder{Copy: "b"})
+	result := startSwitchover(t, c, "/v1/databases/DB1/activate", api.ActivateRequest{Copy: "b"})
 	b.SetHealth("DB1", "a", false)
 	if err := <-result; err == nil || !strings.Contains(err.Error(), "stopped responding") {
 		t.Errorf("got %v", err)
 	}
 }
 
-// "--away-from" switches DB1, and then DB2. While it waits for DB1, another administrator switches DB2.
-func TestOutdatedActivationClosesNoCopy(t *testing.T) {
+// "--away-from" switches DB1 and then DB2. While it's waiting for DB1, another
+// administrator switches DB2.
+func TestOutdatedActivationLeavesCopyOpen(t *testing.T) {
 	b, c := newPair(t)
-	b.Pass(forcedTime) // a forced activation does not wait for a silent service
-	post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b", Force: true})
+	b.Pass(forcedTimeout) // a forced activation does not wait for a silent service
+	post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "b", Force: true})
 	copies := []tables.Copy{{Name: "b", Addr: "lmtp://b.example.test:24"}, {Name: "a", Addr: "lmtp://a.example.test:24"}}
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Put, Name: "DB2", Copies: copies})
 	b.SetHealth("DB2", "a", true)
 	b.SetHealth("DB2", "b", true)
 	run := api.RunState{Prepares: true}
 	post[api.Change](t, c, "/v1/databases/DB2/report", nil, api.CopyReport{DataThrough: at(b.Now), RunState: run})
-	b.Pass(forcedTime)
-	result := startSwitchover(t, c, "/v1/mailbox-hosts/b.example.test/vacate", api.HostOrder{})
-	post[api.Activation](t, c, "/v1/databases/DB2/activate", nil, api.ActivateOrder{Copy: "a", Force: true})
+	b.Pass(forcedTimeout)
+	result := startSwitchover(t, c, "/v1/mailbox-hosts/b.example.test/vacate", api.HostRequest{})
+	post[api.Activation](t, c, "/v1/databases/DB2/activate", nil, api.ActivateRequest{Copy: "a", Force: true})
 	run.Switchover = rolesOf(t, c).Switchover
 	post[api.Change](t, c, reportPath, nil, api.CopyReport{RunState: run})
 	<-result
@@ -152,7 +156,7 @@ func TestOutdatedActivationClosesNoCopy(t *testing.T) {
 func TestActivationDoesNotWaitForADeadServer(t *testing.T) {
 	b, c := newPair(t)
 	b.SetHealth("DB1", "a", false)
-	post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateOrder{Copy: "b"})
+	post[api.Activation](t, c, "/v1/databases/DB1/activate", nil, api.ActivateRequest{Copy: "b"})
 }
 
 func TestEmptiedCopyIsActivatedAutomaticallyOnlyAfterItWasSeeded(t *testing.T) {
@@ -161,7 +165,7 @@ func TestEmptiedCopyIsActivatedAutomaticallyOnlyAfterItWasSeeded(t *testing.T) {
 	isAllowed := func(run api.RunState) bool {
 		post[api.Change](t, c, reportPath, nil, api.CopyReport{RunState: run})
 		entry, _ := command.Encode(command.KindActivate, command.Activate{Database: "DB1", Copy: "b", From: "a", Activation: 1, Auto: true, Term: 1})
-		return b.Try([][]byte{entry})[0].Refused == nil
+		return b.Try([][]byte{entry})[0].Rejected == nil
 	}
 	if !isAllowed(api.RunState{Damage: api.RolledBack}) {
 		t.Error("damaged mailboxes block a failover")
@@ -192,7 +196,7 @@ func TestStatusShowsTheProgressOfSeeding(t *testing.T) {
 	}
 }
 
-func TestStatusAndQueuesSayThatMailWaitsForASwitchover(t *testing.T) {
+func TestStatusAndQueuesShowMailHeldBySwitchover(t *testing.T) {
 	const wait = 2 * time.Minute
 	b, c := newPair(t)
 	b.Accept(1, "anna@example.org", 100, "bob@example.test")
@@ -206,8 +210,8 @@ func TestStatusAndQueuesSayThatMailWaitsForASwitchover(t *testing.T) {
 	if st.Answers.Delivered.Value == api.ValueOK {
 		t.Errorf("the status says that mail is delivered: %+v", st.Answers.Delivered)
 	}
-	if got := st.Flow.Out[0].State; got != api.FlowWaits {
-		t.Errorf("the flow to the database is %q, want %q", got, api.FlowWaits)
+	if got := st.Flow.Out[0].State; got != api.FlowWaiting {
+		t.Errorf("the flow to the database is %q, want %q", got, api.FlowWaiting)
 	}
 	if got := get[api.List[api.Queue]](t, c, "/v1/queues").Items[0].Switchover; got != deadline {
 		t.Errorf("the queue waits until %v, want %v", got, deadline)
@@ -222,14 +226,15 @@ func TestStatusAndQueuesSayThatMailWaitsForASwitchover(t *testing.T) {
 	}
 }
 
-// A busy server never catches up while its users work. It then needs the time of the last run most.
-func TestForcedCatchUpDoesNotShortenTheLastRun(t *testing.T) {
+// A busy server never catches up while users are connected, which is exactly
+// when the final sync needs its full timeout.
+func TestForcedCatchUpDoesNotShortenFinalSync(t *testing.T) {
 	runOnSite(t, func(s *testSite) {
 		began := time.Now()
 		request := httptest.NewRequest(http.MethodPost, "/v1/mailbox-hosts/127.0.0.1/vacate", strings.NewReader(`{"force":true}`))
 		s.handler.ServeHTTP(httptest.NewRecorder(), request)
 
-		if got, want := time.Since(began), forcedTime/2+forcedTime; got != want {
+		if got, want := time.Since(began), forcedTimeout/2+forcedTimeout; got != want {
 			t.Errorf("the service has got %s of virtual time, want %s", got, want)
 		}
 	})

@@ -11,8 +11,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// searchTracking answers the question "what became of this mail?". It searches the tracking records, which
-// members keep for longer than the messages, and also for mail that they have rejected.
+// searchTracking searches the tracking records, which show what happened to a
+// message. Members keep these records for longer than the messages themselves,
+// and also keep them for rejected mail.
 func searchTracking(c *call) (found api.Tracked, err error) {
 	if c.v.Params().TrackingHoldTime == 0 {
 		return found, api.BadRequestf(
@@ -25,15 +26,16 @@ func searchTracking(c *call) (found api.Tracked, err error) {
 	found, err = c.Tracking(c.ctx, q)
 	found.NoSubjects = q.Words != "" && !c.v.Params().TrackingSubjects
 	if found.Items == nil {
-		found.Items = []api.Message{} // an empty list in JSON, not null
+		found.Items = []api.Message{} // encode as [] rather than null
 	}
 	return found, err
 }
 
-// trackingLimit is how many messages a search returns by default.
-const trackingLimit = 50
+// defaultTrackingLimit is the number of messages a search returns by default.
+const defaultTrackingLimit = 50
 
-// parseTracking returns the filter of a search. It returns an error if the records cannot answer it.
+// parseTracking parses the filter for a tracking search. It returns an error if
+// the filter can't be applied to tracking records.
 func parseTracking(c *call) (f api.Filter, err error) {
 	if f, err = api.ParseFilter(c.query); err != nil {
 		return f, err
@@ -44,9 +46,9 @@ func parseTracking(c *call) (f api.Filter, err error) {
 		}
 	}
 
-	_, notIP := netip.ParseAddr(f.Client)
+	_, parseErr := netip.ParseAddr(f.Client)
 	switch {
-	case f.Client != "" && notIP != nil:
+	case f.Client != "" && parseErr != nil:
 		return f, api.BadRequestf("client: %q is not an IP address", f.Client)
 	case f.Subject != "" && !c.v.Params().TrackingSubjects:
 		return f, api.BadRequestf("cannot search by subject because tracking-subjects is false")
@@ -54,15 +56,17 @@ func parseTracking(c *call) (f api.Filter, err error) {
 		return f, api.BadRequestf("cannot search for more than one ID")
 	}
 
-	f.Limit = cmp.Or(f.Limit, trackingLimit)
-	// All members and all pages of the search must use the same period.
-	f.Newer, f.Older = api.MomentAt(f.Newer.Of(c.now)), api.MomentAt(f.Older.Of(c.now))
-	_, err = view.SelectRecords(c.v, f)
+	f.Limit = cmp.Or(f.Limit, defaultTrackingLimit)
+	// Convert relative times to absolute ones, so that every member and every
+	// page of results uses the same time range.
+	f.Newer, f.Older = api.MomentAt(f.Newer.Resolve(c.now)), api.MomentAt(f.Older.Resolve(c.now))
+	_, err = view.NewTrackingSelection(c.v, f)
 	return f, err
 }
 
-// findTrackedEvents returns the events in the tracking records, and notes the members that did not reply.
-// ids may be empty, and only its first ID counts.
+// findTrackedEvents searches the tracking records for events matching the
+// query's Message-ID and the first element of ids, if any. It saves the names
+// of unreachable members in c for the response.
 func (c *call) findTrackedEvents(ids []mail.ID) (events []api.Event, err error) {
 	q := api.Filter{MessageID: c.query.Get("message_id"), Records: true, Limit: math.MaxInt}
 	if len(ids) > 0 {
@@ -80,7 +84,7 @@ func (c *call) findTrackedEvents(ids []mail.ID) (events []api.Event, err error) 
 	for _, m := range found.Items {
 		events = append(events, m.Detail.Events...)
 		for _, x := range m.Detail.Recipients {
-			if x.State == api.StateRejected { // a rejection is stored as the state of the recipient, not as an event
+			if x.State == api.StateRejected { // rejections are stored as a recipient state, so synthesize an event
 				events = append(events, api.Event{
 					Time:      x.Done,
 					Event:     api.TrackReject,
@@ -94,16 +98,17 @@ func (c *call) findTrackedEvents(ids []mail.ID) (events []api.Event, err error) 
 		}
 	}
 
-	c.silent = found.Unreachable
+	c.unreachable = found.Unreachable
 	return events, nil
 }
 
-// explainNoRecord returns the error for a message that was not found. silent has the members that did not reply.
-func explainNoRecord(silent []string) error {
-	if len(silent) > 0 {
+// explainNoRecord returns the not-found error for a message, mentioning any
+// unreachable members that might have a record of it.
+func explainNoRecord(unreachable []string) error {
+	if len(unreachable) > 0 {
 		return api.NotFoundf(
 			"no record of a message with this ID or Message-ID, but %s did not respond and may have one",
-			strings.Join(silent, " and "))
+			strings.Join(unreachable, " and "))
 	}
 	return api.NotFoundf(
 		"no record of a message with this ID or Message-ID: it was never accepted here, or is older than tracking-hold-time; " +

@@ -28,8 +28,8 @@ func TestTrackingIncludesExpiredMessagesWithTheSameMessageID(t *testing.T) {
 	}
 }
 
-// Without an error, a typing mistake looks as if there was no mail.
-func TestASearchThatFindsNothingIsRefused(t *testing.T) {
+// Without an error, a typo would look as though there was no matching mail.
+func TestSearchThatCannotMatchIsRejected(t *testing.T) {
 	s := newServer(admintest.New(t))
 	s.Tracking = func(context.Context, api.Filter) (api.Tracked, error) { return api.Tracked{}, nil }
 	c := clientOf(t, s)
@@ -44,7 +44,7 @@ func TestASearchThatFindsNothingIsRefused(t *testing.T) {
 	}
 }
 
-func TestAMessageWithoutARecordIsNotDenied(t *testing.T) {
+func TestTrackReportsUnreachableMembers(t *testing.T) {
 	b := admintest.New(t)
 	b.AcceptSamples()
 	s := newServer(b)
@@ -65,7 +65,7 @@ func TestAMessageWithoutARecordIsNotDenied(t *testing.T) {
 	}
 }
 
-func TestSubjectsCannotBeSearchedIfTheyMustNotBeTracked(t *testing.T) {
+func TestUntrackedSubjectsCannotBeSearched(t *testing.T) {
 	b := admintest.New(t)
 	s := newServer(b)
 	s.Tracking = func(context.Context, api.Filter) (found api.Tracked, err error) { return found, nil }
@@ -77,7 +77,7 @@ func TestSubjectsCannotBeSearchedIfTheyMustNotBeTracked(t *testing.T) {
 	}
 }
 
-// Programs such as jq cannot iterate over null.
+// Tools such as jq can't iterate over null.
 func TestTrackedMessagesHaveNoNullLists(t *testing.T) {
 	b := admintest.New(t)
 	s := newServer(b)

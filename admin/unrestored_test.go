@@ -16,7 +16,7 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// failoverSite has delivered one message to Anna and Ben on copy a.
+// failoverSite is a site that has delivered one message to Anna and Ben on copy a.
 type failoverSite struct {
 	*admintest.Boundary
 	t *testing.T
@@ -32,7 +32,7 @@ func newFailoverSite(t *testing.T) *failoverSite {
 	return &failoverSite{Boundary: b, t: t, c: newClient(t, b)}
 }
 
-// failOver creates request 1.
+// failOver activates copy b, which creates resubmit request 1.
 func (s *failoverSite) failOver() {
 	s.Must(command.KindActivate, command.Activate{Database: "DB1", Copy: "b", From: "a", Activation: 1})
 }
@@ -43,7 +43,8 @@ func (s *failoverSite) messages() []*tables.Message {
 	return slices.Collect(v.Messages(mail.ID{}))
 }
 
-// run sends the mail of a request, and returns its recipients. Everyone but Anna accepts it.
+// run sends a resubmit request's mail and returns the recipients. Anna's result
+// is forAnna, and all other deliveries succeed.
 func (s *failoverSite) run(request uint64, forAnna mail.Result) (recipients []string) {
 	advance(s.Boundary, request)
 	for _, m := range s.messages() {
@@ -71,7 +72,7 @@ func (s *failoverSite) age(d time.Duration) {
 }
 
 func (s *failoverSite) change(op ops.Op) api.Change {
-	return post[api.Change](s.t, s.c, "/v1/requests/"+string(op), nil, api.ChangeRequestsOrder{IDs: []string{"1"}})
+	return post[api.Change](s.t, s.c, "/v1/requests/"+string(op), nil, api.UpdateResubmitRequest{IDs: []string{"1"}})
 }
 
 func (s *failoverSite) expectWarning(want bool) {
@@ -88,7 +89,7 @@ func (s *failoverSite) expectMessages(want int) {
 	}
 }
 
-// mishaps are the ways in which request 1 can leave users without their mail.
+// mishaps lists the ways in which request 1 can fail to restore users' mail.
 var mishaps = map[string]struct {
 	cause   func(*failoverSite)
 	missing []string // nil if the request stays open
@@ -100,7 +101,7 @@ var mishaps = map[string]struct {
 	"canceled":      {cause: func(s *failoverSite) { s.change(ops.Cancel) }, missing: []string{"anna", "ben"}},
 	"deleted": {missing: []string{"anna"}, cause: func(s *failoverSite) {
 		s.run(1, mail.Deferred)
-		post[api.Change](s.t, s.c, "/v1/messages/remove", query("request", "1"), api.MessageOrder{})
+		post[api.Change](s.t, s.c, "/v1/messages/remove", query("request", "1"), api.MessageRequest{})
 	}},
 }
 
@@ -139,7 +140,7 @@ func TestUnrestoredMailOutlivesTheHoldTime(t *testing.T) {
 
 		t.Run(name+"/restore", func(t *testing.T) {
 			s := afterWeekend(t)
-			added := post[api.AddedRequest](t, s.c, "/v1/requests", nil, api.AddRequestOrder{Unrestored: "1"})
+			added := post[api.AddedRequest](t, s.c, "/v1/requests", nil, api.CreateResubmitRequest{Unrestored: "1"})
 			if got := s.run(2, mail.Delivered); !slices.Equal(got, mishap.missing) {
 				t.Errorf("resubmitted to %v, want %v", got, mishap.missing)
 			}
@@ -175,9 +176,9 @@ func TestUnrestoredMailOutlivesTheHoldTime(t *testing.T) {
 
 		t.Run(name+"/purge", func(t *testing.T) {
 			s := afterWeekend(t)
-			post[api.Change](t, s.c, "/v1/safetynet/purge", nil, api.PurgeOrder{Consent: "test", Retained: "DB1"})
+			post[api.Change](t, s.c, "/v1/safetynet/purge", nil, api.PurgeRequest{Consent: "test", Retained: "DB1"})
 			s.expectMessages(1)
-			purged := post[api.Change](t, s.c, "/v1/safetynet/purge", query("sender", "shop@client.test"), api.PurgeOrder{Consent: "test"})
+			purged := post[api.Change](t, s.c, "/v1/safetynet/purge", query("sender", "shop@client.test"), api.PurgeRequest{Consent: "test"})
 			if !strings.Contains(fmt.Sprint(purged.Warnings), "still missing 1") {
 				t.Errorf("the purge says %q", purged.Warnings)
 			}
@@ -186,11 +187,11 @@ func TestUnrestoredMailOutlivesTheHoldTime(t *testing.T) {
 	}
 }
 
-func TestRestoringSparesUnaffectedUsers(t *testing.T) {
+func TestRestoringSkipsUnaffectedUsers(t *testing.T) {
 	s := newFailoverSite(t)
 	s.failOver()
 	s.run(1, mail.Failed)
-	post[api.AddedRequest](t, s.c, "/v1/requests", nil, api.AddRequestOrder{Unrestored: "1"})
+	post[api.AddedRequest](t, s.c, "/v1/requests", nil, api.CreateResubmitRequest{Unrestored: "1"})
 	if got := s.run(2, mail.Delivered); !slices.Equal(got, []string{"anna"}) {
 		t.Errorf("resubmitted to %v", got)
 	}
@@ -204,7 +205,7 @@ func TestMailOfARenamedUserIsRetained(t *testing.T) {
 	s.run(1, mail.Delivered)
 	s.age(62 * time.Hour)
 
-	order := api.AddRequestOrder{Unrestored: "1", Recipients: renamed.Aliases, ResubmitTo: renamed.Address}
+	order := api.CreateResubmitRequest{Unrestored: "1", Recipients: renamed.Aliases, ResubmitTo: renamed.Address}
 	post[api.AddedRequest](t, s.c, "/v1/requests", nil, order)
 	if got := s.run(2, mail.Delivered); !slices.Equal(got, []string{"annika"}) {
 		t.Errorf("resubmitted to %v", got)
@@ -222,7 +223,7 @@ func TestMailRetainedByAnOutageIsShownAndCanBePurged(t *testing.T) {
 		t.Errorf("retained: %+v", got)
 	}
 
-	post[api.Change](t, s.c, "/v1/safetynet/purge", nil, api.PurgeOrder{Consent: "test", Retained: "db1"})
+	post[api.Change](t, s.c, "/v1/safetynet/purge", nil, api.PurgeRequest{Consent: "test", Retained: "db1"})
 	s.expectMessages(1) // the newer one is within its hold time
 }
 
@@ -254,7 +255,7 @@ func TestRestoreWarnsThatAnOpenRequestKeepsItsUnsentMail(t *testing.T) {
 	s := newFailoverSite(t)
 	s.failOver()
 	s.change(ops.Suspend)
-	added := post[api.AddedRequest](t, s.c, "/v1/requests", nil, api.AddRequestOrder{Unrestored: "1"})
+	added := post[api.AddedRequest](t, s.c, "/v1/requests", nil, api.CreateResubmitRequest{Unrestored: "1"})
 	if got := fmt.Sprint(added.Warnings); !strings.Contains(got, "request 1 is still suspended") {
 		t.Errorf("the warnings are %s", got)
 	}
@@ -302,7 +303,7 @@ func TestRemovedResubmissionCanBePurgedOnceDismissed(t *testing.T) {
 	s.failOver()
 	mishaps["deleted"].cause(s)
 	purge := func() {
-		post[api.Change](t, s.c, "/v1/safetynet/purge", query("sender", "shop@client.test"), api.PurgeOrder{Consent: "test"})
+		post[api.Change](t, s.c, "/v1/safetynet/purge", query("sender", "shop@client.test"), api.PurgeRequest{Consent: "test"})
 	}
 
 	purge()

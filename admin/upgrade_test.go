@@ -11,12 +11,15 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The leader begins a new format only while all members answer, so a success without one of them would be untrue.
-func TestUpgradeIsNotFinishedWhileAMemberDoesNotAnswer(t *testing.T) {
+// The leader only switches to a new format while every member is responding, so
+// it would be wrong to report success while one isn't.
+func TestUpgradeIsNotFinishedWhileMemberIsUnresponsive(t *testing.T) {
 	b := admintest.New(t)
 	b.Must(command.KindUseFormat, command.UseFormat{Format: fsm.Format + 1, At: b.Now + 1_000_000})
 	c := newClient(t, b)
-	finish := func() error { return c.Post(t.Context(), "/v1/upgrade/finish", nil, api.Order{}, new(api.Change)) }
+	finish := func() error {
+		return c.Post(t.Context(), "/v1/upgrade/finish", nil, api.ChangeRequest{}, new(api.Change))
+	}
 
 	b.Reported = map[mail.MemberID]api.MemberReport{admintest.M2: {}}
 	if err := finish(); err == nil || !strings.Contains(err.Error(), "m3 is not responding") {

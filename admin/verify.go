@@ -14,30 +14,33 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file answers "database verify", which checks that delivered mail has really arrived, for example after
-// a failover. It compares the deliveries that the Safety Net remembers with the messages that each mailbox of
-// a copy contains. It changes nothing.
-//
-// Messages are recognized by their queue id, which each delivery writes into the header.
+// This file implements "mailraft database verify", a read-only check that
+// delivered mail actually arrived, for example after a failover. It compares
+// the deliveries recorded in the Safety Net with the contents of each mailbox
+// in a database copy. Messages are matched by queue ID, which is stamped into
+// the header on delivery.
 
-// InventoryFunc lists the messages of a mailbox in a copy, and returns a folder of each message by queue id. It
-// includes all messages that were accepted at since or later. It returns an error unless it has read all folders.
+// InventoryFunc lists the messages in a mailbox on copy c, mapping each queue
+// ID to a folder that contains the message. The result includes at least the
+// messages accepted at or after since. It returns an error if any folder
+// couldn't be read.
 type InventoryFunc func(ctx context.Context, c tables.Copy, mailbox string, since mail.Time) (map[mail.ID]string, error)
 
-// verification compares the deliveries in the Safety Net with the mailboxes of a copy.
+// verification holds the deliveries that we expect to find in a copy.
 type verification struct {
 	copy tables.Copy
-	// deliveries has the time at which each message was delivered last, by mailbox and queue id.
+	// deliveries holds each message's latest delivery time, by mailbox and queue ID.
 	deliveries map[string]map[mail.ID]mail.Time
 }
 
-// failuresMax is the number of unreadable mailboxes in a row after which a verification gives up, because each
-// attempt may last until a timeout.
-const failuresMax = 10
+// maxFailures is the number of consecutive unreadable mailboxes after which we
+// give up, since each attempt may have to wait for a timeout.
+const maxFailures = 10
 
-// serveVerification sends the result for each mailbox as soon as it is known, because all of them can take an hour.
+// serveVerification streams each mailbox's result as soon as it's available,
+// because checking all of them can take an hour.
 func serveVerification(c *call) error {
-	if err := c.refuseOnWitness("does not connect to mailbox servers"); err != nil {
+	if err := c.rejectOnWitness("does not connect to mailbox servers"); err != nil {
 		return err
 	}
 
@@ -58,10 +61,10 @@ func serveVerification(c *call) error {
 				failures = 0
 			}
 
-			if !yield(check) || failures == failuresMax {
+			if !yield(check) || failures == maxFailures {
 				return
 			}
-			_ = http.NewResponseController(c.w).Flush() // after an error, the next write fails as well
+			_ = http.NewResponseController(c.w).Flush() // any error will resurface on the next write
 		}
 	}
 
@@ -69,9 +72,9 @@ func serveVerification(c *call) error {
 	return nil
 }
 
-// planVerification collects the deliveries that a request selects.
+// planVerification collects the Safety Net deliveries that match the query.
 func planVerification(c *call) (job verification, err error) {
-	d, err := c.findDatabase()
+	d, err := c.requestedDatabase()
 	if err != nil {
 		return job, err
 	}
@@ -93,34 +96,34 @@ func planVerification(c *call) (job verification, err error) {
 
 	job = verification{copy: *found, deliveries: map[string]map[mail.ID]mail.Time{}}
 	recipient := directory.AddressKey(c.query.Get("recipient"))
-	for x := range c.v.SafetyNet(d.Name, filter.Start.Of(c.now), 0) {
+	for x := range c.v.SafetyNet(d.Name, filter.Start.Resolve(c.now), 0) {
 		m, _ := c.v.Message(x.ID)
 		rc := &m.Recipients[x.Recipient]
 		isNamed := recipient == directory.AddressKey(rc.Address) || recipient == directory.AddressKey(rc.Original)
 		if c.query.Has("recipient") && !isNamed {
 			continue
 		}
-		if database, ok := directory.FindDatabase(c.v, rc.Address); !ok || !tables.SameName(database, d.Name) {
-			continue // mailboxes that were moved or removed are not expected to be in this copy
+		if database, ok := directory.MailboxDatabase(c.v, rc.Address); !ok || !tables.SameName(database, d.Name) {
+			continue // the mailbox was moved or removed, so don't expect it in this copy
 		}
 
 		if job.deliveries[rc.Address] == nil {
 			job.deliveries[rc.Address] = map[mail.ID]mail.Time{}
 		}
-		// Mail that was sent again has the queue id of the original message in its header.
+		// A resubmitted message is stamped with the original's queue ID.
 		job.deliveries[rc.Address][tables.OriginOf(m)] = x.At
 	}
 
 	return job, nil
 }
 
-// checkMailbox compares one mailbox with its deliveries.
+// checkMailbox looks for each of the expected deliveries in mailbox.
 func (job *verification) checkMailbox(c *call, mailbox string) api.MailboxCheck {
 	delivered := job.deliveries[mailbox]
 	ids := slices.SortedFunc(maps.Keys(delivered), func(a, b mail.ID) int { return slices.Compare(a[:], b[:]) })
 	check := api.MailboxCheck{Mailbox: mailbox, Delivered: len(ids)}
 
-	oldest := ids[0].Time() // a queue id begins with the time of acceptance
+	oldest := ids[0].Time() // queue IDs start with the acceptance time
 	folders, err := c.Inventory(c.ctx, job.copy, mailbox, oldest)
 	if err != nil {
 		check.Error = err.Error()

@@ -8,8 +8,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The network has no delay here, so the followers need no virtual time unless they wait for a timer.
-func TestFollowersLearnOfACommitAtOnce(t *testing.T) {
+// The network has no latency here, so followers should catch up without virtual
+// time advancing. They'd only fall behind if they waited for a timer.
+func TestFollowersLearnOfACommitImmediately(t *testing.T) {
 	for _, voters := range []int{3, 5} {
 		inWorld(t, voters, 1, func(w *world) {
 			lead := w.leader()
@@ -30,7 +31,8 @@ func TestFollowersLearnOfACommitAtOnce(t *testing.T) {
 	}
 }
 
-// A member that has lost and won leadership may have applied another entry than it has sent in the earlier term.
+// A member that has lost and regained leadership may have applied a different
+// entry from the one it sent in the earlier term.
 func TestCommitIsAnnouncedOnlyInTheTermOfTheRequest(t *testing.T) {
 	inWorld(t, 3, 1, func(w *world) {
 		lead := w.leader()

@@ -11,60 +11,64 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// asyncLog is the log that Raft uses. While this member leads, it writes commands to disk
-// while Raft already sends them to the followers (section 10.2.1 of Ongaro's dissertation).
-// This saves one sync before each answer.
+// asyncLog wraps Raft's log and stable stores so that a leader can write
+// commands to disk in parallel with replicating them (section 10.2.1 of
+// Ongaro's dissertation). This takes one sync off the latency of every
+// proposal.
 //
-// Raft believes that the leader has written these entries, and may count them as committed
-// too early. Therefore nothing outside Raft learns that an entry is committed before it is
-// on this disk: durableMachine delays applying the entry, and limitToWritten lowers the commit
-// index that this member sends. DESIGN.md says on which behavior of Raft this depends.
+// Raft assumes that an entry is durable once StoreLogs returns, so it may
+// consider the entry committed too early. We hide such a commit from everything
+// outside Raft until the local write finishes: durableMachine delays applying
+// the entry, and limitToWritten caps the commit index that we send to other
+// members. DESIGN.md lists the Raft behavior that this relies on.
 type asyncLog struct {
 	raft.LogStore
 	raft.StableStore
-	leads    func() bool // called only in Raft's main goroutine
-	mayVote  voteCheck   // nil allows every vote
-	voteTerm uint64      // of the vote that Raft is storing; used only in its main goroutine
+	isLeader func() bool // only called on Raft's main goroutine
+	mayVote  voteCheck   // nil allows all votes
+	voteTerm uint64      // term of the vote being stored; only used on Raft's main goroutine
 
-	writeTime atomic.Int64 // how long the last write took that Raft has waited for, as a time.Duration
+	writeTime atomic.Int64 // time.Duration of the last synchronous write
 
-	mu    sync.Mutex
-	moved sync.Cond   // signalled when queue, err or ended changes
-	queue []*raft.Log // entries that are not on disk yet
-	err   error       // the first failure; nothing is written after it
-	ended bool
+	mu      sync.Mutex
+	changed sync.Cond   // signaled when queue, err or stopped changes
+	queue   []*raft.Log // entries waiting to be written, in index order
+	err     error       // first background write error; blocks all further writes
+	stopped bool
 }
 
-// voteCheck returns an error if this member must not vote for the candidate; see Config.MayVote.
+// voteCheck returns an error if this member must not vote for the candidate.
+// See Config.MayVote.
 type voteCheck func(term uint64, candidate raft.ServerAddress) error
 
 const (
-	queueMax = 1024 // entries in the queue; when it is full, Raft waits for the disk
-	batchMax = 64   // entries in one write, as in Raft
+	maxQueue = 1024 // queued entries before StoreLogs blocks
+	maxBatch = 64   // entries per write, same as Raft
 )
 
-func newAsyncLog(log raft.LogStore, stable raft.StableStore, leads func() bool, mayVote voteCheck) *asyncLog {
-	a := &asyncLog{LogStore: log, StableStore: stable, leads: leads, mayVote: mayVote}
-	a.moved.L = &a.mu
+func newAsyncLog(log raft.LogStore, stable raft.StableStore, isLeader func() bool, mayVote voteCheck) *asyncLog {
+	a := &asyncLog{LogStore: log, StableStore: stable, isLeader: isLeader, mayVote: mayVote}
+	a.changed.L = &a.mu
 	return a
 }
 
-// writeQueue writes the entries to disk until stop is called.
+// writeQueue writes queued entries to disk. It returns after a write error, or
+// once stop has been called and the queue is empty.
 func (a *asyncLog) writeQueue() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
 	for {
-		for len(a.queue) == 0 && !a.ended {
-			a.moved.Wait()
+		for len(a.queue) == 0 && !a.stopped {
+			a.changed.Wait()
 		}
 		if len(a.queue) == 0 || a.err != nil {
 			return
 		}
 
-		batch := a.queue[:min(len(a.queue), batchMax)]
+		batch := a.queue[:min(len(a.queue), maxBatch)]
 		a.mu.Unlock()
-		runtime.Gosched() // let Raft send the entries first, because the sync blocks a processor
+		runtime.Gosched() // let Raft send the entries before the sync ties up a CPU
 		err := a.LogStore.StoreLogs(batch)
 		a.mu.Lock()
 
@@ -72,23 +76,24 @@ func (a *asyncLog) writeQueue() {
 			a.queue = a.queue[len(batch):]
 		}
 		a.err = err
-		a.moved.Broadcast()
+		a.changed.Broadcast()
 	}
 }
 
-// stop ends writeQueue when all entries are written.
+// stop tells writeQueue to return once the queue is empty.
 func (a *asyncLog) stop() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.ended = true
-	a.moved.Broadcast()
+	a.stopped = true
+	a.changed.Broadcast()
 }
 
-// isPending reports whether an entry up to index is not on disk yet. The caller must hold
-// mu.
+// isPending reports whether any entry at or before index is still waiting to be
+// written. The caller must hold a.mu.
 func (a *asyncLog) isPending(index uint64) bool { return len(a.queue) > 0 && a.queue[0].Index <= index }
 
-// limitToWritten returns index, or the last entry on disk if that is less.
+// limitToWritten lowers index, if necessary, to exclude entries that are still
+// waiting to be written.
 func (a *asyncLog) limitToWritten(index uint64) uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -98,25 +103,27 @@ func (a *asyncLog) limitToWritten(index uint64) uint64 {
 	return index
 }
 
-// waitFor waits until all entries up to index are on disk.
+// waitFor blocks until every entry up to and including index is on disk, or a
+// write fails.
 func (a *asyncLog) waitFor(index uint64) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for a.isPending(index) && a.err == nil {
-		a.moved.Wait()
+		a.changed.Wait()
 	}
 	return a.err
 }
 
-// waitAll waits until all entries are on disk.
+// waitAll blocks until the queue is empty or a write fails.
 func (a *asyncLog) waitAll() error { return a.waitFor(math.MaxUint64) }
 
-// StoreLogs implements raft.LogStore. It queues commands that Raft appends as the leader.
-// Other entries, and entries from another leader, are on disk when it returns. So are
-// configurations, because Raft uses them as soon as it counts them as committed.
+// StoreLogs implements raft.LogStore. On the leader, a batch that contains only
+// commands is queued and written in the background. Everything else is written
+// synchronously, after the queue. That includes configuration changes, because
+// Raft acts on them as soon as it considers them committed.
 func (a *asyncLog) StoreLogs(logs []*raft.Log) error {
-	isOther := func(l *raft.Log) bool { return l.Type != raft.LogCommand }
-	if !a.leads() || slices.ContainsFunc(logs, isOther) {
+	notCommand := func(l *raft.Log) bool { return l.Type != raft.LogCommand }
+	if !a.isLeader() || slices.ContainsFunc(logs, notCommand) {
 		if err := a.waitAll(); err != nil {
 			return err
 		}
@@ -128,15 +135,15 @@ func (a *asyncLog) StoreLogs(logs []*raft.Log) error {
 
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for len(a.queue) >= queueMax && a.err == nil {
-		a.moved.Wait()
+	for len(a.queue) >= maxQueue && a.err == nil {
+		a.changed.Wait()
 	}
 	if a.err != nil {
-		return a.err // Raft drops these entries, so they must not be in the queue
+		return a.err // Raft discards these entries, so don't queue them
 	}
 
 	a.queue = append(a.queue, logs...)
-	a.moved.Broadcast()
+	a.changed.Broadcast()
 	return nil
 }
 
@@ -175,12 +182,12 @@ func (a *asyncLog) LastIndex() (uint64, error) {
 	return a.LogStore.LastIndex()
 }
 
-// Set implements raft.StableStore. Raft calls it to store a vote or a new term. Before
-// that, all queued entries must be on disk, because a follower confirms entries to the new
-// leader.
+// Set implements raft.StableStore. Raft uses Set and SetUint64 to store votes
+// and terms. Both flush the queue first, because a former leader must only
+// acknowledge entries to its successor if they're on disk.
 //
-// Raft gives no vote, not even to this member, before it has stored it. So this is where a
-// vote is refused.
+// Set also enforces mayVote. Raft always stores a vote before casting it, even
+// a vote for itself, so returning an error here prevents the vote.
 func (a *asyncLog) Set(key, value []byte) error {
 	if a.mayVote != nil && string(key) == keyVoteCandidate {
 		if err := a.mayVote(a.voteTerm, raft.ServerAddress(value)); err != nil {
@@ -193,7 +200,7 @@ func (a *asyncLog) Set(key, value []byte) error {
 	return a.StableStore.Set(key, value)
 }
 
-// Keys under which Raft stores a vote: first the term, then the address of the candidate.
+// Raft stores a vote under two keys: first the term, then the candidate's address.
 const (
 	keyVoteTerm      = "LastVoteTerm"
 	keyVoteCandidate = "LastVoteCand"
@@ -210,8 +217,8 @@ func (a *asyncLog) SetUint64(key []byte, value uint64) error {
 	return a.StableStore.SetUint64(key, value)
 }
 
-// durableMachine is the state machine that Raft uses. It applies an entry only when it is
-// on disk.
+// durableMachine wraps a Machine so that entries aren't applied until asyncLog
+// has written them to the local disk.
 type durableMachine struct {
 	Machine
 	log *asyncLog
@@ -222,7 +229,7 @@ func (m durableMachine) ApplyBatch(logs []*raft.Log) []any {
 	if err := m.log.waitFor(logs[len(logs)-1].Index); err != nil {
 		results := make([]any, len(logs))
 		for i := range results {
-			results[i] = err // not a []byte, so readOutcome reports an unknown result
+			results[i] = err // readOutcome reports this as an unknown outcome
 		}
 		return results
 	}

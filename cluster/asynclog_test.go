@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// slowLog is a log that writes only when the test allows it.
+// slowLog blocks each write until the test sends its result.
 type slowLog struct {
 	*raft.InmemStore
 	write chan error
@@ -29,7 +29,8 @@ func commands(from, to uint64) []*raft.Log {
 	return logs
 }
 
-// withAsyncLog runs test with a leader's log and a slow disk that has the entries 1 to 5.
+// withAsyncLog runs test with a leader's log, backed by a slow disk that holds
+// entries 1 to 5.
 func withAsyncLog(t *testing.T, test func(t *testing.T, a *asyncLog, disk *slowLog)) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := &slowLog{raft.NewInmemStore(), make(chan error)}
@@ -43,8 +44,8 @@ func withAsyncLog(t *testing.T, test func(t *testing.T, a *asyncLog, disk *slowL
 	})
 }
 
-// Raft can read an entry to send it, but it does not count as committed before it is on
-// disk.
+// Raft can read an entry in order to replicate it, but the entry doesn't count
+// as committed until it's on disk.
 func TestUnwrittenEntryCanBeReadButIsNotCommitted(t *testing.T) {
 	withAsyncLog(t, func(t *testing.T, a *asyncLog, disk *slowLog) {
 		if err := a.StoreLogs(commands(6, 8)); err != nil {
@@ -70,7 +71,7 @@ func TestUnwrittenEntryCanBeReadButIsNotCommitted(t *testing.T) {
 	})
 }
 
-// These operations are safe only when all queued entries are on disk.
+// These operations are only safe once all queued entries are on disk.
 func TestOperationWaitsForQueuedEntries(t *testing.T) {
 	applied := &countingMachine{}
 	for name, do := range map[string]func(a *asyncLog) error{
@@ -136,8 +137,8 @@ func (m *countingMachine) ApplyBatch(logs []*raft.Log) []any {
 	return make([]any, len(logs))
 }
 
-// Raft gives no vote before it has stored it, so a vote is refused there.
-func TestRefusedVoteIsNotStored(t *testing.T) {
+// Raft must store a vote before granting it, so we deny a vote by failing that write.
+func TestDeniedVoteIsNotStored(t *testing.T) {
 	disk, refused := raft.NewInmemStore(), errors.New("no vote")
 	a := newAsyncLog(disk, disk, func() bool { return false }, func(term uint64, candidate raft.ServerAddress) error {
 		if term == 7 && candidate == "m2" {

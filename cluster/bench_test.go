@@ -12,16 +12,16 @@ import (
 	"mailraft/internal/mail"
 )
 
-// BenchmarkPropose measures the cost of this package per proposal, with many sessions, one
-// voter, and everything in memory.
+// BenchmarkPropose measures this package's overhead per proposal, using many
+// concurrent proposers, a single voter and in-memory storage.
 func BenchmarkPropose(b *testing.B) {
 	m, disk := newTestMachine(), raft.NewInmemStore()
 	_, trans := raft.NewInmemTransport("host0")
 	n, err := Start(Config{
 		ID: 1, Machine: m, Log: disk, Stable: disk, Snapshots: raft.NewInmemSnapshotStore(),
 		Transport: trans, Link: &host{}, Logger: hclog.NewNullLogger(),
-		Term: func(term uint64) []byte { return testEntry(kindTerm, term) },
-		Down: m.isDown, Span: func() time.Duration { return 30 * time.Second }, Complete: func() (uint64, uint64) { return 0, 0 },
+		TermEntry: func(term uint64) []byte { return testEntry(kindTerm, term) },
+		Down:      m.isDown, Span: func() time.Duration { return 30 * time.Second }, Complete: func() (uint64, uint64) { return 0, 0 },
 		LongestSpan: func() time.Duration { return 30 * time.Second }, FollowJumpAt: func() mail.Time { return 0 },
 		Yields: func(mail.MemberID) bool { return false }, Fatal: func(err error) { b.Error(err) },
 	})

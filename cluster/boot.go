@@ -10,18 +10,18 @@ import (
 	"mailraft/internal/platform"
 )
 
-// Clock provides the two times that a node needs: a steady time that measures leases (a member's
-// permission to deliver mail for some seconds), and the time of day. Tests replace the Clock.
+// Clock is a node's source of time. Tests can substitute their own.
 type Clock interface {
-	// Boot returns the time since the host was started, including the time in which it was
-	// suspended. So the leases of a paused process or a suspended host have ended when it
-	// continues. Go's monotonic time stops while a host is suspended.
+	// Boot returns the boot time: the time elapsed since the host started.
+	// Unlike Go's monotonic clock, it keeps running while the host is
+	// suspended. Leases are measured in boot time so that they expire even if
+	// the process is paused or the host is asleep.
 	Boot() time.Duration
-	// Wall returns the wall clock, which may be wrong.
+	// Wall returns the wall-clock time, which may be wrong.
 	Wall() mail.Time
 }
 
-// systemClock is the clock of this host.
+// systemClock implements Clock using the host's clocks.
 type systemClock struct{}
 
 // Boot implements Clock.
@@ -30,18 +30,19 @@ func (systemClock) Boot() time.Duration { return BootTime() }
 // Wall implements Clock.
 func (systemClock) Wall() mail.Time { return WallNow() }
 
-// BootTime returns the time since the host was started.
+// BootTime returns the time elapsed since the host started, including time
+// spent suspended.
 func BootTime() time.Duration {
 	var t unix.Timespec
 	if err := unix.ClockGettime(platform.BootClock, &t); err != nil {
-		panic(fmt.Sprintf("read boot-time clock: %v", err)) // Linux has it since 2.6.39
+		panic(fmt.Sprintf("read boot-time clock: %v", err)) // available since Linux 2.6.39
 	}
 	return time.Duration(t.Nano())
 }
 
-// WallTime returns the time of this host's clock, which may be wrong. It is a
-// function of its own so that tests can change the clock of one process.
+// WallTime returns the host's wall-clock time, which may be wrong. Test builds
+// replace this function to skew a single process's clock.
 func WallTime() time.Time { return time.Now() }
 
-// WallNow returns WallTime in the form in which it is stored.
+// WallNow returns WallTime as a mail.Time.
 func WallNow() mail.Time { return mail.At(WallTime()) }

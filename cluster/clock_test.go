@@ -7,17 +7,18 @@ import (
 	"mailraft/internal/mail"
 )
 
-// handClock is set by hand.
-type handClock struct {
+// manualClock is a Clock that only moves when the test sets it.
+type manualClock struct {
 	boot time.Duration
 	wall mail.Time
 }
 
-func (c *handClock) Boot() time.Duration { return c.boot }
-func (c *handClock) Wall() mail.Time     { return c.wall }
+func (c *manualClock) Boot() time.Duration { return c.boot }
+func (c *manualClock) Wall() mail.Time     { return c.wall }
 
-// newHandTimekeeper returns the timekeeper of member 1, whose state has the time base and knows of no jump.
-func newHandTimekeeper(clock Clock, base mail.Time) *timekeeper {
+// newTestTimekeeper returns a timekeeper for member 1. The replicated state's
+// time is base, and it has no record of a clock jump.
+func newTestTimekeeper(clock Clock, base mail.Time) *timekeeper {
 	wall := newJumpDetector(clock, func() (uint64, mail.Time) { return 0, base })
 	return newTimekeeper(wall, func() mail.Time { return 0 }, 1, base)
 }
@@ -53,10 +54,10 @@ func TestTimekeeper(t *testing.T) {
 			{0, []time.Duration{4 * time.Second, 0, silent}, 0, true},
 		}},
 		{"clocks differ by exactly 5 s", time.Minute, []step{
-			{0, []time.Duration{0, agreement, silent}, 0, true},
+			{0, []time.Duration{0, maxSkew, silent}, 0, true},
 		}},
 		{"clocks differ by more than 5 s", time.Minute, []step{
-			{0, []time.Duration{0, agreement + time.Millisecond, silent}, -time.Minute, false},
+			{0, []time.Duration{0, maxSkew + time.Millisecond, silent}, -time.Minute, false},
 		}},
 		{"a member three days ahead", 0, []step{
 			{time.Second, []time.Duration{0, 3 * day, 0}, 0, true},
@@ -86,7 +87,7 @@ func TestTimekeeper(t *testing.T) {
 			{time.Minute, []time.Duration{0, 0, 0}, 0, true},
 		}},
 		{"all clocks jump a little", 0, []step{
-			{time.Second, []time.Duration{jumpMax, jumpMax, jumpMax}, jumpMax, true},
+			{time.Second, []time.Duration{maxJump, maxJump, maxJump}, maxJump, true},
 		}},
 		{"all start with clocks that are ahead, and the common time waits after they are corrected", 0, []step{
 			{time.Second, []time.Duration{day, day, day}, day, true},
@@ -108,7 +109,7 @@ func TestTimekeeper(t *testing.T) {
 		}},
 		{"old readings do not count", 0, []step{
 			{time.Second, []time.Duration{0, 0, silent}, 0, true},
-			{readingTime, []time.Duration{0, silent, silent}, 0, true},
+			{maxReadingAge, []time.Duration{0, silent, silent}, 0, true},
 			{time.Millisecond, []time.Duration{0, silent, silent}, 0, false},
 		}},
 		{"three of five agree", time.Hour, []step{
@@ -127,8 +128,8 @@ func TestTimekeeper(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			right := noon
-			clock := &handClock{boot: time.Hour, wall: right.Add(test.steps[0].wrong[0])}
-			k := newHandTimekeeper(clock, noon.Add(-test.behind))
+			clock := &manualClock{boot: time.Hour, wall: right.Add(test.steps[0].wrong[0])}
+			k := newTestTimekeeper(clock, noon.Add(-test.behind))
 			last := k.now()
 			for i, s := range test.steps {
 				var voters []mail.MemberID
@@ -159,15 +160,15 @@ func TestTimekeeper(t *testing.T) {
 	}
 }
 
-func TestRaiseToNeverSetsTimeBack(t *testing.T) {
-	clock := &handClock{}
-	k := newHandTimekeeper(clock, 1000)
+func TestAdvanceToNeverSetsTimeBack(t *testing.T) {
+	clock := &manualClock{}
+	k := newTestTimekeeper(clock, 1000)
 	clock.boot = time.Second
-	k.raiseTo(1500) // earlier than now, so nothing changes
+	k.advanceTo(1500) // earlier than now, so nothing changes
 	if got := k.now(); got != 2000 {
 		t.Errorf("now %d", got)
 	}
-	k.raiseTo(9000)
+	k.advanceTo(9000)
 	clock.boot += time.Millisecond
 	if got := k.now(); got != 9001 {
 		t.Errorf("now %d", got)

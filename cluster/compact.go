@@ -12,29 +12,33 @@ import (
 )
 
 const (
-	logCheckEvery = 10 * time.Second
-	compactTime   = time.Minute // limit for taking a snapshot
-	trailingLeast = 64          // fewest entries to keep; 0 does not work (hashicorp/raft #86)
+	logCheckInterval = 10 * time.Second
+	compactTimeout   = time.Minute // for taking a snapshot
+	minTrailingLogs  = 64          // keeping 0 entries doesn't work (hashicorp/raft #86)
 )
 
-// limitLog keeps the Raft log from filling the disk. Raft limits the log only by the number of
-// entries, but the size of an entry depends on the mail. So when the log has too many bytes,
-// limitLog lowers that number and takes a snapshot, after which Raft deletes the older entries.
+// limitLog periodically compacts the Raft log so that it can't fill the disk.
+// Raft only limits the number of entries, but their size depends on the mail.
+// When the log takes up too many bytes, we lower Raft's limit and take a
+// snapshot, which makes Raft delete the older entries.
 func (n *Node) limitLog() {
-	for await.Sleep(n.ctx, logCheckEvery) {
+	for await.Sleep(n.ctx, logCheckInterval) {
 		if err := n.limitLogOnce(n.cfg.EntriesToKeep()); err != nil && n.ctx.Err() == nil {
 			n.log.Warn("cannot truncate the raft log, will retry", "error", err)
 		}
 	}
 }
 
-// DeleteEntriesOlderThan deletes log entries by their age, because they have the addresses and subjects of mail.
+// DeleteEntriesOlderThan takes a snapshot and deletes log entries older than
+// age, although it always keeps the last minTrailingLogs. Entries contain mail
+// addresses and subjects, so they shouldn't be retained indefinitely.
 func (n *Node) DeleteEntriesOlderThan(age time.Duration) error {
 	return n.limitLogOnce(countRecent(n.raftLog, n.raft.LastIndex(), age), true)
 }
 
-// countRecent returns how many entries up to the index last are younger than age. An entry from far in the
-// future counts as old, so that a wrong clock cannot keep the log for ever.
+// countRecent returns the number of entries, counting back from last, that are
+// no older than age. Entries dated more than age in the future are treated as
+// old, so that a wrong clock can't prevent compaction forever.
 func countRecent(log raft.LogStore, last uint64, age time.Duration) uint64 {
 	return uint64(sort.Search(int(last), func(back int) bool {
 		var entry raft.Log
@@ -42,15 +46,16 @@ func countRecent(log raft.LogStore, last uint64, age time.Duration) uint64 {
 	}))
 }
 
-// limitLogOnce sets how many entries Raft keeps after a snapshot. If the log is too large
-// or its old entries are due for deletion (over), it also takes a snapshot now.
-func (n *Node) limitLogOnce(entries uint64, over bool) error {
-	n.limiting.Lock()
-	defer n.limiting.Unlock()
+// limitLogOnce sets the number of entries that Raft keeps after a snapshot. If
+// compact is true, it lowers the number to entries and takes a snapshot
+// immediately. Otherwise it restores the configured number.
+func (n *Node) limitLogOnce(entries uint64, compact bool) error {
+	n.compactMu.Lock()
+	defer n.compactMu.Unlock()
 
 	keep := n.cfg.TrailingLogs
-	if over {
-		keep = min(keep, max(entries, trailingLeast))
+	if compact {
+		keep = min(keep, max(entries, minTrailingLogs))
 	}
 	if c := n.raft.ReloadableConfig(); c.TrailingLogs != keep {
 		c.TrailingLogs = keep
@@ -59,10 +64,10 @@ func (n *Node) limitLogOnce(entries uint64, over bool) error {
 		}
 	}
 
-	if !over {
+	if !compact {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(n.ctx, compactTime)
+	ctx, cancel := context.WithTimeout(n.ctx, compactTimeout)
 	defer cancel()
 	_, err := awaitFuture(ctx, n, n.raft.Snapshot)
 	if errors.Is(err, raft.ErrNothingNewToSnapshot) {

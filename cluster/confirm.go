@@ -11,30 +11,32 @@ import (
 	"mailraft/internal/await"
 )
 
-// A leader that was paused or cut off may have been replaced without knowing it. So before it
-// grants a lease or answers a consistent read, a majority must confirm that it still leads.
-// A lease permits a member to deliver mail for a few seconds.
+// A leader that was paused or partitioned may have been replaced without
+// knowing it. Before granting a lease or serving a linearizable read, it
+// therefore checks with a majority of the voters that it's still the leader.
 
 var errTermOver = fmt.Errorf("confirm leadership: %w", ErrNotLeader)
 
-// confirmations lets callers share one confirmation, because each costs a round trip to the
-// followers. A caller that arrives during a confirmation must wait for the next confirmation,
-// because the current one may only prove that this member led before the call.
+// confirmations batches concurrent leadership checks, since each one costs a
+// round trip to the followers. Callers always join the next round rather than
+// the one in progress, which might only prove that we were the leader before
+// they called.
 type confirmations struct {
 	mu   sync.Mutex
-	next *confirmation // has not begun yet; nil if no caller waits
-	kick chan struct{} // wakes runConfirmations; has room for one value
+	next *confirmation // the round that hasn't started yet; nil if nobody is waiting
+	wake chan struct{} // wakes runConfirmations; capacity 1
 }
 
-// confirmation is one round of asking the followers. err is valid after done is closed.
+// confirmation is one round of checking with the followers. err is valid once
+// done is closed.
 type confirmation struct {
 	lead *leadership
 	done chan struct{}
 	err  error
 }
 
-// confirm returns nil if this member was still the leader in the term of l at some moment
-// after the call.
+// confirm returns nil if this member was still the leader in l's term at some
+// point after the call started.
 func (n *Node) confirm(ctx context.Context, l *leadership) error {
 	round, err := n.confirmations.join(l)
 	if err != nil {
@@ -50,21 +52,22 @@ func (n *Node) confirm(ctx context.Context, l *leadership) error {
 	}
 }
 
-// join returns the next confirmation for l, and has runConfirmations begin it.
+// join returns the next round for l and wakes runConfirmations to start it.
 func (c *confirmations) join(l *leadership) (*confirmation, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.next == nil || c.next.lead.term < l.term {
-		c.next = &confirmation{lead: l, done: make(chan struct{})} // callers of an older term notice its end
+		c.next = &confirmation{lead: l, done: make(chan struct{})} // waiters from an older term are woken by its context
 	}
 	if c.next.lead != l {
 		return nil, errTermOver
 	}
-	await.Signal(c.kick)
+	await.Signal(c.wake)
 	return c.next, nil
 }
 
-// takeNext returns the confirmation that callers wait for, or nil. Later callers get a new one.
+// takeNext removes and returns the pending round, or nil if there is none.
+// Subsequent calls to join create a new round.
 func (c *confirmations) takeNext() *confirmation {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -73,11 +76,11 @@ func (c *confirmations) takeNext() *confirmation {
 	return round
 }
 
-// runConfirmations confirms leadership while callers wait for it.
+// runConfirmations runs rounds on demand, one at a time, until the node stops.
 func (n *Node) runConfirmations() {
 	for {
 		select {
-		case <-n.confirmations.kick:
+		case <-n.confirmations.wake:
 		case <-n.ctx.Done():
 			return
 		}
@@ -88,9 +91,9 @@ func (n *Node) runConfirmations() {
 	}
 }
 
-// confirmOnce lets Raft send heartbeats, and waits until a majority has answered to
-// requests that were sent after the call began. Raft's VerifyLeader alone is not enough,
-// because it also accepts answers to older requests.
+// confirmOnce triggers Raft heartbeats and waits for a majority to respond to
+// requests sent after the call started. Raft's VerifyLeader isn't sufficient,
+// because it also counts responses to older requests.
 func (n *Node) confirmOnce(l *leadership) error {
 	since := n.Boot()
 	ctx, cancel := context.WithTimeout(l.ctx, 2*electionTimeout)
@@ -100,23 +103,25 @@ func (n *Node) confirmOnce(l *leadership) error {
 	}
 
 	for {
-		ok, moved := n.transport.isConfirmed(l.term, since, n.cfg.ID, n.Voters())
+		ok, changed := n.transport.isConfirmed(l.term, since, n.cfg.ID, n.Voters())
 		if ok {
 			break
 		}
 		select {
-		case <-moved:
+		case <-changed:
 		case <-ctx.Done():
 			return fmt.Errorf("confirm leadership: no response from a majority: %w", ErrNotLeader)
 		}
 	}
 
-	// If this member had voted for another leader, its term would be higher.
+	// Our own vote counted toward the majority. If we had voted for another
+	// leader, our term would be higher.
 	if n.raft.State() != raft.Leader || n.raft.CurrentTerm() != l.term {
 		return errTermOver
 	}
 
-	// The leader declares members down only while it is confirmed regularly, because only then can they get leases.
-	l.leases.noteConfirmation(n.Boot(), n.cfg.Span())
+	// Members can only get leases while confirmations are succeeding, so that's
+	// also the only time we may declare them down for not having one.
+	l.leases.recordConfirmation(n.Boot(), n.cfg.Span())
 	return nil
 }

@@ -10,74 +10,77 @@ import (
 	"mailraft/cluster/pki"
 )
 
-// Only the leader can add entries to the log, so a follower forwards its proposals. This file has
-// the format of that request and its answer, and the leader's handler.
+// Only the leader can append to the log, so followers forward their proposals
+// to it. This file contains the wire format and the leader's handler. The
+// follower's side is in proposeOnce.
 
-// handleTime limits how long the leader waits for a forwarded proposal.
-const handleTime = 30 * time.Second
+// forwardTimeout is the longest the leader will spend on a forwarded proposal.
+const forwardTimeout = 30 * time.Second
 
-// A forwarded proposal consists of the milliseconds that the sender will wait, and the entry.
-const waitBytes = 4
+// A forwarded proposal is the sender's timeout in milliseconds, as a big-endian
+// uint32, followed by the entry.
+const timeoutSize = 4
 
-// An answer consists of one of these bytes, and the result or an error text.
+// A response is one of these status bytes, followed by the result or an error message.
 const (
-	answerResult    byte = 1
-	answerNotLeader byte = 2 // the entry was not committed
-	answerUnknown   byte = 3 // the entry may have been committed
-	answerRefused   byte = 4 // the entry is invalid
+	statusOK        byte = 1
+	statusNotLeader byte = 2 // the entry was not committed
+	statusUnknown   byte = 3 // the entry may or may not be committed
+	statusInvalid   byte = 4 // the entry is malformed
 )
 
 func encodeProposal(ctx context.Context, entry []byte) []byte {
-	wait := handleTime
-	if end, ok := ctx.Deadline(); ok {
-		wait = min(wait, max(time.Until(end), 0))
+	timeout := forwardTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		timeout = min(timeout, max(time.Until(deadline), 0))
 	}
-	body := make([]byte, waitBytes, waitBytes+len(entry))
-	binary.BigEndian.PutUint32(body, uint32(wait.Milliseconds()))
+	body := make([]byte, timeoutSize, timeoutSize+len(entry))
+	binary.BigEndian.PutUint32(body, uint32(timeout.Milliseconds()))
 	return append(body, entry...)
 }
 
-func parseAnswer(b []byte) ([]byte, error) {
+func parseProposalResponse(b []byte) ([]byte, error) {
 	if len(b) == 0 {
 		return nil, fmt.Errorf("empty response: %w", errUnknown)
 	}
 	switch b[0] {
-	case answerResult:
+	case statusOK:
 		return b[1:], nil
-	case answerNotLeader:
+	case statusNotLeader:
 		return nil, fmt.Errorf("%w: %s", ErrNotLeader, b[1:])
-	case answerRefused:
-		return nil, fmt.Errorf("%w: %s", ErrEntry, b[1:])
+	case statusInvalid:
+		return nil, fmt.Errorf("%w: %s", ErrInvalidEntry, b[1:])
 	}
 	return nil, fmt.Errorf("%w: %s", errUnknown, b[1:])
 }
 
-// HandlePropose answers a proposal that another member has forwarded. It never forwards it
-// again.
+// HandlePropose handles a proposal forwarded by another member. The outcome is
+// encoded in the response, and an error is returned only if the peer isn't a
+// member. A proposal is never forwarded a second time.
 func (n *Node) HandlePropose(ctx context.Context, peer pki.Identity, body []byte) ([]byte, error) {
 	if peer.Role != pki.RoleMember {
 		return nil, fmt.Errorf("propose: %q is not a member", peer.Name)
 	}
-	if len(body) < waitBytes || checkEntry(body[waitBytes:]) != nil {
-		return append([]byte{answerRefused}, fmt.Sprintf("%d bytes", len(body))...), nil
+	if len(body) < timeoutSize || checkEntry(body[timeoutSize:]) != nil {
+		return append([]byte{statusInvalid}, fmt.Sprintf("%d bytes", len(body))...), nil
 	}
 
-	wait := time.Duration(binary.BigEndian.Uint32(body)) * time.Millisecond
-	ctx, cancel := context.WithTimeout(ctx, min(wait, handleTime))
+	timeout := time.Duration(binary.BigEndian.Uint32(body)) * time.Millisecond
+	ctx, cancel := context.WithTimeout(ctx, min(timeout, forwardTimeout))
 	defer cancel()
 
 	l := n.lead.Load()
-	// This member does not lead, so the sender must look for the leader again.
+	// We aren't the leader, so the sender will have to retry elsewhere.
 	if l == nil {
-		return []byte{answerNotLeader}, nil
+		return []byte{statusNotLeader}, nil
 	}
 
-	result, err := n.proposeHere(ctx, l, body[waitBytes:])
+	result, err := n.proposeLocal(ctx, l, body[timeoutSize:])
 	switch {
 	case err == nil:
-		return append([]byte{answerResult}, result...), nil
+		return append([]byte{statusOK}, result...), nil
 	case errors.Is(err, errUnknown):
-		return append([]byte{answerUnknown}, err.Error()...), nil
+		return append([]byte{statusUnknown}, err.Error()...), nil
 	}
-	return append([]byte{answerNotLeader}, err.Error()...), nil
+	return append([]byte{statusNotLeader}, err.Error()...), nil
 }

@@ -7,37 +7,41 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Raft's futures have no timeout, and Raft never answers some of them after its shutdown. Therefore each is
-// awaited in its own goroutine, which holds one unit of Node.futures. Shutdown takes all units before it stops Raft.
+// Raft's futures have no timeout, and some never complete once Raft has shut
+// down. We therefore wait for each one in its own goroutine, which holds one
+// unit of the Node.futures semaphore. Shutdown acquires allFutures units to let
+// pending calls finish before it stops Raft.
 const allFutures = math.MaxInt64
 
-// beginFuture takes the unit for a new request to Raft. It returns false if Shutdown has begun.
+// beginFuture acquires a unit of n.futures for a new call into Raft, which the
+// caller must release. It returns false if the node is shutting down.
 func (n *Node) beginFuture() bool { return n.ctx.Err() == nil && n.futures.TryAcquire(1) }
 
-// awaitFuture calls ask, which sends a request to Raft, and waits for the answer until ctx
-// ends. ask runs in another goroutine, because it can block too.
-func awaitFuture[F raft.Future](ctx context.Context, n *Node, ask func() F) (F, error) {
-	type answer struct {
+// awaitFuture runs call, which starts a Raft operation, and waits until the
+// returned future completes or ctx is done. Starting an operation can also
+// block, so call runs in a separate goroutine.
+func awaitFuture[F raft.Future](ctx context.Context, n *Node, call func() F) (F, error) {
+	type result struct {
 		future F
 		err    error
 	}
 
-	var none F
+	var zero F
 	if !n.beginFuture() {
-		return none, raft.ErrRaftShutdown
+		return zero, raft.ErrRaftShutdown
 	}
 
-	answered := make(chan answer, 1)
+	done := make(chan result, 1)
 	go func() {
 		defer n.futures.Release(1)
-		f := ask()
-		answered <- answer{future: f, err: f.Error()}
+		f := call()
+		done <- result{future: f, err: f.Error()}
 	}()
 
 	select {
-	case a := <-answered:
-		return a.future, a.err
+	case r := <-done:
+		return r.future, r.err
 	case <-ctx.Done():
-		return none, ctx.Err()
+		return zero, ctx.Err()
 	}
 }

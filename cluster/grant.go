@@ -12,15 +12,19 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file is the leader's side of leases. A lease permits a member to deliver mail for a few
-// seconds. The leader grants leases on request, and blocks them before it has a member's messages
-// taken over, so that the old and the new owner of a message never deliver at the same time.
+// This file implements the leader's side of leases. A lease allows a member to
+// deliver mail for a few seconds (see lease.go). Before reassigning a member's
+// messages, the leader stops granting it leases and waits for the existing ones
+// to expire. That way a message's old and new owners never deliver at the same
+// time.
 //
-// The "span" is how long a member may be without a lease before it is declared down and loses its messages (the
-// parameter shadow-resubmit-time-span). Each request for a lease is also a heartbeat: it reports the member's
-// progress.
+// The takeover span (shadow-resubmit-time-span) is how long a member can go
+// without a lease before it's declared down and its messages are reassigned.
+// Lease requests double as heartbeats that report the member's progress.
 
-// HandleLease answers a lease request from another member.
+// HandleLease handles a lease request from another member. It returns an error
+// if the request is malformed or wasn't sent by the member that it names. A
+// denied lease is reported in the response instead.
 func (n *Node) HandleLease(ctx context.Context, peer pki.Identity, body []byte) ([]byte, error) {
 	var req Heartbeat
 	if err := cbor.Unmarshal(body, &req); err != nil {
@@ -29,63 +33,65 @@ func (n *Node) HandleLease(ctx context.Context, peer pki.Identity, body []byte) 
 	if peer.Role != pki.RoleMember || peer.Member != req.Member || req.Member == 0 {
 		return nil, fmt.Errorf("lease request for member %v was sent by a different peer", req.Member)
 	}
-	return cbor.Marshal(n.answerLease(ctx, req))
+	return cbor.Marshal(n.grantLease(ctx, req))
 }
 
-// answerLease grants a lease or refuses it. The order is important:
+// grantLease grants or denies a lease. The order of the steps matters:
 //
-//  1. The leader reads the applied index, which the member must reach.
-//  2. A majority confirms that this member still leads.
-//  3. The lease is recorded. BlockLeases uses the same lock.
+//  1. Read the applied index, which the member must reach to use the lease.
+//  2. Confirm with a majority that we're still the leader.
+//  3. Record the lease, under the same lock that BlockLeases takes.
 //
-// If the index were read after the confirmation, another leader could have changed the
-// owner of messages before that index.
-func (n *Node) answerLease(ctx context.Context, req Heartbeat) leaseAnswer {
+// If we confirmed first, a new leader could reassign the member's messages
+// between the first two steps, and the lease would be unsafe.
+func (n *Node) grantLease(ctx context.Context, req Heartbeat) leaseResponse {
 	l := n.awaitReady(ctx)
 	if l == nil {
-		return leaseAnswer{Refused: "not the leader"}
+		return leaseResponse{Reason: "not the leader"}
 	}
 
 	span := n.cfg.Span()
 	index, _ := n.cfg.Machine.Applied()
 	req.Active = max(req.Active, req.Complete)
-	// The ticket becomes invalid if BlockLeases is called for the member before step 3.
+	// Calling BlockLeases for this member before step 3 invalidates the ticket.
 	ticket := l.leases.recordHeartbeat(req, index, n.Boot(), span)
 	l.time.addReading(req.Member, reading{wall: req.Wall, jumped: req.Jumped}, n.Voters())
 
-	if index < l.index { // l.index is the entry with which this leader opened its term
-		return leaseAnswer{Refused: "the leader's state has rolled back"} // impossible, but a lease would be unsafe
+	if index < l.index { // l.index is the entry that opened our term
+		return leaseResponse{Reason: "the leader's state has rolled back"} // can't happen, but a lease would be unsafe
 	}
-	if why := l.leases.refusal(req.Member, ticket); why != "" {
-		return leaseAnswer{Refused: why}
+	if reason := l.leases.denialReason(req.Member, ticket); reason != "" {
+		return leaseResponse{Reason: reason}
 	}
 	if n.cfg.Down(req.Member) {
-		return leaseAnswer{Refused: "this member is down"}
+		return leaseResponse{Reason: "this member is down"}
 	}
-	if !slices.Contains(n.memberIDs(), req.Member) { // it was removed, and other members have its messages
-		return leaseAnswer{Refused: "not a member of this cluster"}
+	if !slices.Contains(n.memberIDs(), req.Member) { // removed, so others now own its messages
+		return leaseResponse{Reason: "not a member of this cluster"}
 	}
 
-	// The index is read again, because the member may have been down at the first reading. The
-	// index must include every entry that took messages from the member while it was down.
+	// Read the index again, since the member may still have been down the first
+	// time. It has to cover every entry that reassigned the member's messages
+	// while it was down.
 	index, _ = n.cfg.Machine.Applied()
 	if err := n.confirm(ctx, l); err != nil {
-		return leaseAnswer{Refused: err.Error()}
+		return leaseResponse{Reason: err.Error()}
 	}
 
-	length := leaseTime(span)
-	if why := l.leases.addLease(req.Member, ticket, n.Boot(), length); why != "" {
-		return leaseAnswer{Refused: why}
+	length := leaseDuration(span)
+	if reason := l.leases.addLease(req.Member, ticket, n.Boot(), length); reason != "" {
+		return leaseResponse{Reason: reason}
 	}
-	return leaseAnswer{Index: index, Length: length}
+	return leaseResponse{Index: index, Length: length}
 }
 
-// Overdue returns the members that should be declared down, because they got no lease for
-// span and all their leases have ended. The caller must call BlockLeases before it declares
-// them down.
+// Overdue returns the members that should be declared down: those that haven't
+// been granted a lease for span, and whose leases have all expired. It returns
+// nil if this member isn't the leader. Call BlockLeases before declaring a
+// member down.
 //
-// It must be called often, because for a member that comes up, the time counts from the
-// last call in which it was down.
+// Overdue must be called frequently. When a member comes back up, its span is
+// measured from the last call that saw it down.
 func (n *Node) Overdue(span time.Duration) []mail.MemberID {
 	l := n.readyLeadership()
 	if l == nil {
@@ -99,44 +105,47 @@ func (n *Node) Overdue(span time.Duration) []mail.MemberID {
 			up = append(up, id)
 		}
 	}
-	if !n.isAskedByMajority(span / 2) {
-		span = max(span, 3*patience) // the fault is probably here, so give the majority time to replace this leader
+	if !n.heardFromMajority(span / 2) {
+		span = max(span, 3*leaderGracePeriod) // we're probably at fault, so give the majority time to replace us
 	}
-	return l.leases.findOverdue(up, down, n.Boot(), span)
+	return l.leases.overdue(up, down, n.Boot(), span)
 }
 
-// isAskedByMajority reports whether a majority of the voters has asked for a lease within the given time.
-func (n *Node) isAskedByMajority(within time.Duration) bool {
-	voters, asking := n.Voters(), 0
+// heardFromMajority reports whether a majority of the voters have requested a
+// lease within the given duration.
+func (n *Node) heardFromMajority(within time.Duration) bool {
+	voters, heard := n.Voters(), 0
 	for _, beat := range n.Heartbeats() {
 		if slices.Contains(voters, beat.Member) && n.Boot()-beat.At <= within {
-			asking++
+			heard++
 		}
 	}
-	return asking > len(voters)/2
+	return heard > len(voters)/2
 }
 
-// BlockLeases stops granting leases to a member until AllowLeases is called or the term
-// ends. It returns true if all leases of the member have ended. If not, call it again
-// later.
+// BlockLeases stops granting leases to a member until AllowLeases is called or
+// the term ends. It reports whether all of the member's existing leases have
+// expired. If they haven't, call it again later. It always returns false if
+// this member isn't the leader.
 //
-// An entry that takes messages from their owner must be proposed with ProposeTerm after
-// BlockLeases has returned true and before AllowLeases is called.
-func (n *Node) BlockLeases(id mail.MemberID) (over bool) {
+// To take messages away from their owner, wait for BlockLeases to return true,
+// propose the entry with ProposeTerm, and only then call AllowLeases.
+func (n *Node) BlockLeases(id mail.MemberID) (expired bool) {
 	l := n.readyLeadership()
 	return l != nil && l.leases.setBlocked(id, true, n.Boot())
 }
 
-// AllowLeases ends the effect of BlockLeases, as the end of the term does. Call it when the
-// entry that takes the messages is applied or was certainly not committed, but not while the
-// result is unknown.
+// AllowLeases undoes BlockLeases. Call it once the entry that reassigns the
+// member's messages has been applied or has definitely failed, but never while
+// the outcome is unknown.
 func (n *Node) AllowLeases(id mail.MemberID) {
 	if l := n.readyLeadership(); l != nil {
 		l.leases.setBlocked(id, false, n.Boot())
 	}
 }
 
-// Heartbeats returns the last heartbeat of each member in this term, or nil if this member does not lead.
+// Heartbeats returns each member's most recent heartbeat in the current term,
+// or nil if this member isn't the leader.
 func (n *Node) Heartbeats() Heartbeats {
 	l := n.readyLeadership()
 	if l == nil {

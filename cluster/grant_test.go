@@ -9,9 +9,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// requestLease sends a request to n in the name of a member.
-func (w *world) requestLease(n *Node, member int, applied uint64) leaseAnswer {
-	return n.answerLease(w.timeout(time.Minute), Heartbeat{Member: mail.MemberID(member + 1), Applied: applied, Wall: n.clock.Wall()})
+// requestLease requests a lease from n on behalf of the member with the given
+// host index.
+func (w *world) requestLease(n *Node, member int, applied uint64) leaseResponse {
+	return n.grantLease(w.timeout(time.Minute), Heartbeat{Member: mail.MemberID(member + 1), Applied: applied, Wall: n.clock.Wall()})
 }
 
 func TestNoLeaseBeforeTheTermIsOpen(t *testing.T) {
@@ -46,7 +47,7 @@ func TestNoLeaseBeforeTheTermIsOpen(t *testing.T) {
 		next := w.leader(old)
 		l := next.node.readyLeadership()
 		applied, _ := next.machine.Applied()
-		if a := w.requestLease(next.node, next.i, applied); a.Length != leaseTime(w.span) || a.Index < l.index {
+		if a := w.requestLease(next.node, next.i, applied); a.Length != leaseDuration(w.span) || a.Index < l.index {
 			t.Errorf("granted %v, but the term of the leader was opened at %d", a, l.index)
 		}
 	})
@@ -94,7 +95,7 @@ func TestDisconnectedLeaderLosesItsOwnLease(t *testing.T) {
 			t.Fatal("the leader has no lease")
 		}
 		w.isolate(h)
-		time.Sleep(LeaseMax + time.Second)
+		time.Sleep(MaxLease + time.Second)
 		if h.node.Lease().Valid() {
 			t.Error("the lease of the disconnected leader is still valid")
 		}
@@ -112,7 +113,7 @@ func TestDisconnectedLeaderLosesItsOwnLease(t *testing.T) {
 	})
 }
 
-func TestLeaseIsRefusedWhenOthersMayOwnTheMessages(t *testing.T) {
+func TestLeaseIsDeniedWhenOthersMayOwnTheMessages(t *testing.T) {
 	inWorld(t, 3, 4, func(w *world) {
 		n := w.leader().node
 		time.Sleep(5 * time.Second)
@@ -153,11 +154,11 @@ func TestLeaseIsRefusedWhenOthersMayOwnTheMessages(t *testing.T) {
 	})
 }
 
-func TestWrongClockDoesNotChangeTheCommonTime(t *testing.T) {
+func TestWrongClockDoesNotChangeClusterTime(t *testing.T) {
 	inWorld(t, 3, 5, func(w *world) {
 		h := w.leader()
 		time.Sleep(10 * time.Second)
-		if _, ok := h.node.Trusted(); !ok {
+		if _, ok := h.node.ClockOffset(); !ok {
 			t.Fatal("the time is not trusted although all clocks are right")
 		}
 		off := func() time.Duration {
@@ -166,13 +167,13 @@ func TestWrongClockDoesNotChangeTheCommonTime(t *testing.T) {
 		}
 		h.clock.set(72 * time.Hour)
 		time.Sleep(10 * time.Second)
-		if _, ok := h.node.Trusted(); ok || off() > agreement {
+		if _, ok := h.node.ClockOffset(); ok || off() > maxSkew {
 			t.Errorf("the leader's clock is wrong: trusted %t, the time is wrong by %v", ok, off())
 		}
 		h.clock.set(0)
 		w.hosts[(h.i+1)%3].clock.set(72 * time.Hour)
 		time.Sleep(10 * time.Second)
-		if _, ok := h.node.Trusted(); !ok || off() > agreement {
+		if _, ok := h.node.ClockOffset(); !ok || off() > maxSkew {
 			t.Errorf("a follower's clock is wrong: trusted %t, the time is wrong by %v", ok, off())
 		}
 	})

@@ -7,55 +7,62 @@ import (
 	"mailraft/internal/mail"
 )
 
-// All members usually have the same time server, so their clocks agree even if that server is wrong. The common
-// time cannot go back, so it must not follow at once if all clocks jump ahead. After an outage the clocks are
-// far ahead of the common time too, but then no clock has jumped. To tell the two apart, each member compares
-// its wall clock with the time since its host was booted, and reports a jump with its lease requests.
+// Members usually share a time server, so their clocks will agree even when
+// that server is wrong. Because the cluster time can't go backward, it mustn't
+// immediately follow clocks that have all jumped forward. However, the clocks
+// are also far ahead of the cluster time after an outage, and then it should
+// catch up. To tell the two cases apart, each member watches for its wall clock
+// jumping relative to its boot time, and reports this in its lease requests.
 
-// jumpMax is the largest jump of running clocks that the common time follows at once.
-const jumpMax = 10 * time.Minute
+// maxJump is the largest forward jump that the cluster time follows immediately.
+const maxJump = 10 * time.Minute
 
-// maxStartupStep is the longest apparent outage that is believed at once. Hosts
-// that boot with wrong clocks look just like hosts that were switched off.
+// maxStartupStep is the longest apparent outage that we accept without waiting.
+// Hosts that booted with the wrong time are indistinguishable from hosts that
+// were powered off.
 const maxStartupStep = 24 * time.Hour
 
-// jumpDetector reads the wall clock of this member, and notices if it jumps ahead.
+// jumpDetector reads the local wall clock and detects large forward jumps.
 type jumpDetector struct {
 	clock   Clock
-	applied func() (uint64, mail.Time) // the index and the common time of the last applied entry
+	applied func() (uint64, mail.Time) // index and cluster time of the last applied entry
 
 	mu     sync.Mutex
-	bootAt mail.Time // when the host was started, by the wall clock before any jump
+	bootAt mail.Time // wall-clock time of the host's boot, as calculated before any jump
 }
 
 func newJumpDetector(clock Clock, applied func() (uint64, mail.Time)) *jumpDetector {
 	return &jumpDetector{clock: clock, applied: applied, bootAt: clock.Wall().Add(-clock.Boot())}
 }
 
-// read returns the wall clock. It counts as jumped until it is set back, or the common time has followed it.
+// read samples the wall clock. After a jump, readings are marked as jumped
+// until the clock is set back or the cluster time catches up with it.
 func (d *jumpDetector) read() reading {
-	_, common := d.applied()
+	_, clusterTime := d.applied()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	r := reading{wall: d.clock.Wall(), at: d.clock.Boot()}
 	bootAt := r.wall.Add(-r.at)
-	if r.wall.Sub(common) <= jumpMax {
+	if r.wall.Sub(clusterTime) <= maxJump {
 		d.bootAt = bootAt
 	}
-	r.jumped = bootAt.Sub(d.bootAt) > jumpMax
+	r.jumped = bootAt.Sub(d.bootAt) > maxJump
 	return r
 }
 
-// ClocksJumped reports whether the clocks of a majority have jumped ahead, and the common time has not followed
-// them. known is false if this member does not lead, or if the clocks do not agree.
+// ClocksJumped reports whether the majority's clocks are more than maxJump
+// ahead of the cluster time, meaning that it hasn't followed them yet. known is
+// false if this member isn't the leader or no majority agrees on the time.
 func (n *Node) ClocksJumped() (jumped, known bool) {
-	commonAhead, known := n.Trusted()
-	clocksAhead := -commonAhead
-	return known && clocksAhead > jumpMax, known
+	clusterAhead, known := n.ClockOffset()
+	clocksAhead := -clusterAhead
+	return known && clocksAhead > maxJump, known
 }
 
-// StartedAhead reports whether the leader's clock is more than maxStartupStep
-// ahead of the common time, and some member showing that time saw no jump.
+// StartedAhead reports whether the hosts may have booted with the wrong time:
+// the leader's clock is more than maxStartupStep ahead of the cluster time, yet
+// at least one member whose clock agrees with it didn't see a jump. It returns
+// false if this member isn't the leader.
 func (n *Node) StartedAhead() bool {
 	l := n.readyLeadership()
 	return l != nil && l.time.startedAhead()
@@ -66,7 +73,7 @@ func (k *timekeeper) startedAhead() bool {
 	defer k.mu.Unlock()
 	wall, boot := k.clock.Wall(), k.clock.Boot()
 	for _, r := range k.readings {
-		if !r.jumped && r.shows(wall, boot) {
+		if !r.jumped && r.agreesWith(wall, boot) {
 			return wall.Sub(k.timeAt(boot)) > maxStartupStep
 		}
 	}

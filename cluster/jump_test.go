@@ -7,7 +7,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-func TestCommonTimeWaitsAfterAJumpOfAllClocks(t *testing.T) {
+func TestClusterTimeWaitsAfterAllClocksJump(t *testing.T) {
 	const jump = 72 * time.Hour
 	inWorld(t, 3, 5, func(w *world) {
 		expect := func(when string, wantAhead time.Duration) {
@@ -50,7 +50,7 @@ func TestCommonTimeWaitsAfterAJumpOfAllClocks(t *testing.T) {
 	})
 }
 
-func TestCommonTimeWaitsAfterALargeStepAtStartup(t *testing.T) {
+func TestClusterTimeWaitsAfterALargeStepAtStartup(t *testing.T) {
 	for step, mustWait := range map[time.Duration]bool{23 * time.Hour: false, 365 * 24 * time.Hour: true} {
 		inWorld(t, 3, 5, func(w *world) {
 			hasAdopted := func() bool {

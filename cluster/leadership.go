@@ -14,49 +14,52 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file follows who leads, and passes leadership on.
+// This file tracks the current leader and handles leadership transfers.
 //
-// Winning an election is not enough to act as the leader, because the winner's state may
-// still lack entries of earlier leaders. So the winner first "opens" its term: it proposes
-// an entry, and leads only after it has applied that entry itself. A leader that is about to
-// stop transfers leadership, so that mail does not wait for an election timeout.
+// The winner of an election may not have applied all of its predecessors'
+// entries yet. It therefore "opens" its term by proposing an entry, and doesn't
+// act as leader until it has applied that entry. A leader that's about to stop
+// transfers leadership first, so that mail isn't delayed by an election
+// timeout.
 //
-// Two types describe this. Every member has an epoch, which says whom it knows as the leader. Only the leader also
-// has a leadership, which has the common time and the leases (permissions to deliver mail) of its term.
+// Every member has an epoch, which identifies the leader it currently knows.
+// The leader also has a leadership, which holds the cluster time and the
+// delivery leases for its term.
 
-// noMember is an id that no member has: no leader is known, or no successor is named.
+// noMember is the zero ID, which is never assigned to a member.
 const noMember mail.MemberID = 0
 
-// epoch is a period in which this member knows the same leader. Requests to the leader use
-// its context, so that they do not keep waiting for a leader that was replaced.
+// epoch is a period during which this member's idea of the leader doesn't
+// change. Requests to the leader use the epoch's context, so they're canceled
+// if the leader is replaced.
 type epoch struct {
-	leader mail.MemberID // noMember if no leader is known
+	leader mail.MemberID // noMember if unknown
 	addr   string
-	ctx    context.Context // ends when the known leader changes
-	end    context.CancelFunc
+	ctx    context.Context // canceled when the leader changes
+	cancel context.CancelFunc
 
-	complains atomic.Bool // this member gets no proper service from the leader; see judgeLeader
+	complains atomic.Bool // we consider the leader crashed or stalled; see monitorLeader
 }
 
 func newEpoch(parent context.Context, leader mail.MemberID, addr string) *epoch {
 	e := &epoch{leader: leader, addr: addr}
-	e.ctx, e.end = context.WithCancel(parent)
+	e.ctx, e.cancel = context.WithCancel(parent)
 	return e
 }
 
-// leadership is a term in which this member leads.
+// leadership holds the state for a term in which this member is the leader.
 type leadership struct {
 	term   uint64
-	ctx    context.Context // ends when this member no longer leads
-	end    context.CancelFunc
-	ready  chan struct{} // closed when this member has applied the entry that opens the term
-	index  uint64        // of that entry; valid after ready is closed
+	ctx    context.Context // canceled when leadership is lost
+	cancel context.CancelFunc
+	ready  chan struct{} // closed once the term's opening entry has been applied
+	index  uint64        // index of the opening entry; valid once ready is closed
 	time   *timekeeper
 	leases *termLeases
 }
 
-// readyLeadership returns the current leadership, or nil if this member does not lead or
-// has not opened its term yet.
+// readyLeadership returns the current leadership, or nil if this member isn't
+// the leader or hasn't opened its term yet.
 func (n *Node) readyLeadership() *leadership {
 	l := n.lead.Load()
 	if l == nil {
@@ -70,8 +73,9 @@ func (n *Node) readyLeadership() *leadership {
 	}
 }
 
-// awaitReady is like readyLeadership, but waits until the term is open. All members ask for a
-// lease as soon as they know a new leader.
+// awaitReady is like readyLeadership, but waits for a newly elected leader to
+// open its term. This matters for lease requests, which arrive as soon as the
+// members learn of the election. It returns nil if ctx is done first.
 func (n *Node) awaitReady(ctx context.Context) *leadership {
 	if l := n.lead.Load(); l != nil {
 		select {
@@ -84,10 +88,10 @@ func (n *Node) awaitReady(ctx context.Context) *leadership {
 	return nil
 }
 
-// watchLeader keeps Node.epoch and Node.lead up to date until the node stops.
+// watchLeader keeps n.epoch and n.lead up to date until the node stops.
 func (n *Node) watchLeader() {
-	heard := make(chan raft.Observation, 1) // one is enough, because updateLeader asks Raft for the current leader
-	o := raft.NewObserver(heard, false, func(o *raft.Observation) bool {
+	observations := make(chan raft.Observation, 1) // drops are harmless, since updateLeader queries Raft
+	o := raft.NewObserver(observations, false, func(o *raft.Observation) bool {
 		_, ok := o.Data.(raft.LeaderObservation)
 		return ok
 	})
@@ -98,15 +102,15 @@ func (n *Node) watchLeader() {
 	n.updateLeader()
 	for {
 		select {
-		case leads := <-n.raft.LeaderCh():
-			// The channel keeps only the latest value. So true after true means that this
-			// member has lost leadership and won a new term.
+		case isLeader := <-n.raft.LeaderCh():
+			// The channel only keeps the latest value, so two trues in a row
+			// mean that we lost leadership and then won a new term.
 			n.endTerm()
-			if leads {
+			if isLeader {
 				n.beginTerm()
 			}
 			n.updateLeader()
-		case <-heard:
+		case <-observations:
 			n.updateLeader()
 		case <-n.ctx.Done():
 			return
@@ -123,9 +127,9 @@ func (n *Node) updateLeader() {
 		return
 	}
 	n.epoch.Store(newEpoch(n.ctx, id, string(addr)))
-	old.end()
+	old.cancel()
 	n.mu.Lock()
-	delete(n.chosen, id) // it leads, so it has not failed as a successor
+	delete(n.transferBackoffs, id) // it became leader, so reset its transfer backoff
 	n.mu.Unlock()
 }
 
@@ -138,12 +142,14 @@ func (n *Node) beginTerm() {
 		time:   newTimekeeper(n.wall, n.cfg.FollowJumpAt, n.cfg.ID, now),
 		leases: newTermLeases(began, n.memberIDs()),
 	}
-	// A new log has no time yet, and this member is its only voter. So its clock sets the time of the very first entry.
-	// In an older log, the clock is read only when the state is complete, and shows whether the clock has jumped.
+	// A new log has no time yet and we're its only voter, so our clock supplies
+	// the first timestamp. With an existing log we leave this to finishOpening,
+	// because only an up-to-date state can tell us whether the clock has
+	// jumped.
 	if now == 0 {
 		l.time.addReading(n.cfg.ID, n.wall.read(), n.Voters())
 	}
-	l.ctx, l.end = context.WithCancel(n.ctx)
+	l.ctx, l.cancel = context.WithCancel(n.ctx)
 	n.lead.Store(l)
 	n.work.Go(func() { n.openTerm(l) })
 }
@@ -153,37 +159,39 @@ func (n *Node) endTerm() {
 	if l == nil {
 		return
 	}
-	l.end()
+	l.cancel()
 	n.setLeadership(nil)
 }
 
-// openTerm proposes the entry that opens the term until it is applied. After that, the
-// state of this member contains everything that earlier leaders have committed, and no
-// older entry can be committed later.
+// openTerm proposes the term's opening entry, retrying until it's applied or
+// leadership is lost. Once it's applied, our state includes everything that
+// earlier leaders committed, and no older entry can still be committed.
 func (n *Node) openTerm(l *leadership) {
 	for l.ctx.Err() == nil {
-		o, err := n.submitEntry(l.ctx, l, n.cfg.Term(l.term))
+		o, err := n.submitEntry(l.ctx, l, n.cfg.TermEntry(l.term))
 		if err == nil {
 			n.finishOpening(l, o.index)
 			return
 		}
 		n.log.Debug("term not opened yet", "term", l.term, "error", err)
-		await.Sleep(l.ctx, retryMin)
+		await.Sleep(l.ctx, minRetryDelay)
 	}
 }
 
-// finishOpening makes the leadership ready after its opening entry was applied at index.
+// finishOpening marks l as ready, now that its opening entry has been applied at index.
 func (n *Node) finishOpening(l *leadership, index uint64) {
-	// This member may have lost and won leadership before the entry was added to the log.
-	// Then the entry is in a later term, which needs its own opening entry.
+	// We may have lost and regained leadership before the entry was appended.
+	// In that case it landed in a later term, which needs its own opening
+	// entry.
 	if n.raft.State() != raft.Leader || n.raft.CurrentTerm() != l.term {
 		return
 	}
 	_, now := n.cfg.Machine.Applied()
-	l.time.raiseTo(now)
+	l.time.advanceTo(now)
 	l.time.addReading(n.cfg.ID, n.wall.read(), n.Voters())
-	// The state is complete now, so it tells how long the leases of earlier leaders can last.
-	l.leases.earlierLeaseMax = leaseTime(n.cfg.LongestSpan())
+	// Now that the state is up to date, we know how long a lease from an
+	// earlier leader could last.
+	l.leases.maxEarlierLease = leaseDuration(n.cfg.LongestSpan())
 	l.index = index
 	close(l.ready)
 	if n.lead.Load() == l {
@@ -192,7 +200,7 @@ func (n *Node) finishOpening(l *leadership, index uint64) {
 	}
 }
 
-// setLeadership passes the leadership to the functions of OnLeader.
+// setLeadership publishes l, which may be nil, to the goroutines started by OnLeader.
 func (n *Node) setLeadership(l *leadership) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -201,9 +209,10 @@ func (n *Node) setLeadership(l *leadership) {
 	n.leadCh = make(chan struct{})
 }
 
-// OnLeader calls f whenever this member leads and its term is open. ctx ends when it no
-// longer leads. The next call begins after the previous one has returned. Entries that
-// depend on leases must be proposed with ProposeTerm.
+// OnLeader arranges for f to be called in the background each time this member
+// becomes leader and has opened its term. The context is canceled when
+// leadership is lost. Calls to f never overlap. f must use ProposeTerm for any
+// entries that depend on leases.
 func (n *Node) OnLeader(f func(ctx context.Context, term uint64)) {
 	n.work.Go(func() {
 		for n.ctx.Err() == nil {
@@ -223,12 +232,13 @@ func (n *Node) OnLeader(f func(ctx context.Context, term uint64)) {
 	})
 }
 
-// HandOver makes another member the leader if this member leads, and returns when the new
-// leader is known here. A member that is about to stop calls it, because the others would notice
-// the missing leader only after seconds.
+// HandOver transfers leadership to another voter and waits until this member
+// has seen the new leader. It does nothing if this member isn't the leader.
+// Call it before stopping, since the others would otherwise take seconds to
+// notice that the leader is gone.
 func (n *Node) HandOver(ctx context.Context) error {
 	if n.awaitReady(ctx) == nil {
-		return nil // this member does not lead
+		return nil // not the leader
 	}
 	if err := n.TransferLeadership(AnySuccessor); err != nil {
 		return err
@@ -246,19 +256,23 @@ func (n *Node) HandOver(ctx context.Context) error {
 	}
 }
 
-// AnySuccessor lets TransferLeadership choose the voter that is least behind.
+// AnySuccessor tells TransferLeadership to choose the most up-to-date voter.
 const AnySuccessor = noMember
 
-// TransferLeadership makes the voter to, or AnySuccessor, the leader. No entries are accepted
-// until the new leader is elected, so a transfer that hangs stops the process.
+// TransferLeadership transfers leadership to the given voter, or to the best
+// candidate if to is AnySuccessor. The error wraps ErrNotLeader if this member
+// isn't the leader, or ErrNoSuccessor if there's no eligible voter.
+//
+// Raft doesn't accept entries during a transfer, so a transfer that hangs is
+// reported to Config.Fatal.
 func (n *Node) TransferLeadership(to mail.MemberID) error {
-	successor, err := n.findSuccessor(to)
+	successor, err := n.selectSuccessor(to)
 	if err != nil {
 		return fmt.Errorf("transfer leadership: %w", err)
 	}
 
 	n.log.Info("transferring leadership", "to", successor.ID)
-	n.noteChoice(memberOf(successor.ID))
+	n.startTransferBackoff(memberOf(successor.ID))
 	done := make(chan error, 1)
 	go func() {
 		_, err := awaitFuture(context.Background(), n, func() raft.Future {
@@ -267,7 +281,8 @@ func (n *Node) TransferLeadership(to mail.MemberID) error {
 		done <- err
 	}()
 
-	// The wait has two steps, because a pause of this process could use up a single timer.
+	// Use two consecutive timers, because a single one could expire just from
+	// this process being paused.
 	for _, wait := range []time.Duration{2 * electionTimeout, electionTimeout} {
 		select {
 		case err := <-done:
@@ -284,60 +299,66 @@ func (n *Node) TransferLeadership(to mail.MemberID) error {
 	return err
 }
 
-// LagMax is the largest number of log entries by which a member may be behind
-// and still count as caught up: it can use a lease, and lead.
-const LagMax = 1000
+// MaxLag is the number of log entries that a member can be behind and still
+// count as caught up, meaning that it can use a lease or take over as leader.
+const MaxLag = 1000
 
-// A member may become the next leader only if it has sent a heartbeat within heartbeatAge, and has
-// answered a request that was sent within answerAge. Raft sends several requests each second, so
-// these limits exclude a member that has just stopped.
+// A successor must have sent a heartbeat within maxHeartbeatAge, and responded
+// to a Raft request sent within maxResponseAge. Raft sends several requests per
+// second, so this rules out a member that has only just stopped.
 const (
-	heartbeatAge = 4 * time.Second
-	answerAge    = time.Second
+	maxHeartbeatAge = 4 * time.Second
+	maxResponseAge  = time.Second
 )
 
-// A transfer to a member that cannot win the election stops mail for seconds. The reason can be a fault
-// that its heartbeats do not show, for example that it cannot open connections. So a member that has not led
-// since it was chosen is chosen again only after a pause, which doubles each time.
+// Transferring leadership to a member that can't win the election stops mail
+// for several seconds. Heartbeats don't reveal every cause, such as being
+// unable to open connections. We therefore back off exponentially from choosing
+// a member that hasn't become leader since it was last chosen.
 const (
-	successionPauseMin = 10 * time.Second
-	successionPauseMax = 10 * time.Minute
+	minTransferBackoff = 10 * time.Second
+	maxTransferBackoff = 10 * time.Minute
 )
 
-// succession describes a member that was chosen to lead, and has not led since.
-type succession struct {
-	pause time.Duration
-	until time.Duration // boot time at which the pause ends
+// transferBackoff is the backoff state for a member that shouldn't be chosen as
+// successor for a while.
+type transferBackoff struct {
+	delay time.Duration
+	until time.Duration // boot time when the member is eligible again
 }
 
-// noteChoice begins the pause of a member that is chosen as successor. updateLeader ends it if the member leads.
-func (n *Node) noteChoice(member mail.MemberID) {
+// startTransferBackoff starts or doubles the backoff for a member that has just
+// been chosen as successor. updateLeader clears it if the member becomes
+// leader.
+func (n *Node) startTransferBackoff(member mail.MemberID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	pause := min(max(2*n.chosen[member].pause, successionPauseMin), successionPauseMax)
-	n.chosen[member] = succession{pause: pause, until: n.Boot() + pause}
+	delay := min(max(2*n.transferBackoffs[member].delay, minTransferBackoff), maxTransferBackoff)
+	n.transferBackoffs[member] = transferBackoff{delay: delay, until: n.Boot() + delay}
 }
 
-// hasFailedToLead reports whether it is too early to choose a member again.
-func (n *Node) hasFailedToLead(id mail.MemberID) bool {
+// inTransferBackoff reports whether it's too soon to choose the member as successor.
+func (n *Node) inTransferBackoff(id mail.MemberID) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.Boot() < n.chosen[id].until
+	return n.Boot() < n.transferBackoffs[id].until
 }
 
-// findSuccessor returns a voter that could lead at once: the member to, or for AnySuccessor the
-// voter that is least behind and has not just failed to lead. It returns ErrNoSuccessor if there is none.
-func (n *Node) findSuccessor(to mail.MemberID) (best raft.Server, err error) {
+// selectSuccessor returns a voter that is ready to become leader immediately,
+// or ErrNoSuccessor if there is none. If to is AnySuccessor, it picks the voter
+// with the least lag among those not in backoff. Otherwise it considers only
+// that member.
+func (n *Node) selectSuccessor(to mail.MemberID) (best raft.Server, err error) {
 	l := n.readyLeadership()
 	if l == nil {
 		return best, ErrNotLeader
 	}
 
 	now, beats := n.Boot(), n.Heartbeats()
-	leastLag := uint64(LagMax + 1)
+	leastLag := uint64(MaxLag + 1)
 	for _, s := range n.Configuration().Servers {
 		id := memberOf(s.ID)
-		wanted := id == to || to == AnySuccessor && !n.hasFailedToLead(id)
+		wanted := id == to || to == AnySuccessor && !n.inTransferBackoff(id)
 		if id == n.cfg.ID || s.Suffrage != raft.Voter || !wanted {
 			continue
 		}
@@ -346,7 +367,7 @@ func (n *Node) findSuccessor(to mail.MemberID) (best raft.Server, err error) {
 		if !hasReported || beat.Stalled || beat.Lag >= leastLag {
 			continue
 		}
-		alive := now-beat.At <= heartbeatAge && n.transport.hasAnswered(s.ID, l.term, now-answerAge)
+		alive := now-beat.At <= maxHeartbeatAge && n.transport.hasResponded(s.ID, l.term, now-maxResponseAge)
 		if !alive || n.cfg.Down(id) || n.cfg.Yields(id) {
 			continue
 		}
@@ -363,49 +384,52 @@ func (n *Node) findSuccessor(to mail.MemberID) (best raft.Server, err error) {
 	return best, nil
 }
 
-// Silent returns the other members that have not answered this leader within answerAge. On a busy machine
-// that includes healthy members, so callers may only avoid them, and must not take anything from them.
+// Silent returns the other members that haven't responded to a Raft request
+// sent within maxResponseAge, or nil if this member isn't the leader. Under
+// heavy load this can include healthy members. Callers may avoid giving them
+// work, but must not take anything away from them.
 func (n *Node) Silent() (ids []mail.MemberID) {
 	l := n.readyLeadership()
 	if l == nil {
 		return nil
 	}
-	since := n.Boot() - answerAge
+	since := n.Boot() - maxResponseAge
 	for _, s := range n.Configuration().Servers {
 		id := memberOf(s.ID)
-		if id != n.cfg.ID && !n.transport.hasAnswered(s.ID, l.term, since) {
+		if id != n.cfg.ID && !n.transport.hasResponded(s.ID, l.term, since) {
 			ids = append(ids, id)
 		}
 	}
 	return ids
 }
 
-// ErrNoSuccessor means that the requested member, or any other, cannot lead now.
+// ErrNoSuccessor is returned when the requested member isn't ready to become
+// leader. For AnySuccessor, it means that no other voter is ready.
 var ErrNoSuccessor = errors.New(
 	"no other voter can become leader: all are down, lagging or drained, or failed an earlier transfer")
 
-// transferGuard detects a transfer of leadership that does not end. After an interrupted
-// transfer, Raft can refuse all entries for ever, even in later terms (hashicorp/raft
-// #696). If Raft refuses entries without a pause for twice the election timeout, the
-// process stops.
+// transferGuard detects a stuck leadership transfer. After an interrupted
+// transfer, Raft can reject entries forever, even in later terms
+// (hashicorp/raft #696). The guard stops the process if the rejections continue
+// without interruption for twice the election timeout.
 type transferGuard struct {
 	mu    sync.Mutex
-	first time.Duration // boot time at which the current series of refusals began
-	last  time.Duration // boot time of the last refusal; 0 if the last proposal was not refused
+	first time.Duration // boot time of the first consecutive rejection
+	last  time.Duration // boot time of the latest rejection; 0 if the last proposal wasn't rejected
 }
 
-// checkRefusal is called after each proposal. refused means that Raft has refused it
-// because of a transfer.
-func (t *transferGuard) checkRefusal(n *Node, refused bool) {
+// recordProposal is called after every proposal. rejected indicates that Raft
+// rejected it because a transfer was in progress.
+func (t *transferGuard) recordProposal(n *Node, rejected bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !refused {
+	if !rejected {
 		t.last = 0
 		return
 	}
 	now := n.Boot()
-	// A longer gap than several retries of Propose begins a new series.
-	if t.last == 0 || now-t.last > 4*retryMax {
+	// A gap longer than several Propose retries starts a new run of rejections.
+	if t.last == 0 || now-t.last > 4*maxRetryDelay {
 		t.first = now
 	}
 	t.last = now

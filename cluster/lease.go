@@ -14,94 +14,107 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A member may deliver mail only while it has a lease from the leader. Without leases, a member
-// that is cut off from the others would keep delivering messages that they have taken over, and
-// recipients would get them twice. This file is the member's side: it renews the lease every
-// few seconds, and tells deliveries whether it is valid. grant.go is the leader's side.
+// A member may only deliver mail while it holds a lease from the leader.
+// Without leases, a partitioned member would keep delivering messages that the
+// others had taken over, and recipients would get duplicates. This file
+// implements the member's side, which renews the lease every few seconds and
+// tells the delivery code whether it's valid. The leader's side is in grant.go.
 //
-// All times here are boot times (see Clock), so a wrong wall clock cannot extend a lease.
+// Leases are measured in boot time (see Clock), so a wrong wall clock can't
+// extend one.
 
-// LeaseMax is the longest lease. A new leader does not know the leases of the previous leader,
-// but it knows this limit.
-const LeaseMax = 10 * time.Second
+// MaxLease is the maximum duration of a lease. A new leader doesn't know which
+// leases its predecessor granted, so it relies on this bound.
+const MaxLease = 10 * time.Second
 
-// leaseTime returns the length of leases. span is how long a member may be without a lease
-// before its messages are taken over. A third of the span ensures that the member stops
-// delivering long before that, even if its clock is slower.
-func leaseTime(span time.Duration) time.Duration { return min(LeaseMax, span/3) }
+// leaseDuration returns the duration of a lease, given how long a member can go
+// without one before its messages are taken over. Limiting it to a third of
+// that span ensures that the member stops delivering well before the takeover,
+// even if its clock runs slow.
+func leaseDuration(span time.Duration) time.Duration { return min(MaxLease, span/3) }
 
-// Lease is a member's permission to deliver mail. The leader grants it together with its
-// applied index. It is valid only after this member has applied that index, so that the
-// member knows all earlier changes of ownership. No later change is made before the lease
-// ends.
+// Lease is a member's permission to deliver mail. It is safe for concurrent
+// use.
+//
+// Each grant includes the leader's applied index, and doesn't take effect until
+// this member has applied that index. The member therefore knows about every
+// earlier change in message ownership, and the leader won't take messages away
+// from it until the lease has expired.
 type Lease struct {
 	clock   Clock
 	applied func() uint64
 
 	mu      sync.Mutex
-	until   time.Duration // the lease ends at this boot time
-	run     uint64        // increased when the lease becomes valid after a gap
-	waiting []grant       // grants whose index is not applied yet, oldest first
+	until   time.Duration // expiry, in boot time
+	run     uint64        // incremented each time the lease becomes valid after a lapse
+	waiting []grant       // grants whose index hasn't been applied yet, oldest first
 }
 
-// grant is a lease as the leader has granted it. It counts only after index is applied here.
+// grant is a lease extension from the leader. It takes effect once index has
+// been applied locally.
 type grant struct {
 	index uint64
 	until time.Duration
 }
 
-// waitingMax limits the number of waiting grants. More than one is needed: a member that is
-// always a few seconds behind would never reach the index of the newest one in time.
-const waitingMax = 16
+// maxWaiting limits the number of waiting grants. We can't just keep the
+// newest, because a member that is always a few seconds behind would never
+// reach its index before it was replaced.
+const maxWaiting = 16
 
 func newLease(clock Clock, applied func() uint64) *Lease {
 	return &Lease{clock: clock, applied: applied}
 }
 
-// Valid reports whether this member may deliver now. It must be called before a delivery
-// and again before the final dot, with which the receiving server takes the message.
-func (l *Lease) Valid() bool { return l.Left() > 0 }
+// Valid reports whether this member may deliver mail right now. Check it before
+// starting a delivery, and again before sending the final dot, which is when
+// the receiving server accepts the message.
+func (l *Lease) Valid() bool { return l.Remaining() > 0 }
 
-// Run returns the number of the current period in which the lease is valid without a gap,
-// or 0 if it is not valid. A delivery must end in the same period in which it began,
-// because other members may have taken over the message in a gap.
+// Run returns a number identifying the current unbroken run of valid leases, or
+// 0 if the lease isn't valid. A delivery must finish in the run in which it
+// started, because another member may have taken over the message during a
+// lapse.
 func (l *Lease) Run() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.useGrants()
+	l.activateGrants()
 	if l.until <= l.clock.Boot() {
 		return 0
 	}
 	return l.run
 }
 
-// Left returns how long the lease is still valid. It is 0 or negative if the lease is not
-// valid.
-func (l *Lease) Left() time.Duration { return l.Until() - l.clock.Boot() }
+// Remaining returns the time until the lease expires. It is zero or negative if
+// the lease isn't valid.
+func (l *Lease) Remaining() time.Duration { return l.Until() - l.clock.Boot() }
 
-// Until returns the end of the lease in boot time, or 0 if there was none.
+// Until returns the boot time at which the lease expires, or 0 if no grant has
+// taken effect yet.
 func (l *Lease) Until() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.useGrants()
+	l.activateGrants()
 	return l.until
 }
 
-// addGrant adds a lease that was granted for a request sent at sent. The leader counts
-// length from a later moment, so the lease ends here first.
+// addGrant adds a grant for a request that was sent at boot time sent. The
+// leader starts counting length later than we do, so the lease always expires
+// here first.
 func (l *Lease) addGrant(index uint64, sent, length time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.waiting) == waitingMax {
+	if len(l.waiting) == maxWaiting {
 		l.waiting = slices.Delete(l.waiting, 0, 1)
 	}
 	l.waiting = append(l.waiting, grant{index: index, until: sent + length})
-	l.useGrants()
+	l.activateGrants()
 }
 
-// useGrants extends the lease by each waiting grant whose index is applied, and drops grants
-// that have expired while they waited. The caller must hold mu.
-func (l *Lease) useGrants() {
+// activateGrants extends the lease with every waiting grant whose index has
+// been applied, and discards grants that expired while waiting. The caller must
+// hold l.mu.
+func (l *Lease) activateGrants() {
 	if len(l.waiting) == 0 {
 		return
 	}
@@ -109,7 +122,7 @@ func (l *Lease) useGrants() {
 	l.waiting = slices.DeleteFunc(l.waiting, func(g grant) bool {
 		if g.index <= applied {
 			if l.until <= now && g.until > now {
-				l.run++ // after a gap
+				l.run++ // the lease had lapsed
 			}
 			l.until = max(l.until, g.until)
 		}
@@ -117,72 +130,75 @@ func (l *Lease) useGrants() {
 	})
 }
 
-// Heartbeat is the request for a lease, which reports the condition of the member. Field numbers are
-// never reused.
+// Heartbeat is a member's request for a lease, which also reports its progress.
+// It's unrelated to Raft's heartbeats. CBOR field numbers must never be reused.
 type Heartbeat struct {
 	Member   mail.MemberID `cbor:"1,keyasint"`
-	Applied  uint64        `cbor:"2,keyasint"`           // the last index that the member has applied
-	Complete uint64        `cbor:"3,keyasint"`           // the member has all content that it keeps up to this index
-	Commit   uint64        `cbor:"4,keyasint"`           // the highest commit index that the member knows
-	Wall     mail.Time     `cbor:"5,keyasint"`           // its wall clock
-	Starts   uint64        `cbor:"6,keyasint"`           // how often its data directory was started
-	Active   uint64        `cbor:"7,keyasint,omitempty"` // like Complete, but only content of undelivered messages
-	Format   uint64        `cbor:"8,keyasint,omitempty"` // newest format of log entries that the member knows
-	Jumped   bool          `cbor:"9,keyasint,omitempty"` // Wall has jumped ahead; see jumpDetector
+	Applied  uint64        `cbor:"2,keyasint"`           // last log index the member has applied
+	Complete uint64        `cbor:"3,keyasint"`           // log index up to which it has all the content it should store
+	Commit   uint64        `cbor:"4,keyasint"`           // highest commit index it knows of
+	Wall     mail.Time     `cbor:"5,keyasint"`           // its wall-clock time
+	Starts   uint64        `cbor:"6,keyasint"`           // number of startups with this data directory
+	Active   uint64        `cbor:"7,keyasint,omitempty"` // like Complete, but for undelivered messages only
+	Format   uint64        `cbor:"8,keyasint,omitempty"` // newest log entry format it supports
+	Jumped   bool          `cbor:"9,keyasint,omitempty"` // Wall has jumped forward; see jumpDetector
 
-	// The leader adds these fields. The times are its boot times.
-	At        time.Duration `cbor:"-"` // when it received the heartbeat
-	LastLease time.Duration `cbor:"-"` // when it last granted the member a lease; 0 if it has not in this term
-	Lag       uint64        `cbor:"-"` // entries that the member has not applied yet
-	Stalled   bool          `cbor:"-"` // the state of the member does not advance, or too slowly, so it gets no lease
+	// The remaining fields are filled in by the leader. Times are in the
+	// leader's boot time.
+	At        time.Duration `cbor:"-"` // when the heartbeat arrived
+	LastLease time.Duration `cbor:"-"` // when the member was last granted a lease; 0 if not in this term
+	Lag       uint64        `cbor:"-"` // number of entries the member has yet to apply
+	Stalled   bool          `cbor:"-"` // the member is applying entries too slowly to be granted a lease
 }
 
-// leaseAnswer is a lease, or the reason why there is none.
-type leaseAnswer struct {
-	Index   uint64        `cbor:"1,keyasint,omitempty"`
-	Length  time.Duration `cbor:"2,keyasint,omitempty"` // in nanoseconds; 0 if the request is refused
-	Refused string        `cbor:"3,keyasint,omitempty"`
+// leaseResponse is the leader's response to a Heartbeat. It contains either a
+// grant or the reason for denying one.
+type leaseResponse struct {
+	Index  uint64        `cbor:"1,keyasint,omitempty"`
+	Length time.Duration `cbor:"2,keyasint,omitempty"` // in nanoseconds; 0 if denied
+	Reason string        `cbor:"3,keyasint,omitempty"`
 }
 
-// Limits for the time between two requests, and for the time to wait for an answer.
+// Bounds on the interval between lease requests, and on each request's timeout.
 const (
-	askMin    = 100 * time.Millisecond
-	askMax    = LeaseMax / 4
-	answerMin = time.Second
-	answerMax = LeaseMax / 2
+	minRenewInterval = 100 * time.Millisecond
+	maxRenewInterval = MaxLease / 4
+	minRenewTimeout  = time.Second
+	maxRenewTimeout  = MaxLease / 2
 )
 
-// keepLease requests a lease four times per lease, again after 100 ms if that fails, and
-// immediately when the leader changes.
-func (n *Node) keepLease() {
+// renewLeaseLoop requests a lease four times per lease duration until the node
+// stops. It retries after minRenewInterval on failure, and immediately if the
+// leader changes.
+func (n *Node) renewLeaseLoop() {
 	for n.ctx.Err() == nil {
-		length := leaseTime(n.cfg.Span())
+		length := leaseDuration(n.cfg.Span())
 		e := n.epoch.Load()
-		pause := clamp(length/4, askMin, askMax)
-		if err := n.requestLease(e, clamp(length/2, answerMin, answerMax)); err != nil {
+		delay := clamp(length/4, minRenewInterval, maxRenewInterval)
+		if err := n.requestLease(e, clamp(length/2, minRenewTimeout, maxRenewTimeout)); err != nil {
 			n.log.Debug("cannot get a lease, will retry", "leader", e.leader, "error", err)
-			pause = askMin
+			delay = minRenewInterval
 		}
-		await.Sleep(e.ctx, pause)
+		await.Sleep(e.ctx, delay)
 	}
 }
 
 func clamp(d, low, high time.Duration) time.Duration { return min(max(d, low), high) }
 
-// requestLease sends one request. The lease is counted from the time before it was sent, so
-// that delays can only shorten it.
-func (n *Node) requestLease(e *epoch, wait time.Duration) error {
+// requestLease makes a single lease request to the leader of e. The lease is
+// measured from before the request is sent, so delays can only shorten it.
+func (n *Node) requestLease(e *epoch, timeout time.Duration) error {
 	if e.leader == noMember {
 		return ErrNotLeader
 	}
 
-	ctx, cancel := context.WithTimeout(e.ctx, wait)
+	ctx, cancel := context.WithTimeout(e.ctx, timeout)
 	defer cancel()
 	sent := n.Boot()
 	applied, _ := n.cfg.Machine.Applied()
 	all, active := n.cfg.Complete()
 	clock := n.wall.read()
-	answer, err := n.sendLeaseRequest(ctx, e, Heartbeat{
+	resp, err := n.sendLeaseRequest(ctx, e, Heartbeat{
 		Member:   n.cfg.ID,
 		Applied:  applied,
 		Complete: all,
@@ -197,29 +213,30 @@ func (n *Node) requestLease(e *epoch, wait time.Duration) error {
 		return fmt.Errorf("request lease: %w", err)
 	}
 
-	if answer.Length <= 0 {
-		return fmt.Errorf("request lease: denied: %s", answer.Refused)
+	if resp.Length <= 0 {
+		return fmt.Errorf("request lease: denied: %s", resp.Reason)
 	}
-	n.lease.addGrant(answer.Index, sent, min(answer.Length, LeaseMax))
+	n.lease.addGrant(resp.Index, sent, min(resp.Length, MaxLease))
 	return nil
 }
 
-// sendLeaseRequest sends a request to the leader, which may be this member.
-func (n *Node) sendLeaseRequest(ctx context.Context, e *epoch, req Heartbeat) (leaseAnswer, error) {
+// sendLeaseRequest sends req to the leader, or handles it locally if this
+// member is the leader.
+func (n *Node) sendLeaseRequest(ctx context.Context, e *epoch, req Heartbeat) (leaseResponse, error) {
 	if e.leader == n.cfg.ID {
-		return n.answerLease(ctx, req), nil
+		return n.grantLease(ctx, req), nil
 	}
 	body, err := cbor.Marshal(req)
 	if err != nil {
-		return leaseAnswer{}, err
+		return leaseResponse{}, err
 	}
 	body, err = n.cfg.Link.Call(ctx, e.addr, KindLease, body)
 	if err != nil {
-		return leaseAnswer{}, err
+		return leaseResponse{}, err
 	}
-	var answer leaseAnswer
-	if err := cbor.Unmarshal(body, &answer); err != nil {
-		return leaseAnswer{}, errors.Join(errors.New("malformed response"), err)
+	var resp leaseResponse
+	if err := cbor.Unmarshal(body, &resp); err != nil {
+		return leaseResponse{}, errors.Join(errors.New("malformed response"), err)
 	}
-	return answer, nil
+	return resp, nil
 }

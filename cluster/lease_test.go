@@ -10,14 +10,14 @@ import (
 
 const second = time.Second
 
-func TestLeaseTime(t *testing.T) {
+func TestLeaseDuration(t *testing.T) {
 	for _, test := range []struct{ span, want time.Duration }{
 		{30 * second, 10 * second},
 		{3 * time.Hour, 10 * second},
 		{6 * second, 2 * second},
 		{0, 0},
 	} {
-		if got := leaseTime(test.span); got != test.want {
+		if got := leaseDuration(test.span); got != test.want {
 			t.Errorf("span %v: %v, want %v", test.span, got, test.want)
 		}
 	}
@@ -66,7 +66,7 @@ func TestLease(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			clock := &handClock{}
+			clock := &manualClock{}
 			var applied uint64
 			l := newLease(clock, func() uint64 { return applied })
 			for i, s := range steps {
@@ -83,16 +83,17 @@ func TestLease(t *testing.T) {
 }
 
 func TestNumberOfWaitingGrantsIsLimited(t *testing.T) {
-	l := newLease(&handClock{}, func() uint64 { return 0 })
+	l := newLease(&manualClock{}, func() uint64 { return 0 })
 	for i := range 100 {
 		l.addGrant(uint64(i+1), 0, 10*second)
 	}
-	if len(l.waiting) != waitingMax {
-		t.Errorf("%d grants are waiting, want %d", len(l.waiting), waitingMax)
+	if len(l.waiting) != maxWaiting {
+		t.Errorf("%d grants are waiting, want %d", len(l.waiting), maxWaiting)
 	}
 }
 
-// The term begins at 100 s. The leader is confirmed twice a second, except during the gap.
+// The term starts at 100s. Leadership is confirmed twice a second, except
+// during the gap.
 func TestOverdue(t *testing.T) {
 	const began, span = 100 * second, 30 * second
 	members := []mail.MemberID{1, 2}
@@ -130,10 +131,10 @@ func TestOverdue(t *testing.T) {
 			}
 			for at := began; at <= test.at; at += second / 2 {
 				if test.gap[1] == 0 || at <= test.gap[0] || at >= test.gap[1] {
-					g.noteConfirmation(at, test.span)
+					g.recordConfirmation(at, test.span)
 				}
 			}
-			if got := g.findOverdue(members, nil, test.at, test.span); !slices.Equal(got, test.want) {
+			if got := g.overdue(members, nil, test.at, test.span); !slices.Equal(got, test.want) {
 				t.Errorf("overdue %v, want %v", got, test.want)
 			}
 		})
@@ -145,12 +146,12 @@ func TestOverdueCountsFromComingUp(t *testing.T) {
 	g := newTermLeases(0, []mail.MemberID{1})
 	both := []mail.MemberID{1, 2}
 	for at := time.Duration(0); at < 3*time.Minute; at += second {
-		g.noteConfirmation(at, span)
+		g.recordConfirmation(at, span)
 		var got, want []mail.MemberID
 		if at < time.Minute {
-			got = g.findOverdue(nil, both[:1], at, span)
+			got = g.overdue(nil, both[:1], at, span)
 		} else { // member 1 comes up, member 2 joins
-			got = g.findOverdue(both, nil, at, span)
+			got = g.overdue(both, nil, at, span)
 		}
 		switch {
 		case at >= time.Minute+span:
@@ -192,7 +193,8 @@ func TestBlockedMemberGetsNoLease(t *testing.T) {
 	}
 }
 
-// A member reports every 2 s. leader and member return the applied indexes at report i.
+// A member sends a heartbeat every 2s. leader and member return their applied
+// indexes at heartbeat i.
 func TestMemberThatDoesNotAdvanceIsStalled(t *testing.T) {
 	for _, test := range []struct {
 		name           string

@@ -7,53 +7,56 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file is the leader's record of the leases that it has granted. A lease permits a member to
-// deliver mail for a few seconds. The leader needs the record for two questions: which member has
-// had no lease for so long (the "span") that other members should take over its messages, and
-// when that member has certainly stopped delivering, so that no message is delivered twice.
+// This file tracks the delivery leases that the leader has granted. The leader
+// uses these records to decide two things: whether a member has gone without a
+// lease for so long (the takeover span) that its messages should be reassigned,
+// and whether it has definitely stopped delivering, so that reassigning them
+// won't cause duplicates.
 
-// withMargin returns how long the leader waits for the end of a lease. The clocks of two
-// members may differ in speed by a tenth.
+// withMargin returns how long the leader must wait to be sure that a lease has
+// expired, allowing for clock rates that differ by up to 10%.
 func withMargin(lease time.Duration) time.Duration { return lease + lease/10 }
 
-// Heartbeats has the last heartbeat of each member that has sent one in this term.
+// Heartbeats holds the most recent heartbeat from each member that has sent one
+// in the current term.
 type Heartbeats map[mail.MemberID]Heartbeat
 
-// termLeases records the leases that this leader has granted in its term. It reads no
-// clock; callers pass the leader's boot time as now.
+// termLeases tracks the leases granted during one leader term. It never reads a
+// clock. Callers pass the leader's boot time (see Clock) as now, and all
+// recorded times use that scale.
 type termLeases struct {
-	began time.Duration // boot time at the beginning of the term
-	// earlierLeaseMax is the longest time after began for which leases of earlier leaders may be
-	// valid. It is set before the term is open.
-	earlierLeaseMax time.Duration
+	began time.Duration // start of the term
+	// maxEarlierLease is how long after began a lease from an earlier leader
+	// could still be valid. It's set before the term opens.
+	maxEarlierLease time.Duration
 
 	mu             sync.Mutex
-	lastConfirmed  time.Duration // when a majority last confirmed this leader
-	confirmedSince time.Duration // beginning of the time in which it was confirmed without a long pause
+	lastConfirmed  time.Duration // when a majority last confirmed our leadership
+	confirmedSince time.Duration // start of the current run of regular confirmations
 	members        map[mail.MemberID]*memberLeases
 }
 
-// memberLeases has the last heartbeat and the leases of one member.
+// memberLeases holds one member's latest heartbeat and lease state.
 type memberLeases struct {
-	heartbeat Heartbeat
-	heard     bool          // heartbeat is set
-	since     time.Duration // when the member was first seen in this term, or last seen down
-	granted   time.Duration // the member got its last lease at this boot time; 0 if it got none
-	until     time.Duration // when all leases of this term have ended
-	blocked   bool          // it gets no leases
-	blocks    int           // how often it was blocked; see recordHeartbeat
+	heartbeat  Heartbeat
+	heard      bool          // heartbeat is valid
+	since      time.Duration // when the member was first seen in this term, or last seen down
+	grantedAt  time.Duration // time of the last grant; 0 if none
+	until      time.Duration // when every lease granted in this term will have expired
+	blocked    bool          // see Node.BlockLeases
+	blockCount int           // number of times blocked; see recordHeartbeat
 
-	// These fields detect a stalled member.
-	advancedAt  time.Duration // when the member's applied index last grew or was up to date
-	leaderIndex uint64        // the leader's applied index at the previous heartbeat
-	target      uint64        // an applied index of the leader that the member must reach within the span
+	// Stall detection.
+	advancedAt  time.Duration // when the member last made progress or was caught up
+	leaderIndex uint64        // leader's applied index at the previous heartbeat
+	target      uint64        // index the member must reach within a span of targetSetAt
 	targetSetAt time.Duration
 }
 
 func newTermLeases(began time.Duration, members []mail.MemberID) *termLeases {
 	t := &termLeases{
 		began:           began,
-		earlierLeaseMax: LeaseMax,
+		maxEarlierLease: MaxLease,
 		lastConfirmed:   began,
 		confirmedSince:  began,
 		members:         map[mail.MemberID]*memberLeases{},
@@ -73,15 +76,19 @@ func (t *termLeases) member(id mail.MemberID, now time.Duration) *memberLeases {
 	return m
 }
 
-// recordHeartbeat records a heartbeat that arrived at now, when the leader had applied index. It
-// returns a ticket for addLease, which is the number of times that the member was blocked. If the
-// member is blocked while its request is in progress, the ticket no longer matches. So the request
-// is refused even if the block has ended meanwhile, because messages may have been taken over.
+// recordHeartbeat records a heartbeat that arrived at now, when the leader's
+// applied index was index.
 //
-// A member is stalled if its applied index has not grown for the length of a lease,
-// although the leader was ahead at the previous heartbeat. It is also stalled if it needs
-// longer than the takeover span to reach an index of the leader. It could not use a lease,
-// so another member should take over its messages.
+// It returns a ticket to pass to addLease. The ticket is the number of times
+// the member has been blocked, so any block during the request invalidates it.
+// This holds even if the block has since been lifted, because the member's
+// messages may have been taken over.
+//
+// It also determines whether the member is stalled. That's the case if the
+// member is behind (relative to the leader's index at the previous heartbeat)
+// and has made no progress for a whole lease duration, or if it takes longer
+// than span to reach an index that the leader had applied. A stalled member
+// couldn't use a lease, so its messages should be taken over.
 func (t *termLeases) recordHeartbeat(beat Heartbeat, index uint64, now, span time.Duration) (ticket int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -95,23 +102,23 @@ func (t *termLeases) recordHeartbeat(beat Heartbeat, index uint64, now, span tim
 	m.leaderIndex = index
 	beat.At = now
 	beat.Lag = index - min(index, beat.Applied)
-	beat.Stalled = now-m.advancedAt >= leaseTime(span) || now-m.targetSetAt >= span
+	beat.Stalled = now-m.advancedAt >= leaseDuration(span) || now-m.targetSetAt >= span
 	m.heartbeat, m.heard = beat, true
-	return m.blocks
+	return m.blockCount
 }
 
-// refusal returns why a member gets no lease, or "".
-func (t *termLeases) refusal(id mail.MemberID, ticket int) string {
+// denialReason returns the reason the member can't have a lease, or "" if it can.
+func (t *termLeases) denialReason(id mail.MemberID, ticket int) string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.members[id].refusal(ticket)
+	return t.members[id].denialReason(ticket)
 }
 
-func (m *memberLeases) refusal(ticket int) string {
+func (m *memberLeases) denialReason(ticket int) string {
 	switch {
 	case m.blocked:
 		return "the leader is about to declare this member down or reassign some of its messages"
-	case m.blocks != ticket:
+	case m.blockCount != ticket:
 		return "this member's state has changed since the request"
 	case m.heartbeat.Stalled:
 		return "this member is applying the log too slowly"
@@ -119,72 +126,76 @@ func (m *memberLeases) refusal(ticket int) string {
 	return ""
 }
 
-// addLease records a lease. If the member must not get one, it returns the reason.
+// addLease records a lease and returns "", or returns the reason it must be denied.
 func (t *termLeases) addLease(id mail.MemberID, ticket int, now, length time.Duration) string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.member(id, now)
-	if why := m.refusal(ticket); why != "" {
-		return why
+	if reason := m.denialReason(ticket); reason != "" {
+		return reason
 	}
-	m.granted = now
-	m.until = max(m.until, now+withMargin(length)) // the member counts from an earlier time
+	m.grantedAt = now
+	m.until = max(m.until, now+withMargin(length)) // the member started counting earlier
 	return ""
 }
 
-// noteConfirmation records that a majority has confirmed this leader. If the previous
-// confirmation is older than a lease, the leader itself was paused or cut off, and no member
-// could get a lease. Then findOverdue counts the span from now.
-func (t *termLeases) noteConfirmation(now, span time.Duration) {
+// recordConfirmation records that a majority has confirmed our leadership. If
+// the previous confirmation was more than a lease duration ago, the leader must
+// have been paused or partitioned, and nobody could get a lease. In that case
+// every member's takeover span restarts from now.
+func (t *termLeases) recordConfirmation(now, span time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if now-t.lastConfirmed > leaseTime(span) {
+	if now-t.lastConfirmed > leaseDuration(span) {
 		t.confirmedSince = now
 	}
 	t.lastConfirmed = now
 }
 
-// findOverdue returns the members of up that got no lease for span. The time counts from
-// the latest of: the last lease, the beginning of the term, the end of the leader's last
-// pause, and the time when the member came up.
-func (t *termLeases) findOverdue(up, down []mail.MemberID, now, span time.Duration) []mail.MemberID {
+// overdue returns the members in up that aren't blocked, haven't been granted a
+// lease for span, and have no unexpired leases. The span is measured from the
+// member's last grant, the start of the term, the end of the leader's last
+// interruption, or the time the member came up, whichever is latest. To track
+// the last of these, overdue also records that the members in down are still
+// down.
+func (t *termLeases) overdue(up, down []mail.MemberID, now, span time.Duration) []mail.MemberID {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, id := range down {
 		t.member(id, now).since = now
 	}
-	if now-t.lastConfirmed > leaseTime(span) {
-		return nil // the leader itself could not grant leases
+	if now-t.lastConfirmed > leaseDuration(span) {
+		return nil // we haven't been able to grant leases ourselves
 	}
 	var ids []mail.MemberID
 	for _, id := range up {
 		m := t.member(id, now)
-		since := max(m.granted, t.began, t.confirmedSince, m.since)
-		if !m.blocked && now-since >= span && t.haveEnded(m, now) {
+		since := max(m.grantedAt, t.began, t.confirmedSince, m.since)
+		if !m.blocked && now-since >= span && t.allExpired(m, now) {
 			ids = append(ids, id)
 		}
 	}
 	return ids
 }
 
-// haveEnded reports whether all leases of a member have ended, including those of earlier
-// leaders. Earlier leaders granted them for requests that were sent before this term began,
-// and for at most earlierLeaseMax.
-func (t *termLeases) haveEnded(m *memberLeases, now time.Duration) bool {
-	return now >= m.until && now >= t.began+withMargin(t.earlierLeaseMax)
+// allExpired reports whether all of a member's leases have expired, including
+// any from earlier leaders. Those were requested before this term began and
+// last no longer than maxEarlierLease. The caller must hold t.mu.
+func (t *termLeases) allExpired(m *memberLeases, now time.Duration) bool {
+	return now >= m.until && now >= t.began+withMargin(t.maxEarlierLease)
 }
 
-// setBlocked blocks or allows leases for a member. It returns whether its leases have
-// ended.
+// setBlocked blocks or unblocks new leases for a member, and reports whether
+// its existing leases have all expired.
 func (t *termLeases) setBlocked(id mail.MemberID, blocked bool, now time.Duration) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.member(id, now)
 	if blocked && !m.blocked {
-		m.blocks++
+		m.blockCount++
 	}
 	m.blocked = blocked
-	return t.haveEnded(m, now)
+	return t.allExpired(m, now)
 }
 
 func (t *termLeases) heartbeats() Heartbeats {
@@ -194,7 +205,7 @@ func (t *termLeases) heartbeats() Heartbeats {
 	for id, m := range t.members {
 		if m.heard {
 			beat := m.heartbeat
-			beat.LastLease = m.granted
+			beat.LastLease = m.grantedAt
 			all[id] = beat
 		}
 	}

@@ -9,24 +9,27 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// RaftLogger returns a logger for hashicorp/raft that does not alarm operators without need. Raft
-// reports warnings and errors that are normal while members join, restart or change their leader.
-// The logger lowers these to the level Info, but keeps the warning about a lost quorum. Nothing is
-// hidden by that, because the leader itself warns about members that are down.
+// RaftLogger wraps l to cut down on noise from hashicorp/raft, which logs
+// warnings and errors during routine events such as joins, restarts and
+// elections. The wrapper demotes warnings and connection errors to Info, except
+// for the warning about losing quorum. It also rate-limits retry messages. Real
+// failures remain visible, because the leader logs its own warning when a
+// member goes down.
 //
-// Raft gives its messages no codes, so they can be recognized only by their text.
+// Raft's messages have no codes, so we have to match on their text.
 func RaftLogger(l hclog.Logger) hclog.Logger {
 	return &raftLogger{Logger: l, repeats: map[string]repeat{}}
 }
 
-// repeatInterval is how often a recurring message about one peer is logged.
+// repeatInterval is the minimum time between repeats of a retry message about
+// the same peer.
 const repeatInterval = 10 * time.Minute
 
 type raftLogger struct {
 	hclog.Logger
 
 	mu      sync.Mutex
-	repeats map[string]repeat // by message and peer
+	repeats map[string]repeat // keyed by message and peer
 }
 
 type repeat struct {
@@ -55,8 +58,8 @@ func (l *raftLogger) Error(msg string, args ...any) {
 // Info implements hclog.Logger.
 func (l *raftLogger) Info(msg string, args ...any) { l.logLimited(hclog.Info, msg, args) }
 
-// logLimited logs each of the retryMessages at most once per repeatInterval and
-// peer, with a count of the lines it dropped. Other messages are always logged.
+// logLimited logs a message. Those in retryMessages are logged at most once per
+// repeatInterval for each peer, along with the number of lines suppressed.
 func (l *raftLogger) logLimited(level hclog.Level, msg string, args []any) {
 	if !slices.Contains(retryMessages, msg) {
 		l.Log(level, msg, args...)
@@ -96,8 +99,8 @@ var retryMessages = []string{
 	"opening snapshot",
 }
 
-// connectionErrors are the errors that Raft reports if another member cannot be reached, or has
-// another leader. All other errors concern this member.
+// connectionErrors are logged by Raft when a peer is unreachable or has a
+// different leader. Any other error indicates a problem with this member.
 var connectionErrors = []string{
 	"failed to appendEntries to",
 	"failed to decode incoming command",

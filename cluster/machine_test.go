@@ -11,16 +11,16 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Kinds of entries of the test machine. The body has one or two numbers.
+// Entry kinds for testMachine. Each body consists of one or two numbers.
 const (
 	kindTerm byte = 1 // the new term
-	kindAdd  byte = 2 // a key; the answer is the index of the first entry with this key
-	kindDown byte = 3 // member, term of the leader that decided it
+	kindAdd  byte = 2 // a key; the result is the index of the first entry with that key
+	kindDown byte = 3 // member, and the term in which it was declared down
 	kindUp   byte = 4 // member
 )
 
 func testEntry(kind byte, numbers ...uint64) []byte {
-	b := make([]byte, entryHead)
+	b := make([]byte, entryHeaderSize)
 	b[0], b[1] = kind, 1
 	for _, x := range numbers {
 		b = binary.BigEndian.AppendUint64(b, x)
@@ -28,18 +28,18 @@ func testEntry(kind byte, numbers ...uint64) []byte {
 	return b
 }
 
-// testMachine is a simple state machine. It continues to exist when its node is stopped,
-// like a state on disk.
+// testMachine is a minimal state machine. Like state on disk, it survives when
+// its node is stopped.
 type testMachine struct {
 	mu      sync.Mutex
 	index   uint64
 	now     mail.Time
 	term    uint64
 	added   map[uint64]uint64
-	applied map[uint64]int // how often each key was applied
+	applied map[uint64]int // number of times each key was applied
 	down    map[mail.MemberID]bool
-	owner   [6]mail.MemberID // owners of six messages; members that are down lose theirs
-	backs   int              // entries whose time was before that of the previous one
+	owner   [6]mail.MemberID // owners of six messages, reassigned when a member goes down
+	backs   int              // entries timestamped earlier than their predecessor
 	hold    chan struct{}
 	changed chan struct{}
 
@@ -82,7 +82,7 @@ func (m *testMachine) opened() (term uint64) {
 	return m.term
 }
 
-// pause stops applying entries until release is called.
+// pause blocks Apply until release is called.
 func (m *testMachine) pause() (release func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -127,7 +127,7 @@ func (m *testMachine) command(l *raft.Log) []byte {
 		m.backs++
 	}
 	m.now = max(m.now, at)
-	number := func(i int) uint64 { return binary.BigEndian.Uint64(l.Data[entryHead+8*i:]) }
+	number := func(i int) uint64 { return binary.BigEndian.Uint64(l.Data[entryHeaderSize+8*i:]) }
 	switch x := number(0); l.Data[0] {
 	case kindTerm:
 		m.term = x
@@ -151,7 +151,7 @@ func (m *testMachine) command(l *raft.Log) []byte {
 	return []byte{1}
 }
 
-// takeOver gives the messages of a member to members that are up.
+// takeOver reassigns a member's messages to members that are up.
 func (m *testMachine) takeOver(from mail.MemberID) {
 	for i, owner := range m.owner {
 		for k := range 3 {

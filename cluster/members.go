@@ -10,10 +10,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file reads and changes Raft's configuration: which members get the log, and which of them
-// vote. It only carries out a change. Package cluster/leader decides when a change is safe.
+// This file reads and changes the Raft configuration, which lists the members
+// that receive the log and whether they vote. It provides only the mechanism.
+// Package cluster/leader decides when a change is safe.
 
-// Bootstrap creates the first configuration of a new boundary, which is one Raft cluster.
+// Bootstrap writes the initial Raft configuration for a new cluster.
 func (n *Node) Bootstrap(ctx context.Context, servers []raft.Server) error {
 	_, err := awaitFuture(ctx, n, func() raft.Future {
 		return n.raft.BootstrapCluster(raft.Configuration{Servers: servers})
@@ -24,18 +25,19 @@ func (n *Node) Bootstrap(ctx context.Context, servers []raft.Server) error {
 	return nil
 }
 
-// Configuration returns the latest configuration, which may not be committed yet. Raft does
-// not return its index.
+// Configuration returns the latest Raft configuration, which may not be
+// committed yet. Its log index isn't available from Raft.
 func (n *Node) Configuration() raft.Configuration {
 	return n.raft.GetConfiguration().Configuration() // never blocks
 }
 
-// Voters returns the ids of all voters in the latest configuration.
+// Voters returns the IDs of the voters in the latest configuration.
 func (n *Node) Voters() []mail.MemberID {
 	return n.selectMembers(func(s raft.Server) bool { return s.Suffrage == raft.Voter })
 }
 
-// memberIDs returns the ids of all members in the latest configuration.
+// memberIDs returns the IDs of all members in the latest configuration,
+// including non-voters.
 func (n *Node) memberIDs() []mail.MemberID {
 	return n.selectMembers(func(raft.Server) bool { return true })
 }
@@ -50,49 +52,54 @@ func (n *Node) selectMembers(wanted func(raft.Server) bool) []mail.MemberID {
 	return ids
 }
 
-// memberOf returns the member that has an id in Raft, or noMember if the id is empty or invalid.
+// memberOf converts a Raft server ID to a member ID. It returns noMember if id
+// is empty or invalid.
 func memberOf(id raft.ServerID) mail.MemberID {
 	member, _ := mail.ParseMemberID(string(id))
 	return member
 }
 
-// AddNonvoter adds a member that receives the log but has no vote. It works only on the
-// leader.
+// AddNonvoter adds a member that receives the log but doesn't vote. It must be
+// called on the leader.
 //
-// If prev is not zero, the change is made only if the index of the current configuration is
-// prev. After an error other than ErrNotLeader, the change may still take effect. This also
-// applies to AddVoter and RemoveServer.
+// If prev is nonzero, the change is made only if prev is the log index of the
+// current configuration. After any error other than ErrNotLeader, the change
+// may still take effect.
 func (n *Node) AddNonvoter(ctx context.Context, id mail.MemberID, addr string, prev uint64) error {
 	return n.changeConfiguration(ctx, "add non-voter", id, func(server raft.ServerID, wait time.Duration) raft.IndexFuture {
 		return n.raft.AddNonvoter(server, raft.ServerAddress(addr), prev, wait)
 	})
 }
 
-// AddVoter makes a member a voter immediately. Its content and state must be complete
-// before.
+// AddVoter makes a member a voter immediately, so the caller must first ensure
+// that its state and message content have caught up. See AddNonvoter for prev
+// and errors.
 func (n *Node) AddVoter(ctx context.Context, id mail.MemberID, addr string, prev uint64) error {
 	return n.changeConfiguration(ctx, "add voter", id, func(server raft.ServerID, wait time.Duration) raft.IndexFuture {
 		return n.raft.AddVoter(server, raft.ServerAddress(addr), prev, wait)
 	})
 }
 
-// RemoveServer removes a member from the configuration.
+// RemoveServer removes a member from the configuration. See AddNonvoter for
+// prev and errors.
 func (n *Node) RemoveServer(ctx context.Context, id mail.MemberID, prev uint64) error {
 	return n.changeConfiguration(ctx, "remove server", id, func(server raft.ServerID, wait time.Duration) raft.IndexFuture {
 		return n.raft.RemoveServer(server, prev, wait)
 	})
 }
 
-// changeFunc asks Raft to change a server. Raft waits at most wait for the previous change.
+// changeFunc starts a Raft configuration change. wait limits how long Raft
+// waits for the previous change to finish.
 type changeFunc func(server raft.ServerID, wait time.Duration) raft.IndexFuture
 
-// changeConfiguration makes a change. what names the change in errors.
-func (n *Node) changeConfiguration(ctx context.Context, what string, id mail.MemberID, ask changeFunc) error {
-	wait := changeTime
-	if end, ok := ctx.Deadline(); ok {
-		wait = max(time.Until(end), time.Millisecond) // zero would mean no limit
+// changeConfiguration runs a configuration change and waits for the result.
+// what describes the change in error messages.
+func (n *Node) changeConfiguration(ctx context.Context, what string, id mail.MemberID, change changeFunc) error {
+	wait := changeTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		wait = max(time.Until(deadline), time.Millisecond) // zero would mean no timeout
 	}
-	_, err := awaitFuture(ctx, n, func() raft.IndexFuture { return ask(raft.ServerID(id.String()), wait) })
+	_, err := awaitFuture(ctx, n, func() raft.IndexFuture { return change(raft.ServerID(id.String()), wait) })
 	if isNotAppended(err) {
 		err = ErrNotLeader
 	}
@@ -102,6 +109,6 @@ func (n *Node) changeConfiguration(ctx context.Context, what string, id mail.Mem
 	return nil
 }
 
-// changeTime is how long a change waits for the previous one to be committed, if its
-// context has no deadline.
-const changeTime = 30 * time.Second
+// changeTimeout is how long a configuration change waits for the previous one
+// to commit, if its context has no deadline.
+const changeTimeout = 30 * time.Second

@@ -1,12 +1,22 @@
-// Package cluster runs the Raft node of one member. It brings proposals of any member to
-// the leader, and keeps the common time that all members use instead of their own clocks. It
-// also grants leases: a lease permits a member to deliver mail for the next few seconds.
+// Package cluster runs a member's Raft node, using hashicorp/raft. On top of
+// the replicated log, it provides:
 //
-// It has no state except Raft's. Of a log entry it knows only the first ten bytes: kind,
-// version, and the time that the leader writes. The Machine knows the rest. The caller
-// provides the connections: a Transport for Raft and a Caller for other requests.
+//   - Proposals from any member, which are forwarded to the leader
+//     ([Node.Propose]).
+//   - Linearizable reads ([Node.Linearize]).
+//   - Leases, which allow a member to deliver mail for the next few seconds and
+//     keep two members from delivering the same message ([Lease]).
+//   - A cluster time, which members use instead of their own wall clocks
+//     ([Node.Time]).
 //
-// DESIGN.md explains why no two members deliver the same message.
+// The main type is [Node], created by [Start]. The caller supplies the state
+// machine ([Machine]), Raft's stores, a [Transport] for Raft traffic and a
+// link.Caller for other requests. The package has no persistent state apart
+// from Raft's. Log entries are opaque to it, except for a ten-byte header
+// containing the kind, the version and a timestamp set by the leader.
+//
+// Start reading at node.go, then propose.go and lease.go. DESIGN.md has the
+// safety arguments.
 package cluster
 
 import (
@@ -27,27 +37,30 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// Machine is the replicated state machine. The result of a command must be a []byte.
+// Machine is the replicated state machine. Applying a command must produce a
+// []byte result.
 type Machine interface {
 	raft.BatchingFSM
-	// Applied returns the index of the last applied entry, configurations included, and the
-	// highest time of any applied entry.
+	// Applied returns the index of the last applied entry, including
+	// configuration entries, and the latest timestamp of any applied entry.
 	Applied() (index uint64, now mail.Time)
-	// Changed returns a channel that is closed when Applied changes.
+	// Changed returns a channel that is closed the next time the result of
+	// Applied changes.
 	Changed() <-chan struct{}
 }
 
-// Transport carries the requests of Raft. It must support pre-votes. Without them, a member that was disconnected would
-// depose the leader when it returns.
+// Transport carries Raft's RPCs. It must support pre-votes, without which a
+// disconnected member would depose the leader when it reconnects.
 type Transport interface {
 	raft.Transport
 	raft.WithPreVote
 	raft.WithClose
 }
 
-// Config configures a node. All fields after Fatal are optional.
+// Config configures a Node. Admit, Abstains, MayVote and all the fields after
+// Fatal are optional.
 type Config struct {
-	ID mail.MemberID // also the Raft server id, as text
+	ID mail.MemberID // its string form is the Raft server ID
 
 	Machine   Machine
 	Log       raft.LogStore
@@ -57,61 +70,71 @@ type Config struct {
 	Link      link.Caller
 	Logger    hclog.Logger
 
-	Term func(term uint64) []byte    // returns the entry that opens a term
-	Down func(id mail.MemberID) bool // reports whether a member is down in the state of this member
-	// Span returns the parameter shadow-resubmit-time-span in the state of this member: how long
-	// a member may be without a lease before other members take over its messages.
+	TermEntry func(term uint64) []byte    // returns the entry that a new leader proposes to open its term
+	Down      func(id mail.MemberID) bool // reports whether the local state has the member marked as down
+	// Span returns the takeover span (shadow-resubmit-time-span) from the local
+	// state. This is how long a member can go without a lease before others
+	// take over its messages.
 	Span func() time.Duration
-	// LongestSpan returns the longest span for which leases that may still be valid were
-	// granted. It differs from Span after a change of the parameter. It is called when a
-	// term opens.
+	// LongestSpan returns the longest span under which a lease that may still
+	// be valid was granted. It differs from Span only after the parameter has
+	// changed. It's called when a term opens.
 	LongestSpan func() time.Duration
-	// FollowJumpAt returns the common time from which on the leader follows clocks that have jumped ahead, or zero
-	// if the state knows of no jump.
+	// FollowJumpAt returns the cluster time at which the leader should start
+	// following clocks that have jumped forward, or zero if the state has no
+	// jump recorded.
 	FollowJumpAt func() mail.Time
-	// Complete returns the applied indexes up to which this member has all content (all),
-	// and the content of undelivered messages (active).
+	// Complete returns the log indexes up to which this member has the content
+	// of all the messages it should store (all), and of the undelivered ones
+	// (active).
 	Complete func() (all, active uint64)
-	Starts   uint64 // how often this data directory was started
-	Format   uint64 // the newest format of log entries that this member knows
-	// Admit is called before an entry is added to the log. To refuse the entry, it returns
-	// the answer for the proposer, otherwise nil.
+	Starts   uint64 // number of startups with this data directory
+	Format   uint64 // newest log entry format this member supports
+	// Admit is called on the leader before an entry is appended. It returns nil
+	// to allow the entry. Any other value rejects the entry and is returned to
+	// the proposer as its result.
 	Admit func(entry []byte) []byte
-	// Yields reports whether a member should lead only if no other can, for example because it is drained.
+	// Yields reports whether a member should only be leader as a last resort,
+	// for example because it's drained.
 	Yields func(id mail.MemberID) bool
-	// Abstains reports whether another member does not vote now. Nil means that all vote.
+	// Abstains reports whether another member is currently withholding its
+	// vote. If nil, all members are assumed to vote.
 	Abstains func(id mail.MemberID) bool
-	// MayVote returns an error if this member must not vote for a candidate, which can be this
-	// member itself. Nil allows every vote that Raft's rules allow.
+	// MayVote returns an error if this member must not vote for the candidate,
+	// which may be the member itself. If nil, only Raft's own rules apply.
 	MayVote func(term uint64, candidate raft.ServerAddress) error
-	Fatal   func(error) // called when the process must end
+	Fatal   func(error) // called on an unrecoverable error; should stop the process
 
-	Clock             Clock  // nil is the system clock
+	Clock             Clock  // defaults to the system clock
 	TrailingLogs      uint64 // log entries to keep after a snapshot
-	SnapshotThreshold uint64 // log entries between two snapshots
+	SnapshotThreshold uint64 // log entries between snapshots
 	SnapshotInterval  time.Duration
-	// EntriesToKeep returns how many of the newest log entries to keep, and whether the log
-	// is larger than it may be. If it is nil, the size of the log is not limited.
+	// EntriesToKeep returns how many of the newest log entries to keep, and
+	// whether the log is over its size limit. If nil, the log's size is
+	// unlimited.
 	EntriesToKeep func() (entries uint64, over bool)
 }
 
-// The timeouts of Raft. A follower answers heartbeats only between writes to its log, so each
-// timeout must be longer than the slowest write.
+// Raft's timeouts. A follower can only respond to heartbeats between log
+// writes, so each of these must be longer than the slowest write.
 const (
 	heartbeatTimeout   = 2 * time.Second
 	electionTimeout    = 2 * time.Second
-	leaderLeaseTimeout = 1500 * time.Millisecond // Raft's own lease, not the lease for deliveries
+	leaderLeaseTimeout = 1500 * time.Millisecond // Raft's leader lease, unrelated to delivery leases
 )
 
-// Log entries are small, so the log can cover a day (see DeleteEntriesOlderThan). A member that was away then
-// needs no snapshot.
+// Snapshot defaults. Log entries are small enough that we can keep a day's
+// worth (see DeleteEntriesOlderThan), so a member that has been down can
+// usually catch up without a snapshot.
 const (
 	trailingLogs      = 2_000_000
 	snapshotThreshold = 50_000
 	snapshotInterval  = time.Minute
 )
 
-// Node is the Raft node of one member.
+// Node is a member's Raft node. Its methods are safe for concurrent use. Unless
+// noted otherwise, a newly elected member doesn't count as the leader until it
+// has opened its term (see IsLeader).
 type Node struct {
 	cfg       Config
 	log       hclog.Logger
@@ -122,28 +145,28 @@ type Node struct {
 	transport *guardedTransport
 	lease     *Lease
 
-	ctx             context.Context // ends when Shutdown begins
-	cancel          context.CancelFunc
-	raftCtx         context.Context // ends when Raft has stopped
-	noteRaftStopped context.CancelFunc
-	work            sync.WaitGroup      // goroutines of the node
-	futures         *semaphore.Weighted // requests that Raft has not answered yet; see allFutures
-	proposals       chan *proposal
-	lead            atomic.Pointer[leadership] // nil unless Raft says that this member leads
-	epoch           atomic.Pointer[epoch]      // the known leader
-	confirmations   confirmations
-	transfer        transferGuard
-	limiting        sync.Mutex // held while the log is shortened
-	shunned         atomic.Pointer[shunning]
+	ctx           context.Context // canceled when Shutdown is called
+	cancel        context.CancelFunc
+	raftCtx       context.Context // canceled once Raft has stopped
+	cancelRaftCtx context.CancelFunc
+	work          sync.WaitGroup      // background goroutines
+	futures       *semaphore.Weighted // pending calls into Raft; see allFutures
+	proposals     chan *proposal
+	lead          atomic.Pointer[leadership] // nil unless Raft considers this member the leader
+	epoch         atomic.Pointer[epoch]      // the current leader, as far as we know
+	confirmations confirmations
+	transfer      transferGuard
+	compactMu     sync.Mutex // held while compacting the log
+	blockedLeader atomic.Pointer[leaderBlock]
 
-	mu       sync.Mutex
-	lastLead *leadership                  // for OnLeader
-	leadCh   chan struct{}                // closed when lastLead changes
-	chosen   map[mail.MemberID]succession // members that have not led since they were chosen
+	mu               sync.Mutex
+	lastLead         *leadership                       // the leadership published to OnLeader
+	leadCh           chan struct{}                     // closed when lastLead changes
+	transferBackoffs map[mail.MemberID]transferBackoff // members that failed to become leader when chosen, or that we deposed
 }
 
-// Start starts the node. The machine must already have its recovered state, because Raft
-// applies only the log entries after Machine.Applied.
+// Start starts a node. cfg.Machine must already have recovered its state,
+// because Raft only applies the entries that follow Machine.Applied.
 func Start(cfg Config) (*Node, error) {
 	if cfg.ID == noMember {
 		return nil, errors.New("start raft node: missing member ID")
@@ -151,15 +174,15 @@ func Start(cfg Config) (*Node, error) {
 
 	cfg.setDefaults()
 	n := &Node{
-		cfg:           cfg,
-		log:           cfg.Logger,
-		clock:         cfg.Clock,
-		wall:          newJumpDetector(cfg.Clock, cfg.Machine.Applied),
-		futures:       semaphore.NewWeighted(allFutures),
-		proposals:     make(chan *proposal),
-		leadCh:        make(chan struct{}),
-		chosen:        map[mail.MemberID]succession{},
-		confirmations: confirmations{kick: make(chan struct{}, 1)},
+		cfg:              cfg,
+		log:              cfg.Logger,
+		clock:            cfg.Clock,
+		wall:             newJumpDetector(cfg.Clock, cfg.Machine.Applied),
+		futures:          semaphore.NewWeighted(allFutures),
+		proposals:        make(chan *proposal),
+		leadCh:           make(chan struct{}),
+		transferBackoffs: map[mail.MemberID]transferBackoff{},
+		confirmations:    confirmations{wake: make(chan struct{}, 1)},
 	}
 	n.lease = newLease(cfg.Clock, func() uint64 {
 		index, _ := cfg.Machine.Applied()
@@ -168,15 +191,15 @@ func Start(cfg Config) (*Node, error) {
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	n.epoch.Store(newEpoch(n.ctx, noMember, ""))
 
-	// Wrap the log and the transport. Both wrappers must know whether this member leads.
+	// The log and transport wrappers both need to know whether we're the leader.
 	var running atomic.Pointer[raft.Raft] // Raft uses the log before NewRaft returns
-	leads := func() bool {
+	isLeader := func() bool {
 		r := running.Load()
 		return r != nil && r.State() == raft.Leader
 	}
-	n.raftLog = newAsyncLog(cfg.Log, cfg.Stable, leads, cfg.MayVote)
+	n.raftLog = newAsyncLog(cfg.Log, cfg.Stable, isLeader, cfg.MayVote)
 	isFollower := func(id raft.ServerID) bool {
-		if !leads() {
+		if !isLeader() {
 			return false
 		}
 		servers := running.Load().GetConfiguration().Configuration().Servers
@@ -194,15 +217,15 @@ func Start(cfg Config) (*Node, error) {
 	}
 	n.raft = r
 	running.Store(r)
-	n.raftCtx, n.noteRaftStopped = context.WithCancel(context.Background())
+	n.raftCtx, n.cancelRaftCtx = context.WithCancel(context.Background())
 
 	n.work.Go(n.raftLog.writeQueue)
-	n.work.Go(n.passRequests)
+	n.work.Go(n.relayRPCs)
 	n.work.Go(n.watchLeader)
-	n.work.Go(n.judgeLeaders)
+	n.work.Go(n.monitorLeaders)
 	n.work.Go(n.submitProposals)
 	n.work.Go(n.runConfirmations)
-	n.work.Go(n.keepLease)
+	n.work.Go(n.renewLeaseLoop)
 	if cfg.EntriesToKeep != nil {
 		n.work.Go(n.limitLog)
 	}
@@ -224,67 +247,72 @@ func (c *Config) raftConfig() *raft.Config {
 	r.HeartbeatTimeout = heartbeatTimeout
 	r.ElectionTimeout = electionTimeout
 	r.LeaderLeaseTimeout = leaderLeaseTimeout
-	// A buffer for proposals lets Raft write many entries at once. Raft never answers entries
-	// that are in the buffer during a shutdown, so each wait for an answer needs a limit.
+	// Buffering proposals lets Raft write them in batches. Entries still in the
+	// buffer at shutdown never get a response, so every wait for one must be
+	// bounded.
 	r.BatchApplyCh = true
-	// Without new entries, Raft sends a request after one to two times this timeout. No commit waits for that
-	// request (see announceCommit), but it tells the followers that the leader is alive.
-	r.CommitTimeout = silenceMax / 2
+	// When idle, Raft sends a request after one to two times this timeout.
+	// Commits don't depend on it (see announceCommit), but followers use it to
+	// tell that the leader is alive.
+	r.CommitTimeout = maxSilence / 2
 	r.TrailingLogs = c.TrailingLogs
 	r.SnapshotThreshold = c.SnapshotThreshold
 	r.SnapshotInterval = c.SnapshotInterval
 	r.NoSnapshotRestoreOnStart = true
 	r.NoLegacyTelemetry = true
-	// Otherwise Raft would stop when it leads and this member is removed, without
-	// answering pending requests.
+	// By default, a leader that is removed shuts down without completing its
+	// pending requests.
 	r.ShutdownOnRemove = false
 	r.Logger = RaftLogger(c.Logger.Named("raft"))
 	return r
 }
 
-// ID returns the id of this member.
+// ID returns this member's ID.
 func (n *Node) ID() mail.MemberID { return n.cfg.ID }
 
-// Format returns the newest format of log entries that this member knows.
+// Format returns the newest log entry format that this member supports.
 func (n *Node) Format() uint64 { return n.cfg.Format }
 
-// Boot returns the time since the host was started, by the clock that leases use.
+// Boot returns the time since the host started, according to the clock used for leases.
 func (n *Node) Boot() time.Duration { return n.clock.Boot() }
 
-// Lease returns the lease of this member.
+// Lease returns this member's delivery lease.
 func (n *Node) Lease() *Lease { return n.lease }
 
-// Leader returns the leader that this member knows and its contact for Config.Link, or zero values if it knows none.
+// Leader returns the ID of the current leader and its address for use with
+// Config.Link. It returns zero values if no leader is known.
 func (n *Node) Leader() (id mail.MemberID, addr string) {
 	e := n.epoch.Load()
 	return e.leader, e.addr
 }
 
-// IsLeader reports whether this member leads and has opened its term. It can be true for a
-// moment after another member was elected. Linearize detects that.
+// IsLeader reports whether this member is the leader and has opened its term by
+// applying its first entry. It may briefly remain true after another member has
+// been elected. Use Linearize if that matters.
 func (n *Node) IsLeader() bool { return n.readyLeadership() != nil }
 
-// Stats returns the statistics of Raft.
+// Stats returns Raft's statistics.
 func (n *Node) Stats() map[string]string { return n.raft.Stats() }
 
-// Shutdown stops the node. The results of pending proposals are unknown. It returns when
-// everything has stopped or ctx ends. If Raft waits for a hanging disk, it cannot stop, and
-// the process should exit.
+// Shutdown stops the node and waits until everything has exited or ctx is done.
+// Pending proposals are left with an unknown outcome. Raft can't stop while
+// it's blocked on a hung disk, in which case the process should exit.
 func (n *Node) Shutdown(ctx context.Context) error {
 	n.cancel()
 
-	// Raft can answer pending requests only before its shutdown. A leader without a quorum
-	// answers them when it steps down, after leaderLeaseTimeout.
-	drain, done := context.WithTimeout(ctx, 2*electionTimeout)
-	defer done()
-	if err := n.futures.Acquire(drain, allFutures); err != nil {
+	// Let pending calls finish first, since Raft won't complete them after
+	// shutting down. A leader without a quorum fails them when it steps down,
+	// after leaderLeaseTimeout.
+	drainCtx, cancel := context.WithTimeout(ctx, 2*electionTimeout)
+	defer cancel()
+	if err := n.futures.Acquire(drainCtx, allFutures); err != nil {
 		n.log.Warn("shutting down with raft requests still pending", "error", err)
 	}
 
 	stopped := make(chan error, 1)
 	go func() {
 		err := n.raft.Shutdown().Error()
-		n.noteRaftStopped()
+		n.cancelRaftCtx()
 		n.raftLog.stop()
 		n.work.Wait()
 		stopped <- err

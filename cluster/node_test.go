@@ -40,8 +40,9 @@ func TestProposalsSucceedAfterTheLeaderFails(t *testing.T) {
 	})
 }
 
-// Raft waits longer and longer between requests to a follower that does not answer. This
-// must not delay a follower that is back, because it accepts no mail before it has the log.
+// Raft backs off exponentially when a follower doesn't respond. That must not
+// delay a follower that has come back, because it can't accept mail until it
+// has caught up.
 func TestReturningMemberGetsTheLogWithinSeconds(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
@@ -66,8 +67,8 @@ func TestReturningMemberGetsTheLogWithinSeconds(t *testing.T) {
 	})
 }
 
-// Each proposal must have one result that all members agree on, although leaders change and
-// proposals are repeated.
+// Despite leader changes and retries, each proposal must have a single result
+// that all members agree on.
 func TestProposalsHaveOneResultDuringLeaderChanges(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
@@ -156,7 +157,7 @@ func TestNoQuorumErrorShowsWhetherTheResultIsUnknown(t *testing.T) {
 	})
 }
 
-func TestCallsEndWhileTheMachineHangs(t *testing.T) {
+func TestCallsTimeOutWhileTheMachineHangs(t *testing.T) {
 	inWorld(t, 1, 4, func(w *world) {
 		h := w.leader()
 		release := h.machine.pause()
@@ -175,11 +176,11 @@ func TestCallsEndWhileTheMachineHangs(t *testing.T) {
 	})
 }
 
-func TestInvalidRequestsAreRefused(t *testing.T) {
+func TestInvalidRequestsAreRejected(t *testing.T) {
 	inWorld(t, 1, 5, func(w *world) {
 		n := w.leader().node
-		for _, entry := range [][]byte{nil, make([]byte, entryHead-1), make([]byte, entryMax+1)} {
-			if _, err := n.Propose(w.timeout(time.Second), entry); !errors.Is(err, ErrEntry) {
+		for _, entry := range [][]byte{nil, make([]byte, entryHeaderSize-1), make([]byte, maxEntrySize+1)} {
+			if _, err := n.Propose(w.timeout(time.Second), entry); !errors.Is(err, ErrInvalidEntry) {
 				t.Errorf("%d bytes: %v", len(entry), err)
 			}
 		}
@@ -265,8 +266,9 @@ func TestStoppingLeaderHandsOver(t *testing.T) {
 	})
 }
 
-// A member that accepts connections but cannot open any never wins an election, and each transfer to it
-// stops mail for seconds.
+// A member that can accept connections but not open them will never win an
+// election, and each attempt to transfer leadership to it stops mail for
+// several seconds.
 func TestFailedSuccessorIsRarelyChosenAgain(t *testing.T) {
 	inWorld(t, 3, 10, func(w *world) {
 		old := w.leader()
@@ -291,9 +293,9 @@ func TestFailedSuccessorIsRarelyChosenAgain(t *testing.T) {
 	})
 }
 
-// Raft answers the request for a transfer in time, but refuses entries until the peer
-// answers (hashicorp/raft #696).
-func TestTransferThatDoesNotEndStopsTheProcess(t *testing.T) {
+// Raft times out the transfer request, but keeps rejecting entries until the
+// peer responds (hashicorp/raft #696).
+func TestStuckTransferStopsTheProcess(t *testing.T) {
 	inWorld(t, 3, 8, func(w *world) {
 		h := w.leader()
 		time.Sleep(5 * time.Second) // until the followers have reported
@@ -336,7 +338,7 @@ func TestConfigurationChangesOnlyFromTheGivenIndex(t *testing.T) {
 	})
 }
 
-// other returns the id of a member other than n.
+// other returns the ID of any member other than n.
 func (w *world) other(n *Node) mail.MemberID {
 	for _, h := range w.hosts {
 		if h.node != n {

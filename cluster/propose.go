@@ -14,43 +14,44 @@ import (
 	"mailraft/cluster/link"
 )
 
-// This file is how any member gets an entry into the Raft log. A follower forwards the entry to the
-// leader, and the leader writes the common time into it and passes it to Raft. The errors keep two
-// cases apart: the entry was certainly not committed, or the result is unknown (errUnknown).
+// This file lets any member append an entry to the Raft log. Followers forward
+// the entry to the leader, which stamps it with the cluster time (see clock.go)
+// and passes it to Raft. A new leader only accepts proposals once it has opened
+// its term by applying its own first entry, and with it all earlier ones.
 //
-// The common time is the leader's steady estimate of the time of day (clock.go). A new leader accepts proposals only
-// when its term is "open": it has applied its own first entry, and so all entries of earlier leaders.
+// Throughout, errors distinguish an entry that definitely wasn't committed from
+// one whose outcome is unknown (errUnknown).
 
-// Kinds of requests between members.
+// Request kinds for calls between members.
 const (
 	KindPropose byte = 1 // handled by HandlePropose
 	KindLease   byte = 2 // handled by HandleLease
 )
 
 const (
-	entryHead = 10           // kind, version, eight bytes of time
-	entryTime = 2            // offset of the time
-	entryMax  = 1<<20 - 1024 // a forwarded entry must fit into a request of 1 MiB
+	entryHeaderSize = 10           // kind, version and 8-byte timestamp
+	entryTimeOffset = 2            // offset of the timestamp in the header
+	maxEntrySize    = 1<<20 - 1024 // a forwarded entry must fit in a 1 MiB request
 
-	retryMin = 10 * time.Millisecond
-	retryMax = 250 * time.Millisecond
+	minRetryDelay = 10 * time.Millisecond
+	maxRetryDelay = 250 * time.Millisecond
 )
 
 var (
-	// ErrNotLeader means that this member does not lead, or has not opened its term yet.
-	// The request has changed nothing.
+	// ErrNotLeader indicates that the member isn't the leader or hasn't opened
+	// its term yet. The request had no effect.
 	ErrNotLeader = errors.New("not the leader")
-	// ErrNoQuorum matches every NoQuorumError.
+	// ErrNoQuorum matches any NoQuorumError when used with errors.Is.
 	ErrNoQuorum = errors.New("no quorum")
-	// ErrEntry means that an entry is too long or too short, so that it can never be
-	// proposed.
-	ErrEntry = errors.New("malformed entry")
+	// ErrInvalidEntry indicates that an entry is too short or too long.
+	// Retrying won't help.
+	ErrInvalidEntry = errors.New("malformed entry")
 )
 
-// NoQuorumError means that a proposal had no result in time.
+// NoQuorumError is returned when a proposal fails to produce a result.
 type NoQuorumError struct {
-	Unknown bool  // the entry may have been committed, or may be later; if false, it was not and never will be
-	Cause   error // error of the last attempt
+	Unknown bool  // the entry may be committed, now or later; if false, it never will be
+	Cause   error // error from the last attempt
 }
 
 // Error implements error.
@@ -61,38 +62,40 @@ func (e *NoQuorumError) Error() string {
 	return fmt.Sprintf("no quorum: %v", e.Cause)
 }
 
-// Is makes errors.Is(err, ErrNoQuorum) return true.
+// Is reports whether target is ErrNoQuorum.
 func (e *NoQuorumError) Is(target error) bool { return target == ErrNoQuorum }
 
 // Unwrap returns the cause.
 func (e *NoQuorumError) Unwrap() error { return e.Cause }
 
-// errUnknown means that the entry may have been committed.
+// errUnknown indicates that an entry may or may not be committed.
 var errUnknown = errors.New("result unknown")
 
-// Propose adds an entry to the log and returns the result of applying it. It works on every
-// member. It repeats the proposal until ctx ends, even if the entry may have been
-// committed. So the entry may be applied more than once, and the second time must change
-// nothing. Propose returns a NoQuorumError if ctx ends first, and ErrEntry for an invalid
-// entry.
+// Propose appends an entry to the log and returns the state machine's result.
+// It can be called on any member.
+//
+// Propose keeps retrying even if an earlier attempt may have succeeded. The
+// entry can therefore be applied more than once, and must be idempotent. If ctx
+// is done or the node stops first, Propose returns a *NoQuorumError. If the
+// entry is too short or too long, the error wraps ErrInvalidEntry.
 func (n *Node) Propose(ctx context.Context, entry []byte) ([]byte, error) {
 	if err := checkEntry(entry); err != nil {
 		return nil, err
 	}
 
 	unknown := false
-	for wait := retryMin; ; wait = min(2*wait, retryMax) {
+	for wait := minRetryDelay; ; wait = min(2*wait, maxRetryDelay) {
 		e := n.epoch.Load()
 		result, err := n.proposeOnce(ctx, e, entry)
-		if err == nil || errors.Is(err, ErrEntry) {
+		if err == nil || errors.Is(err, ErrInvalidEntry) {
 			return result, err
 		}
 		unknown = unknown || errors.Is(err, errUnknown)
 
 		select {
 		case <-time.After(wait/2 + rand.N(wait)):
-		case <-e.ctx.Done(): // the leader has changed, or this node stops
-			wait = retryMin
+		case <-e.ctx.Done(): // the leader changed or the node is stopping
+			wait = minRetryDelay
 		case <-ctx.Done():
 		}
 		if ctx.Err() != nil || n.ctx.Err() != nil {
@@ -102,23 +105,24 @@ func (n *Node) Propose(ctx context.Context, entry []byte) ([]byte, error) {
 }
 
 func checkEntry(entry []byte) error {
-	if len(entry) < entryHead || len(entry) > entryMax {
-		return fmt.Errorf("propose %d bytes: %w", len(entry), ErrEntry)
+	if len(entry) < entryHeaderSize || len(entry) > maxEntrySize {
+		return fmt.Errorf("propose %d bytes: %w", len(entry), ErrInvalidEntry)
 	}
 	return nil
 }
 
-// proposeOnce proposes the entry on this member if it leads, otherwise on the leader of e.
+// proposeOnce makes a single attempt to commit entry, locally if this member is
+// the leader and otherwise via the leader of e.
 func (n *Node) proposeOnce(ctx context.Context, e *epoch, entry []byte) ([]byte, error) {
 	if l := n.lead.Load(); l != nil {
-		return n.proposeHere(ctx, l, entry)
+		return n.proposeLocal(ctx, l, entry)
 	}
 	if e.leader == noMember || e.leader == n.cfg.ID {
 		return nil, ErrNotLeader
 	}
 
-	// A paused leader keeps its connections open. Therefore the request ends when this
-	// member knows another leader.
+	// A paused leader keeps its connections open, so cancel the request as soon
+	// as we learn that the leader has changed.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(e.ctx, cancel)()
@@ -126,23 +130,24 @@ func (n *Node) proposeOnce(ctx context.Context, e *epoch, entry []byte) ([]byte,
 		return nil, ctx.Err()
 	}
 
-	answer, err := n.cfg.Link.Call(ctx, e.addr, KindPropose, encodeProposal(ctx, entry))
+	resp, err := n.cfg.Link.Call(ctx, e.addr, KindPropose, encodeProposal(ctx, entry))
 	switch {
 	case err == nil:
-		return parseAnswer(answer)
+		return parseProposalResponse(resp)
 	case errors.Is(err, link.ErrUnreachable):
 		return nil, err
 	}
 	return nil, errors.Join(errUnknown, err)
 }
 
-// ProposeTerm proposes an entry once, only on this member, and only if it leads in the
-// given term.
+// ProposeTerm is like Propose, but makes a single attempt, and only if this
+// member is the leader in the given term.
 //
-// It is for entries that depend on the leases that this leader has granted. Such an entry
-// must not be proposed again by a later leader, which may have granted others. This member
-// can also lose and win leadership between the check and the write to the log. Therefore
-// the entry should contain the term, and the machine must refuse it in any other term.
+// Use it for entries that depend on the leases this leader has granted. They
+// mustn't be retried under a later leader, which may have granted new leases.
+// This member could also lose and regain leadership between the term check and
+// the append, so the entry should include the term, and the state machine must
+// reject it in any other.
 func (n *Node) ProposeTerm(ctx context.Context, term uint64, entry []byte) ([]byte, error) {
 	if err := checkEntry(entry); err != nil {
 		return nil, err
@@ -151,16 +156,16 @@ func (n *Node) ProposeTerm(ctx context.Context, term uint64, entry []byte) ([]by
 	if l == nil || l.term != term {
 		return nil, &NoQuorumError{Cause: ErrNotLeader}
 	}
-	result, err := n.proposeHere(ctx, l, entry)
+	result, err := n.proposeLocal(ctx, l, entry)
 	if err != nil {
 		return nil, &NoQuorumError{Unknown: errors.Is(err, errUnknown), Cause: err}
 	}
 	return result, nil
 }
 
-// proposeHere proposes the entry on this member. It first waits until the term is open,
-// because proposals can arrive just after an election.
-func (n *Node) proposeHere(ctx context.Context, l *leadership, entry []byte) ([]byte, error) {
+// proposeLocal proposes an entry on the leader. Proposals can arrive right
+// after an election, so it first waits for the term to open.
+func (n *Node) proposeLocal(ctx context.Context, l *leadership, entry []byte) ([]byte, error) {
 	select {
 	case <-l.ready:
 	case <-l.ctx.Done():
@@ -168,32 +173,34 @@ func (n *Node) proposeHere(ctx context.Context, l *leadership, entry []byte) ([]
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	// Admit can refuse an entry before it is in the log. The proposer gets the refusal like a result of the machine.
+	// If Admit rejects the entry, it never reaches the log, and the proposer
+	// sees the rejection as if the state machine had returned it.
 	if n.cfg.Admit != nil {
-		if refusal := n.cfg.Admit(entry); refusal != nil {
-			return refusal, nil
+		if rejection := n.cfg.Admit(entry); rejection != nil {
+			return rejection, nil
 		}
 	}
 	o, err := n.submitEntry(ctx, l, entry)
 	return o.result, err
 }
 
-// proposal is an entry that Raft has not accepted yet.
+// proposal is an entry on its way to Raft.
 type proposal struct {
 	lead  *leadership
 	entry []byte
-	done  chan outcome // buffered, because the proposer may not wait any more
+	done  chan outcome // buffered, since the proposer may have stopped waiting
 }
 
-// outcome is the state machine's result for a proposal and its log index, or an error.
+// outcome is either the result and log index of an applied proposal, or an error.
 type outcome struct {
 	result []byte
 	index  uint64
 	err    error
 }
 
-// submitEntry passes an entry to Raft during the leadership l and waits for its result.
-// After an error other than errUnknown, the entry was not committed and never will be.
+// submitEntry passes an entry to Raft on behalf of l and waits for the result.
+// Any error that doesn't wrap errUnknown means that the entry will never be
+// committed.
 func (n *Node) submitEntry(ctx context.Context, l *leadership, entry []byte) (outcome, error) {
 	p := &proposal{lead: l, entry: slices.Clone(entry), done: make(chan outcome, 1)}
 	select {
@@ -213,9 +220,9 @@ func (n *Node) submitEntry(ctx context.Context, l *leadership, entry []byte) (ou
 	}
 }
 
-// submitProposals writes the time into each entry and passes it to Raft. Only this
-// goroutine does that, so the times in the log never decrease. It does not wait for
-// results.
+// submitProposals timestamps each proposal and passes it to Raft without
+// waiting for the result. Doing this on a single goroutine ensures that
+// timestamps in the log never decrease.
 func (n *Node) submitProposals() {
 	for {
 		select {
@@ -230,8 +237,8 @@ func (n *Node) submitProposals() {
 				continue
 			}
 
-			binary.BigEndian.PutUint64(p.entry[entryTime:], uint64(p.lead.time.now()))
-			f := n.raft.Apply(p.entry, 0) // no timeout, because Raft empties its queue or shuts down
+			binary.BigEndian.PutUint64(p.entry[entryTimeOffset:], uint64(p.lead.time.now()))
+			f := n.raft.Apply(p.entry, 0) // no timeout needed: Raft either drains its queue or shuts down
 			go func() {
 				defer n.futures.Release(1)
 				p.done <- n.readOutcome(f)
@@ -242,20 +249,20 @@ func (n *Node) submitProposals() {
 	}
 }
 
-// readOutcome waits for Raft's answer to a proposal. The error contains errUnknown unless the
-// entry is certainly not in the log.
+// readOutcome waits for a proposal's future to complete. Errors wrap errUnknown
+// unless the entry definitely isn't in the log.
 func (n *Node) readOutcome(f raft.ApplyFuture) outcome {
 	err := f.Error()
-	n.transfer.checkRefusal(n, errors.Is(err, raft.ErrLeadershipTransferInProgress))
+	n.transfer.recordProposal(n, errors.Is(err, raft.ErrLeadershipTransferInProgress))
 	switch {
 	case err == nil:
 	case isNotAppended(err):
 		return outcome{err: fmt.Errorf("%w: %w", ErrNotLeader, err)}
-	default: // leadership was lost or the write has failed; a follower may have the entry
+	default: // lost leadership or failed to write, but a follower may have the entry
 		return outcome{err: errors.Join(errUnknown, err)}
 	}
 
-	if err, failed := f.Response().(error); failed { // returned by durableMachine
+	if err, failed := f.Response().(error); failed { // from durableMachine
 		return outcome{err: errors.Join(errUnknown, err)}
 	}
 
@@ -268,8 +275,9 @@ func (n *Node) readOutcome(f raft.ApplyFuture) outcome {
 	return outcome{result: result, index: f.Index()}
 }
 
-// isNotAppended reports whether an error of Raft proves that the entry is not in the log.
-// ErrRaftShutdown does not, because Raft also returns it for committed entries.
+// isNotAppended reports whether a Raft error proves that the entry isn't in the
+// log. ErrRaftShutdown doesn't qualify, because Raft can also return it for
+// committed entries.
 func isNotAppended(err error) bool {
 	return errors.Is(err, raft.ErrNotLeader) ||
 		errors.Is(err, raft.ErrLeadershipTransferInProgress) ||

@@ -18,11 +18,11 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "accept the functions of Raft as they are now")
 
-// usesLog matches the code of Raft on which asyncLog depends: it reads or writes the log,
-// the term, the vote or the commit index, or calls the state machine.
+// usesLog matches the Raft code that asyncLog depends on: anything that
+// accesses the log, term, vote or commit index, or calls the state machine.
 var usesLog = regexp.MustCompile(`\br\.(logs|stable|fsm|fsmMutateCh)\b|[cC]ommitIndex\(|commitment\.match`)
 
-// A new version of Raft may use the log in a way for which asyncLog is not safe.
+// A new version of Raft might use the log in a way that makes asyncLog unsafe.
 func TestRaftUsesTheLogAsBefore(t *testing.T) {
 	const file = "testdata/raft-functions.txt"
 	out, err := exec.Command("go", "list", "-f", `{{range .GoFiles}}{{$.Dir}}/{{.}}{{"\n"}}{{end}}`, "github.com/hashicorp/raft").Output()
@@ -59,7 +59,7 @@ func TestRaftUsesTheLogAsBefore(t *testing.T) {
 	}
 }
 
-// hashFunctions returns name and hash of each function that usesLog matches.
+// hashFunctions returns the name and hash of each function that matches usesLog.
 func hashFunctions(t *testing.T, path string) (functions []string) {
 	source, err := os.ReadFile(path)
 	if err != nil {

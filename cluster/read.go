@@ -5,21 +5,23 @@ import (
 	"fmt"
 )
 
-// Linearize makes the next read of the state consistent, without writing to the log (ReadIndex in Raft's
-// terms). It waits until the state of this member contains everything that was committed before the
-// call, and returns the applied index. It works only on the leader.
-//
-// The commit index must be read before leadership is confirmed. Otherwise another leader
-// could commit entries in between.
+// Linearize waits until the local state includes everything committed before
+// the call, and returns the applied index. A subsequent read of the state is
+// then linearizable. This is Raft's ReadIndex technique, which doesn't write to
+// the log. The error wraps ErrNotLeader if this member isn't the leader or
+// can't confirm that it still is.
 func (n *Node) Linearize(ctx context.Context) (uint64, error) {
 	l := n.readyLeadership()
 	if l == nil {
 		return 0, fmt.Errorf("read: %w", ErrNotLeader)
 	}
-	// The index is at least that of the entry with which this leader opened its term, so it
-	// covers all earlier terms. Waiting for Raft's own no-op entry would never end, because the state
-	// machine does not see it. But that entry comes before the opening entry, so index is never its index.
-	index := max(n.raft.CommitIndex(), l.index) // l.index is the index of the opening entry
+	// Read the commit index before confirming leadership. Otherwise another
+	// leader could commit entries between the two steps.
+	//
+	// Waiting for at least our term's opening entry covers all earlier terms.
+	// It also ensures that we never wait for Raft's own no-op entry, which
+	// comes before it and never reaches the state machine.
+	index := max(n.raft.CommitIndex(), l.index) // l.index is the opening entry
 	if err := n.confirm(ctx, l); err != nil {
 		return 0, fmt.Errorf("read: %w", err)
 	}
@@ -30,7 +32,8 @@ func (n *Node) Linearize(ctx context.Context) (uint64, error) {
 	return applied, nil
 }
 
-// waitApplied waits until the machine has applied index, and returns the applied index.
+// waitApplied blocks until the state machine has applied index, and returns its
+// current applied index.
 func (n *Node) waitApplied(ctx context.Context, index uint64) (uint64, error) {
 	for {
 		changed := n.cfg.Machine.Changed()

@@ -14,69 +14,74 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Raft replaces a leader only after seconds without a heartbeat. That is slow after a crash, and it never
-// happens if the leader sends heartbeats but does no work, for example behind a firewall or with a slow disk.
+// Raft only replaces a leader after several seconds without a heartbeat. That's
+// slow after a crash, and doesn't help at all if the leader keeps sending
+// heartbeats but can't do any work, for example because of a firewall or a slow
+// disk.
 //
-// So each follower probes the leader. If the leader fails it, the follower complains, and asks the other
-// voters whether they complain too. It begins an election only if a majority does. See DESIGN.md.
+// Each follower therefore probes the leader. If the probes fail, the follower
+// "complains" and polls the other voters. It starts an election only if a
+// majority are complaining. See "Replacing a leader" in cluster/DESIGN.md.
 
 const (
-	silenceMax    = 400 * time.Millisecond // Raft sends at least one heartbeat and one other request in this time
-	probePause    = 200 * time.Millisecond // between two probes of a silent leader
-	probeInterval = time.Second            // unless the leader is silent
-	probeLimit    = time.Second            // a later answer is late, unless the follower is slow itself
-	patience      = 10 * time.Second       // for a leader that answers late, or not at all
-	pollTime      = time.Second            // for the answers of the other voters
+	maxSilence          = 400 * time.Millisecond // Raft sends at least one heartbeat and one other request in this time
+	silentProbeInterval = 200 * time.Millisecond // applies while the leader is silent
+	probeInterval       = time.Second            // applies otherwise
+	probeLateAfter      = time.Second            // slower responses are late; extended if we're slow too
+	leaderGracePeriod   = 10 * time.Second       // how long we tolerate late or failed probes
+	pollTimeout         = time.Second            // for polling the other voters
 )
 
 var (
-	// probeMethod is answered when the leader has applied the given index.
+	// probeMethod returns once the leader has applied the given log index.
 	probeMethod = link.Method[uint64, link.None]{Kind: 0x30}
-	// pollMethod asks a voter whether it complains about the leader of the given term.
-	pollMethod = link.Method[uint64, opinion]{Kind: 0x31}
+	// pollMethod asks a voter whether it's complaining about the given term's leader.
+	pollMethod = link.Method[uint64, pollResponse]{Kind: 0x31}
 )
 
-// opinion is the answer of a voter to pollMethod.
-type opinion struct {
+// pollResponse is a voter's response to pollMethod.
+type pollResponse struct {
 	Complains bool   `json:"complains"`
 	LastIndex uint64 `json:"last_index"`
 }
 
-// shunning names a leader that has used up the patience of this member, and must not win its role back at once.
-type shunning struct {
+// leaderBlock temporarily prevents a stalled leader from being reelected.
+type leaderBlock struct {
 	leader mail.MemberID
-	until  time.Duration // it ends at this boot time
+	until  time.Duration // expiry, in boot time
 }
 
-// judgeLeaders judges each leader that this member follows, until the node stops.
-func (n *Node) judgeLeaders() {
+// monitorLeaders runs monitorLeader for each leader that this member follows,
+// until the node stops.
+func (n *Node) monitorLeaders() {
 	for n.ctx.Err() == nil {
 		e := n.epoch.Load()
 		if e.leader != noMember && e.leader != n.cfg.ID {
-			n.judgeLeader(e)
+			n.monitorLeader(e)
 		}
 		<-e.ctx.Done()
 	}
 }
 
-// judgeLeader probes the leader until the epoch ends, and has it replaced if a majority complains.
-func (n *Node) judgeLeader(e *epoch) {
-	var lost time.Duration // time with late answers, less the time with prompt ones
-	agreed := 0            // polls in a row in which a majority has complained
+// monitorLeader probes the leader until the epoch ends, and starts an election
+// if a majority of the voters complain about it.
+func (n *Node) monitorLeader(e *epoch) {
+	var penalty time.Duration // time spent on bad probes, minus time spent on good ones
+	agreed := 0               // consecutive polls in which a majority complained
 	for e.ctx.Err() == nil {
 		began := n.Boot()
 		err := n.probeLeader(e)
-		took := min(n.Boot()-began, patience/2) // a pause of this process is not the leader's fault
+		took := min(n.Boot()-began, leaderGracePeriod/2) // don't blame the leader if our own process was paused
 		if err == nil {
 			took = -took
 		}
-		lost = clamp(lost+took, 0, 2*patience)
+		penalty = clamp(penalty+took, 0, 2*leaderGracePeriod)
 
-		limps := err != nil && lost >= patience
+		stalled := err != nil && penalty >= leaderGracePeriod
 		crashed := errors.Is(err, link.ErrUnreachable) && n.isLeaderSilent()
-		e.complains.Store(limps || crashed)
-		if limps {
-			n.shunned.Store(&shunning{leader: e.leader, until: n.Boot() + patience})
+		e.complains.Store(stalled || crashed)
+		if stalled {
+			n.blockedLeader.Store(&leaderBlock{leader: e.leader, until: n.Boot() + leaderGracePeriod})
 		}
 
 		term := n.raft.CurrentTerm()
@@ -85,7 +90,7 @@ func (n *Node) judgeLeader(e *epoch) {
 			agreed = 0
 			continue
 		}
-		// Better candidates go first, so that the votes are not split.
+		// Let better candidates go first to avoid a split vote.
 		if agreed++; agreed > 2*rank {
 			n.log.Warn("leader is not serving a majority of voters, starting an election", "leader", e.leader, "error", err)
 			n.campaign(e, term)
@@ -98,20 +103,22 @@ var errLate = errors.New("the leader is lagging far behind this member in writin
 
 func (n *Node) isLeaderSilent() bool { return n.untilSilent() <= 0 }
 
-// untilSilent returns the time after which the leader counts as silent, unless it sends a request.
-func (n *Node) untilSilent() time.Duration { return silenceMax - time.Since(n.raft.LastContact()) }
+// untilSilent returns how much longer the leader can go without contacting us
+// before we consider it silent.
+func (n *Node) untilSilent() time.Duration { return maxSilence - time.Since(n.raft.LastContact()) }
 
-// probeLeader waits until a probe is due, and returns an error unless the leader promptly applies all entries
-// that this member has on disk. The limit grows with the delays of this member, so that the leader
-// is not blamed if all disks are slow or all processors are busy.
+// probeLeader waits until the next probe is due, then checks that the leader
+// promptly applies every entry on this member's disk. The time allowed grows
+// with our own delays, so that the leader isn't blamed when every disk is slow
+// or every CPU is busy.
 func (n *Node) probeLeader(e *epoch) error {
 	due := n.Boot()
 	latest := due + probeInterval
-	// The follower sleeps in steps, so that it probes early if the leader falls silent.
-	pause := probePause
-	for pause > 0 && await.Sleep(e.ctx, pause) {
-		due += pause
-		pause = min(n.untilSilent(), latest-due)
+	// Sleep in steps so that we can probe early if the leader goes silent.
+	delay := silentProbeInterval
+	for delay > 0 && await.Sleep(e.ctx, delay) {
+		due += delay
+		delay = min(n.untilSilent(), latest-due)
 	}
 	index := n.raft.LastIndex()
 	if _, err := n.waitApplied(e.ctx, n.raft.CommitIndex()); err != nil {
@@ -119,7 +126,7 @@ func (n *Node) probeLeader(e *epoch) error {
 	}
 	sent := n.Boot()
 	ownDelay := max(sent-due, 0) + time.Duration(n.raftLog.writeTime.Load())
-	limit := probeLimit + 4*ownDelay
+	limit := probeLateAfter + 4*ownDelay
 
 	ctx, cancel := context.WithTimeout(e.ctx, 4*limit)
 	defer cancel()
@@ -130,28 +137,30 @@ func (n *Node) probeLeader(e *epoch) error {
 	return err
 }
 
-func (n *Node) answerProbe(ctx context.Context, _ pki.Identity, index uint64) (link.None, error) {
-	ctx, cancel := context.WithTimeout(ctx, time.Minute) // the follower has given up by then
+func (n *Node) handleProbe(ctx context.Context, _ pki.Identity, index uint64) (link.None, error) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute) // the follower will have timed out by then
 	defer cancel()
 	_, err := n.waitApplied(ctx, index)
 	return link.None{}, err
 }
 
-// opinionOf returns what this member thinks of the leader of term. A member that could not vote
-// in the next election does not complain.
-func (n *Node) opinionOf(term uint64) opinion {
+// complaintStatus returns this member's position on the leader of term. A
+// member that couldn't vote in the resulting election never complains.
+func (n *Node) complaintStatus(term uint64) pollResponse {
 	if !n.epoch.Load().complains.Load() || n.raft.CurrentTerm() != term {
-		return opinion{}
+		return pollResponse{}
 	}
 	mayVote := n.cfg.MayVote == nil || n.cfg.MayVote(term+1, n.transport.LocalAddr()) == nil
 	isVoter := slices.Contains(n.Voters(), n.cfg.ID)
-	return opinion{Complains: mayVote && isVoter, LastIndex: n.raft.LastIndex()}
+	return pollResponse{Complains: mayVote && isVoter, LastIndex: n.raft.LastIndex()}
 }
 
-// pollVoters reports whether this member and a majority of the voters complain. rank is the number of
-// those that are better candidates, because they have a longer log, or the same log and a lower id.
+// pollVoters reports whether a majority of the voters, including this member,
+// are complaining about the leader. rank is the number of them that would make
+// better candidates, because they have a longer log, or an equally long log and
+// a lower ID.
 func (n *Node) pollVoters(e *epoch, term uint64) (rank int, hasMajority bool) {
-	if !n.opinionOf(term).Complains {
+	if !n.complaintStatus(term).Complains {
 		return 0, false
 	}
 	others := map[mail.MemberID]string{}
@@ -161,12 +170,12 @@ func (n *Node) pollVoters(e *epoch, term uint64) (rank int, hasMajority bool) {
 			others[id] = string(s.Address)
 		}
 	}
-	ctx, cancel := context.WithTimeout(e.ctx, pollTime)
+	ctx, cancel := context.WithTimeout(e.ctx, pollTimeout)
 	defer cancel()
-	opinions, _ := pollMethod.CallAll(ctx, n.cfg.Link, others, term)
+	responses, _ := pollMethod.CallAll(ctx, n.cfg.Link, others, term)
 
 	complaints, last := 1, n.raft.LastIndex()
-	for id, o := range opinions {
+	for id, o := range responses {
 		if !o.Complains {
 			continue
 		}
@@ -178,15 +187,16 @@ func (n *Node) pollVoters(e *epoch, term uint64) (rank int, hasMajority bool) {
 	return rank, complaints > len(n.Voters())/2
 }
 
-// campaign begins an election at once, unless term has ended. Raft has no function for that, so this member
-// sends itself the request with which a leader hands over.
+// campaign starts an election immediately, unless term is already over. Raft
+// has no API for this, so we send ourselves the TimeoutNow request that a
+// leader uses to transfer leadership.
 func (n *Node) campaign(e *epoch, term uint64) {
 	if n.raft.CurrentTerm() != term || e.ctx.Err() != nil {
 		return
 	}
-	if n.isShunned(e.leader) { // do not hand the role back, for example because this member is drained
+	if n.isBlockedLeader(e.leader) { // don't transfer leadership back to it, even if we're drained
 		n.mu.Lock()
-		n.chosen[e.leader] = succession{until: n.Boot() + successionPauseMax}
+		n.transferBackoffs[e.leader] = transferBackoff{until: n.Boot() + maxTransferBackoff}
 		n.mu.Unlock()
 	}
 	request := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
@@ -196,14 +206,15 @@ func (n *Node) campaign(e *epoch, term uint64) {
 	}
 }
 
-func (n *Node) isShunned(id mail.MemberID) bool {
-	s := n.shunned.Load()
+func (n *Node) isBlockedLeader(id mail.MemberID) bool {
+	s := n.blockedLeader.Load()
 	return s != nil && s.leader == id && n.Boot() < s.until
 }
 
-// passRequests passes the requests of other members to Raft until Raft has stopped. It refuses pre-votes
-// for a shunned leader, which could otherwise win if the first election fails.
-func (n *Node) passRequests() {
+// relayRPCs passes incoming RPCs to Raft until Raft stops. It rejects pre-votes
+// for a blocked leader, which could otherwise be reelected if the first
+// election fails.
+func (n *Node) relayRPCs() {
 	for {
 		var rpc raft.RPC
 		select {
@@ -212,7 +223,7 @@ func (n *Node) passRequests() {
 			return
 		}
 		request, isPreVote := rpc.Command.(*raft.RequestPreVoteRequest)
-		if isPreVote && n.isShunned(memberOf(raft.ServerID(request.ID))) {
+		if isPreVote && n.isBlockedLeader(memberOf(raft.ServerID(request.ID))) {
 			rpc.Respond(&raft.RequestPreVoteResponse{}, nil)
 			continue
 		}

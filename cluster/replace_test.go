@@ -18,7 +18,8 @@ func (w *world) followersOf(lead *host) (followers []*host) {
 	return followers
 }
 
-// proposeFor lets each host propose one entry after the other for a virtual time. It returns how many were applied.
+// proposeFor has each host propose entries sequentially for d of virtual time.
+// It returns the number applied.
 func (w *world) proposeFor(d time.Duration, hosts ...*host) (applied int) {
 	ctx := w.timeout(d)
 	counts := make(chan int)
@@ -39,7 +40,7 @@ func (w *world) proposeFor(d time.Duration, hosts ...*host) (applied int) {
 	return applied
 }
 
-func TestLimpingLeaderIsReplacedOnce(t *testing.T) {
+func TestDegradedLeaderIsReplacedOnce(t *testing.T) {
 	faults := map[string]func(lead *host) (repair func()){
 		"blocked port": func(lead *host) func() { lead.deaf.Store(true); return func() {} },
 		"slow log":     func(lead *host) func() { lead.disk.delay.Store(int64(4 * time.Second)); return func() {} },
@@ -64,8 +65,9 @@ func TestLimpingLeaderIsReplacedOnce(t *testing.T) {
 	}
 }
 
-// Now and then the votes are split, which needs a second election. So the test demands the median.
-func TestCrashedLeaderIsReplacedAtOnce(t *testing.T) {
+// A split vote occasionally forces a second election, so we only require the
+// median case to be fast.
+func TestCrashedLeaderIsReplacedImmediately(t *testing.T) {
 	for _, voters := range []int{3, 5} {
 		inWorld(t, voters, 1, func(w *world) {
 			prompt := 0 // crashes after which one election was enough, and an entry was applied within a second
@@ -89,7 +91,7 @@ func TestCrashedLeaderIsReplacedAtOnce(t *testing.T) {
 	}
 }
 
-func TestLeaderStaysIfItIsNotToBlame(t *testing.T) {
+func TestLeaderIsKeptIfItIsNotToBlame(t *testing.T) {
 	faults := map[string]func(w *world, lead *host){
 		"one follower has lost the leader": func(w *world, lead *host) {
 			w.mu.Lock()
@@ -123,9 +125,9 @@ func TestLeaderStaysIfItIsNotToBlame(t *testing.T) {
 	}
 }
 
-// The first election fails here, because the requests for votes are lost. The old leader is then
-// the only member that can ask for votes.
-func TestLimpingLeaderDoesNotWinItsRoleBack(t *testing.T) {
+// The followers' vote requests are dropped, so the first election fails and the
+// old leader is the only member that can campaign.
+func TestDegradedLeaderIsNotReelected(t *testing.T) {
 	inWorld(t, 3, 1, func(w *world) {
 		lead := w.leader()
 		w.proposeFor(time.Second, lead)
@@ -136,14 +138,14 @@ func TestLimpingLeaderDoesNotWinItsRoleBack(t *testing.T) {
 		}
 		for ctx := w.timeout(time.Minute); lead.node.IsLeader() && await.Sleep(ctx, 100*time.Millisecond); {
 		}
-		time.Sleep(patience - time.Second)
+		time.Sleep(leaderGracePeriod - time.Second)
 		if got := lead.node.raft.CurrentTerm(); got > term+1 || lead.node.IsLeader() {
 			w.t.Errorf("the old leader of term %d has campaigned, and is in term %d", term, got)
 		}
 	})
 }
 
-func TestRoleIsNotHandedBackToALimpingLeader(t *testing.T) {
+func TestLeadershipIsNotHandedBackToDegradedLeader(t *testing.T) {
 	inWorld(t, 3, 1, func(w *world) {
 		lead := w.leader()
 		lead.disk.delay.Store(int64(4 * time.Second))
@@ -167,7 +169,7 @@ func TestUnreachableLeaderDoesNotBlameTheMajority(t *testing.T) {
 		lead := w.leader()
 		w.proposeFor(time.Second, lead)
 		lead.deaf.Store(true)
-		for ctx := w.timeout(2 * patience); await.Sleep(ctx, 100*time.Millisecond); {
+		for ctx := w.timeout(2 * leaderGracePeriod); await.Sleep(ctx, 100*time.Millisecond); {
 			if overdue := lead.node.Overdue(span); len(overdue) > 0 {
 				w.t.Fatalf("members %v would be declared down", overdue)
 			}

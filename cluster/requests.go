@@ -12,20 +12,21 @@ import (
 	"mailraft/internal/mail"
 )
 
-// These requests let any member use two things that only the leader can do: name the index for a
-// consistent read, and transfer leadership. So an administrator can talk to any member.
+// Only the leader can supply the index for a linearizable read or transfer
+// leadership. These methods let other members request both, so that an
+// administrator can connect to any member.
 var (
 	commitIndexMethod = link.Method[link.None, uint64]{Kind: 0x22}
 	transferMethod    = link.Method[mail.MemberID, link.None]{Kind: 0x23}
 )
 
-// HandleRequests registers the handlers for the requests that other nodes send to this node.
+// HandleRequests registers the node's handlers for requests from other members.
 func (n *Node) HandleRequests(mux link.Mux) {
 	mux.Add(KindPropose, n.HandlePropose)
 	mux.Add(KindLease, n.HandleLease)
-	probeMethod.Handle(mux, n.answerProbe)
-	pollMethod.Handle(mux, func(_ context.Context, _ pki.Identity, term uint64) (opinion, error) {
-		return n.opinionOf(term), nil
+	probeMethod.Handle(mux, n.handleProbe)
+	pollMethod.Handle(mux, func(_ context.Context, _ pki.Identity, term uint64) (pollResponse, error) {
+		return n.complaintStatus(term), nil
 	})
 	commitIndexMethod.Handle(mux, func(ctx context.Context, _ pki.Identity, _ link.None) (uint64, error) {
 		return n.Linearize(ctx)
@@ -35,24 +36,26 @@ func (n *Node) HandleRequests(mux link.Mux) {
 	})
 }
 
-// leaderRetry is how long a member waits before it looks for the leader again.
-const leaderRetry = 50 * time.Millisecond
+// leaderPollInterval is how often we check again while waiting for a leader.
+const leaderPollInterval = 50 * time.Millisecond
 
-// AskCommitIndex returns a log index that includes everything that was committed before the call. The leader
-// names the index after a quorum has confirmed that it still leads. AskCommitIndex tries again until ctx ends.
-func (n *Node) AskCommitIndex(ctx context.Context) (uint64, error) {
+// RequestCommitIndex returns a log index that covers everything committed
+// before the call. It can be called on any member, and gets the index from the
+// leader after a quorum has confirmed its leadership. It retries until ctx is
+// done.
+func (n *Node) RequestCommitIndex(ctx context.Context) (uint64, error) {
 	for {
-		index, err := n.askCommitIndexOnce(ctx)
+		index, err := n.requestCommitIndexOnce(ctx)
 		if err == nil {
 			return index, nil
 		}
-		if !await.Sleep(ctx, leaderRetry) {
+		if !await.Sleep(ctx, leaderPollInterval) {
 			return 0, errors.Join(ctx.Err(), err)
 		}
 	}
 }
 
-func (n *Node) askCommitIndexOnce(ctx context.Context) (uint64, error) {
+func (n *Node) requestCommitIndexOnce(ctx context.Context) (uint64, error) {
 	leader, addr := n.Leader()
 	switch leader {
 	case n.cfg.ID:
@@ -63,9 +66,11 @@ func (n *Node) askCommitIndexOnce(ctx context.Context) (uint64, error) {
 	return commitIndexMethod.Call(ctx, n.cfg.Link, addr, link.None{})
 }
 
-// AskTransfer asks the leader to make the member to, or AnySuccessor, the leader. It returns the
-// new leader as soon as this member knows it.
-func (n *Node) AskTransfer(ctx context.Context, to mail.MemberID) (mail.MemberID, error) {
+// RequestTransfer asks the leader to transfer leadership to the given member,
+// or to the best candidate if to is AnySuccessor. It can be called on any
+// member. It waits until this member sees a new leader, and returns that
+// leader's ID.
+func (n *Node) RequestTransfer(ctx context.Context, to mail.MemberID) (mail.MemberID, error) {
 	previous, addr := n.Leader()
 	var err error
 	switch previous {
@@ -86,7 +91,7 @@ func (n *Node) AskTransfer(ctx context.Context, to mail.MemberID) (mail.MemberID
 		if leader, _ := n.Leader(); leader != noMember && leader != previous {
 			return leader, nil
 		}
-		if !await.Sleep(ctx, leaderRetry) {
+		if !await.Sleep(ctx, leaderPollInterval) {
 			return 0, fmt.Errorf("transfer leadership: %w", ctx.Err())
 		}
 	}

@@ -11,7 +11,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// declareMembers declares members down and up, like the leader's duties in package leader.
+// declareMembers declares members down and up while h is the leader, as package
+// leader does in production.
 func (h *host) declareMembers() {
 	n := h.node
 	n.OnLeader(func(ctx context.Context, term uint64) {
@@ -36,7 +37,7 @@ func (h *host) declareMembers() {
 	})
 }
 
-// proposeUntilKnown proposes an entry until its result is known or the term ends.
+// proposeUntilKnown retries a proposal until its outcome is known or the term ends.
 func (h *host) proposeUntilKnown(ctx context.Context, n *Node, term uint64, entry []byte) {
 	for ctx.Err() == nil {
 		_, err := n.ProposeTerm(ctx, term, entry)
@@ -47,21 +48,24 @@ func (h *host) proposeUntilKnown(ctx context.Context, n *Node, term uint64, entr
 	}
 }
 
-// referee checks the leases of all members against the log. A member must have no valid
-// lease from the time when the first host declares it down until the first host declares it
-// up. And no message may have two members that both own it in their own states and have a
-// valid lease.
-type referee struct {
+// leaseChecker checks every member's lease against the log. It enforces two
+// rules:
+//
+//   - A member must not hold a valid lease between the moment any host first
+//     declares it down and the moment any host first declares it up.
+//   - No two members with valid leases may both own the same message according
+//     to their local states.
+type leaseChecker struct {
 	w     *world
 	mu    sync.Mutex
-	last  map[mail.MemberID]uint64 // index of the last entry about the member
+	last  map[mail.MemberID]uint64 // index of the latest entry about each member
 	down  map[mail.MemberID]bool
 	downs int
 	good  int // checks that found a valid lease
 	bad   map[string]bool
 }
 
-func (r *referee) checkLeases(ctx context.Context) {
+func (r *leaseChecker) checkLeases(ctx context.Context) {
 	for _, h := range r.w.hosts {
 		h.machine.mu.Lock()
 		h.machine.onChange = r.onChange
@@ -69,13 +73,13 @@ func (r *referee) checkLeases(ctx context.Context) {
 	}
 	r.w.tasks.Go(func() {
 		for ctx.Err() == nil {
-			r.look()
+			r.checkOnce()
 			time.Sleep(10 * time.Millisecond)
 		}
 	})
 }
 
-func (r *referee) onChange(id mail.MemberID, down bool, index uint64) {
+func (r *leaseChecker) onChange(id mail.MemberID, down bool, index uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if index <= r.last[id] {
@@ -85,10 +89,10 @@ func (r *referee) onChange(id mail.MemberID, down bool, index uint64) {
 		r.downs++
 	}
 	r.last[id], r.down[id] = index, down
-	r.w.tasks.Go(r.look) // check immediately, but without the lock of the machine
+	r.w.tasks.Go(r.checkOnce) // check immediately, but without the lock of the machine
 }
 
-func (r *referee) look() {
+func (r *leaseChecker) checkOnce() {
 	var deliverer [6]mail.MemberID
 	for i, h := range r.w.hosts {
 		n := r.w.node(i)
@@ -98,7 +102,7 @@ func (r *referee) look() {
 		// A member that comes up during the check is no error, so it counts only if it is
 		// down before and after. The owners are read last, as in a delivery.
 		before := r.isDown(h.id)
-		if n.Lease().Left() <= 0 {
+		if n.Lease().Remaining() <= 0 {
 			continue
 		}
 		owners := h.machine.owners()
@@ -119,15 +123,15 @@ func (r *referee) look() {
 	}
 }
 
-func (r *referee) isDown(id mail.MemberID) bool {
+func (r *leaseChecker) isDown(id mail.MemberID) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.down[id]
 }
 
-// Links fail in one or both directions, messages are slow, members and their state machines
-// stop, and boot clocks differ by 2 %. A member that is down must never have a lease.
-// Afterwards all members must have one.
+// Links fail in one or both directions, messages are delayed, members and their
+// state machines stop, and boot clocks drift apart by 2%. A member that is down
+// must never hold a lease, and every member must hold one once the faults end.
 func TestNoLeaseWhileDown(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
@@ -136,7 +140,7 @@ func TestNoLeaseWhileDown(t *testing.T) {
 		for _, span := range []time.Duration{6 * second, 30 * second} {
 			t.Run(fmt.Sprintf("%d/%v", seed, span), func(t *testing.T) {
 				inWorldOf(t, 3, seed, span, func(w *world) {
-					r := &referee{w: w, last: map[mail.MemberID]uint64{}, down: map[mail.MemberID]bool{}, bad: map[string]bool{}}
+					r := &leaseChecker{w: w, last: map[mail.MemberID]uint64{}, down: map[mail.MemberID]bool{}, bad: map[string]bool{}}
 					ctx, cancel := context.WithCancel(context.Background())
 					r.checkLeases(ctx)
 					for _, h := range w.hosts {
@@ -145,7 +149,7 @@ func TestNoLeaseWhileDown(t *testing.T) {
 						w.tasks.Go(func() { w.traffic(ctx, h) })
 					}
 					w.isolate(w.leader()) // at least one takeover
-					time.Sleep(2*span + LeaseMax)
+					time.Sleep(2*span + MaxLease)
 					w.chaos(ctx, 5*time.Minute)
 					w.heal()
 					time.Sleep(3 * time.Minute)
@@ -168,7 +172,7 @@ func TestNoLeaseWhileDown(t *testing.T) {
 	}
 }
 
-// traffic proposes entries all the time.
+// traffic proposes entries continuously until ctx is done.
 func (w *world) traffic(ctx context.Context, h *host) {
 	for key := uint64(h.i + 1); ctx.Err() == nil; key += 3 {
 		if n := w.node(h.i); n != nil {
@@ -180,7 +184,7 @@ func (w *world) traffic(ctx context.Context, h *host) {
 	}
 }
 
-// chaos causes random faults for the given time.
+// chaos injects random faults for the given duration.
 func (w *world) chaos(ctx context.Context, length time.Duration) {
 	for end := time.Now().Add(length); time.Now().Before(end); {
 		w.mu.Lock()

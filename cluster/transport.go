@@ -11,55 +11,59 @@ import (
 	"mailraft/internal/mail"
 )
 
-// guardedTransport wraps Raft's transport, to prove that this member still leads before it
-// grants a lease (a permission to deliver mail). For each peer, it records when the last
-// AppendEntries request was sent that the peer has answered in the current term. Raft's own
-// VerifyLeader is not strict enough: it accepts an answer to a heartbeat that was sent long
-// before, for example if this process was paused, and it also counts non-voters.
+// guardedTransport wraps Raft's transport for two purposes.
 //
-// It also prevents known problems of Raft:
+// First, it lets the leader prove that it's still the leader before granting a
+// delivery lease. For each peer, it records when we sent the latest
+// AppendEntries request that the peer responded to in the current term. Raft's
+// VerifyLeader isn't strict enough for this: it counts non-voters, and accepts
+// responses to heartbeats sent long ago, such as before this process was
+// paused.
 //
-//   - Heartbeats are handled by Raft's main loop, not beside it (hashicorp/raft #695).
-//   - Requests are not pipelined, because a follower hangs after one failed append (#612).
-//   - A leader that was replaced sends no entries or snapshots of a later term.
-//   - The commit index never exceeds the entries of the request.
-//   - A follower that was away gets entries as soon as it is back.
+// Second, it works around known problems in hashicorp/raft by ensuring that:
+//
+//   - Heartbeats go through Raft's main loop rather than its fast path (#695).
+//   - Requests aren't pipelined, which hangs a follower after a failed append
+//     (#612).
+//   - A deposed leader doesn't send entries or snapshots from a later term.
+//   - A request's commit index never exceeds its last entry.
+//   - A follower that has been down receives entries as soon as it's back.
 type guardedTransport struct {
 	Transport
-	requests   chan raft.RPC // for Raft; see Node.passRequests
-	clock      Clock
-	isFollower func(raft.ServerID) bool  // reports whether this member leads and the peer is in its configuration
-	written    func(index uint64) uint64 // limits an index to what this disk has
-	abstains   func(mail.MemberID) bool  // reports whether a member refuses to vote now; nil if all vote
-	// onAccepted is called when a follower has accepted entries. It may be nil.
+	requests       chan raft.RPC // incoming RPCs for Raft; see Node.relayRPCs
+	clock          Clock
+	isFollower     func(raft.ServerID) bool  // reports whether we're the leader and the peer is in our configuration
+	limitToWritten func(index uint64) uint64 // caps an index to the entries on the local disk
+	abstains       func(mail.MemberID) bool  // see Config.Abstains; may be nil
+	// onAccepted, if non-nil, is called when a follower accepts new entries.
 	onAccepted func(raft.ServerID, raft.ServerAddress, *raft.AppendEntriesRequest)
 
-	mu    sync.Mutex
-	term  uint64                          // the highest term in which a peer has answered
-	sent  map[raft.ServerID]time.Duration // per peer: boot time at which the last request was sent that it answered in term
-	moved chan struct{}                   // closed when sent changes
+	mu      sync.Mutex
+	term    uint64                          // highest term in which a peer has responded
+	sent    map[raft.ServerID]time.Duration // boot time when we sent the latest request that each peer responded to in term
+	changed chan struct{}                   // closed and replaced when sent changes
 }
 
 func newGuardedTransport(
-	t Transport, clock Clock, isFollower func(raft.ServerID) bool, written func(uint64) uint64,
+	t Transport, clock Clock, isFollower func(raft.ServerID) bool, limitToWritten func(uint64) uint64,
 ) *guardedTransport {
 	return &guardedTransport{
-		Transport:  t,
-		isFollower: isFollower,
-		requests:   make(chan raft.RPC),
-		clock:      clock,
-		written:    written,
-		sent:       map[raft.ServerID]time.Duration{},
-		moved:      make(chan struct{}),
+		Transport:      t,
+		isFollower:     isFollower,
+		requests:       make(chan raft.RPC),
+		clock:          clock,
+		limitToWritten: limitToWritten,
+		sent:           map[raft.ServerID]time.Duration{},
+		changed:        make(chan struct{}),
 	}
 }
 
 // Consumer implements raft.Transport.
 func (g *guardedTransport) Consumer() <-chan raft.RPC { return g.requests }
 
-// AppendEntries implements raft.Transport. It corrects or refuses requests whose fields do not
-// belong together. That can happen because Raft reads the fields one after the other, while a
-// new leader may already be changing this member's log.
+// AppendEntries implements raft.Transport. It corrects or rejects inconsistent
+// requests. These can occur because Raft reads a request's fields one at a
+// time, while a new leader may already be changing our log.
 func (g *guardedTransport) AppendEntries(
 	id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
@@ -69,11 +73,12 @@ func (g *guardedTransport) AppendEntries(
 	if req.PrevLogTerm > term || hasLaterEntry {
 		return errLaterTerm
 	}
-	// Heartbeats have no commit index. They must not be changed, because Raft sends the
-	// same request again while another goroutine may read it.
-	// Other requests may name as committed only what is on this disk (see asyncLog), and what the follower will have.
+	// Only advertise a commit index that is covered by both our own disk (see
+	// asyncLog) and the entries the follower will have. Heartbeats have no
+	// commit index and must be left untouched, because Raft reuses the request
+	// while another goroutine may be reading it.
 	if req.LeaderCommitIndex > 0 {
-		req.LeaderCommitIndex = min(g.written(req.LeaderCommitIndex), lastSent(req))
+		req.LeaderCommitIndex = min(g.limitToWritten(req.LeaderCommitIndex), lastSent(req))
 	}
 	if err := g.Transport.AppendEntries(id, to, req, resp); err != nil {
 		if heartbeat := req.PrevLogEntry == 0 && len(req.Entries) == 0; !heartbeat {
@@ -81,10 +86,10 @@ func (g *guardedTransport) AppendEntries(
 		}
 		return err
 	}
-	// An answer in our term proves that the peer has not voted in a later one, even if it
-	// has rejected the entries.
+	// A response in our term proves that the peer hasn't voted in a later one,
+	// even if it rejected the entries.
 	if resp.Term == term {
-		g.noteAnswer(term, id, sent)
+		g.recordResponse(term, id, sent)
 	}
 	if resp.Success && n > 0 && g.onAccepted != nil {
 		g.onAccepted(id, to, req)
@@ -92,28 +97,32 @@ func (g *guardedTransport) AppendEntries(
 	return nil
 }
 
-// lastSent returns the last index up to which the log of a follower is equal to ours after
-// it has accepted req. After that index, it may have entries of an earlier leader. Raft's
-// follower would count them as committed if the commit index were higher, although section
-// 5.3 of the Raft paper limits it to the last new entry.
+// lastSent returns the index up to which a follower's log is known to match
+// ours once it accepts req. Beyond that, it may have entries from an earlier
+// leader. Section 5.3 of the Raft paper caps the follower's commit index at the
+// last new entry, but hashicorp/raft doesn't, so a higher commit index would
+// commit those stale entries.
 func lastSent(req *raft.AppendEntriesRequest) uint64 {
 	return req.PrevLogEntry + uint64(len(req.Entries))
 }
 
-// waitForPeer waits until a peer has answered a request that was sent after since, or does
-// not need entries any more. Heartbeats are sent at least once a second.
+// waitForPeer blocks until the peer responds to a request sent after since, or
+// is no longer our follower. Raft keeps sending heartbeats at least once a
+// second, so we notice quickly when the peer is back.
 //
-// After each failed request, Raft waits longer before the next one, up to ten seconds, even
-// if the peer is back. So a failure is reported only when the next request can succeed.
+// Raft backs off after each failed request, by up to ten seconds, and doesn't
+// cut the wait short when the peer returns. We avoid that by holding back the
+// failure until a retry is likely to succeed.
 func (g *guardedTransport) waitForPeer(id raft.ServerID, term uint64, since time.Duration) {
-	for g.isFollower(id) && !g.hasAnswered(id, term, since) {
+	for g.isFollower(id) && !g.hasResponded(id, term, since) {
 		time.Sleep(50 * time.Millisecond)
 	}
 }
 
-// hasAnswered reports whether a peer has answered a request that was sent after since, or
-// the term is over.
-func (g *guardedTransport) hasAnswered(id raft.ServerID, term uint64, since time.Duration) bool {
+// hasResponded reports whether the peer has responded in term to a request sent
+// after the boot time since. It also returns true once any peer has responded
+// in a later term.
+func (g *guardedTransport) hasResponded(id raft.ServerID, term uint64, since time.Duration) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.term > term || g.term == term && g.sent[id] > since
@@ -121,10 +130,10 @@ func (g *guardedTransport) hasAnswered(id raft.ServerID, term uint64, since time
 
 var errLaterTerm = errors.New("not sent: data is from a later term in which this member is not the leader")
 
-// InstallSnapshot implements raft.Transport. A snapshot is read from the current state. If
-// another leader was elected meanwhile, the state may have a later term than the request.
-// The receiver would then have a state with a later term than its log, and could not start
-// again.
+// InstallSnapshot implements raft.Transport. It rejects a snapshot from a later
+// term than the request's, which can happen because snapshots are read from the
+// live state and a new leader may have been elected. The receiver would end up
+// with a state from a later term than its log, and be unable to restart.
 func (g *guardedTransport) InstallSnapshot(
 	id raft.ServerID, to raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader,
 ) error {
@@ -134,29 +143,31 @@ func (g *guardedTransport) InstallSnapshot(
 	return g.Transport.InstallSnapshot(id, to, req, resp, data)
 }
 
-// SetHeartbeatHandler implements raft.Transport. It does nothing, so that heartbeats are
-// handled by the main loop.
+// SetHeartbeatHandler implements raft.Transport. It ignores the handler so that
+// heartbeats go through Raft's main loop.
 func (g *guardedTransport) SetHeartbeatHandler(func(raft.RPC)) {}
 
-// AppendEntriesPipeline implements raft.Transport. Its error makes Raft use AppendEntries.
+// AppendEntriesPipeline implements raft.Transport. It always fails, which makes
+// Raft fall back to AppendEntries.
 func (g *guardedTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
-// RequestPreVote implements raft.WithPreVote. It ignores the pre-vote of a member that would
-// refuse the real vote.
+// RequestPreVote implements raft.WithPreVote. It discards a pre-vote from a
+// member that would withhold its real vote.
 func (g *guardedTransport) RequestPreVote(
 	id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse,
 ) error {
 	err := g.Transport.RequestPreVote(id, to, req, resp)
 	if resp.Granted && g.abstains != nil && g.abstains(memberOf(id)) {
-		resp.Granted = false // otherwise this member would begin a term that it cannot win
+		resp.Granted = false // don't start an election we can't win
 	}
 	return err
 }
 
-// noteAnswer records that a peer has answered in term to a request sent at sent.
-func (g *guardedTransport) noteAnswer(term uint64, id raft.ServerID, sent time.Duration) {
+// recordResponse records that a peer responded in term to a request sent at the
+// given boot time.
+func (g *guardedTransport) recordResponse(term uint64, id raft.ServerID, sent time.Duration) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if term < g.term {
@@ -168,14 +179,14 @@ func (g *guardedTransport) noteAnswer(term uint64, id raft.ServerID, sent time.D
 	}
 	if last, ok := g.sent[id]; !ok || sent > last {
 		g.sent[id] = sent
-		close(g.moved)
-		g.moved = make(chan struct{})
+		close(g.changed)
+		g.changed = make(chan struct{})
 	}
 }
 
-// isConfirmed reports whether a majority of the voters has answered in term to requests
-// that were sent at since or later. If self is a voter, it counts. The channel is closed
-// when that may have changed.
+// isConfirmed reports whether a majority of the voters have responded in term
+// to requests sent at or after since. self counts toward the majority if it's a
+// voter. The returned channel is closed when the result may have changed.
 func (g *guardedTransport) isConfirmed(
 	term uint64, since time.Duration, self mail.MemberID, voters []mail.MemberID,
 ) (confirmed bool, changed <-chan struct{}) {
@@ -184,10 +195,10 @@ func (g *guardedTransport) isConfirmed(
 	n := 0
 	for _, id := range voters {
 		sent, ok := g.sent[raft.ServerID(id.String())]
-		answered := g.term == term && ok && sent >= since
-		if id == self || answered {
+		responded := g.term == term && ok && sent >= since
+		if id == self || responded {
 			n++
 		}
 	}
-	return n > len(voters)/2, g.moved
+	return n > len(voters)/2, g.changed
 }

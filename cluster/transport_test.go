@@ -13,18 +13,18 @@ import (
 	"mailraft/internal/mail"
 )
 
-// answering is a transport. Its peers answer in a given term.
-type answering struct {
+// respondingTransport is a transport whose peers always respond with the given term.
+type respondingTransport struct {
 	*raft.InmemTransport
 	term uint64
 }
 
-func (a *answering) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, _ *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (a *respondingTransport) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, _ *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	resp.Term = a.term
 	return nil
 }
 
-func TestConfirmationNeedsNewAnswersOfAMajority(t *testing.T) {
+func TestConfirmationNeedsFreshResponsesFromAMajority(t *testing.T) {
 	type beat struct {
 		peer           mail.MemberID
 		term, answered uint64
@@ -54,7 +54,7 @@ func TestConfirmationNeedsNewAnswersOfAMajority(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			_, inmem := raft.NewInmemTransport("")
-			clock, peers := &handClock{}, &answering{InmemTransport: inmem}
+			clock, peers := &manualClock{}, &respondingTransport{InmemTransport: inmem}
 			w := newGuardedTransport(peers, clock, serving, allWritten)
 			for _, b := range test.beats {
 				clock.boot, peers.term = b.at, b.answered
@@ -70,35 +70,35 @@ func TestConfirmationNeedsNewAnswersOfAMajority(t *testing.T) {
 	}
 }
 
-// broken is a transport that fails for all requests except heartbeats.
-type broken struct{ answering }
+// heartbeatOnlyTransport fails every request except heartbeats.
+type heartbeatOnlyTransport struct{ respondingTransport }
 
-func (b *broken) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (b *heartbeatOnlyTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if len(req.Entries) > 0 {
 		return io.ErrClosedPipe
 	}
-	return b.answering.AppendEntries(id, to, req, resp)
+	return b.respondingTransport.AppendEntries(id, to, req, resp)
 }
 
-func TestFailureIsReportedWhenThePeerAnswersAgain(t *testing.T) {
+func TestFailureIsReportedWhenThePeerRespondsAgain(t *testing.T) {
 	for _, c := range []struct {
 		name string
-		end  func(w *guardedTransport, clock *handClock, removed *atomic.Bool)
+		end  func(w *guardedTransport, clock *manualClock, removed *atomic.Bool)
 	}{
-		{"the peer answers a heartbeat", func(w *guardedTransport, clock *handClock, _ *atomic.Bool) {
+		{"the peer answers a heartbeat", func(w *guardedTransport, clock *manualClock, _ *atomic.Bool) {
 			clock.boot++
 			if err := w.AppendEntries("b", "b", &raft.AppendEntriesRequest{Term: 4}, &raft.AppendEntriesResponse{}); err != nil {
 				t.Error(err)
 			}
 		}},
-		{"the peer is removed, or this member no longer leads", func(_ *guardedTransport, _ *handClock, removed *atomic.Bool) { removed.Store(true) }},
+		{"the peer is removed, or this member no longer leads", func(_ *guardedTransport, _ *manualClock, removed *atomic.Bool) { removed.Store(true) }},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				_, inmem := raft.NewInmemTransport("a")
 				var removed atomic.Bool
-				clock := &handClock{}
-				w := newGuardedTransport(&broken{answering{inmem, 4}}, clock, func(raft.ServerID) bool { return !removed.Load() }, allWritten)
+				clock := &manualClock{}
+				w := newGuardedTransport(&heartbeatOnlyTransport{respondingTransport{inmem, 4}}, clock, func(raft.ServerID) bool { return !removed.Load() }, allWritten)
 				result := make(chan error, 1)
 				go func() {
 					req := &raft.AppendEntriesRequest{Term: 4, PrevLogEntry: 6, PrevLogTerm: 4, Entries: []*raft.Log{{Index: 7, Term: 4}}}
@@ -118,18 +118,18 @@ func TestFailureIsReportedWhenThePeerAnswersAgain(t *testing.T) {
 	}
 }
 
-// snapshotTransport counts the snapshots that are sent.
+// snapshotTransport counts the snapshots sent.
 type snapshotTransport struct {
 	*raft.InmemTransport
-	sent int
+	snapshots int
 }
 
 func (s *snapshotTransport) InstallSnapshot(raft.ServerID, raft.ServerAddress, *raft.InstallSnapshotRequest, *raft.InstallSnapshotResponse, io.Reader) error {
-	s.sent++
+	s.snapshots++
 	return nil
 }
 
-// The state has a later term if another leader was elected.
+// The state can be from a later term if another leader has been elected.
 func TestSnapshotOfALaterTermIsNotSent(t *testing.T) {
 	_, mem := raft.NewInmemTransport("a")
 	s := &snapshotTransport{InmemTransport: mem}
@@ -140,8 +140,8 @@ func TestSnapshotOfALaterTermIsNotSent(t *testing.T) {
 			t.Errorf("leader of term %d, state of term %d: %v", c.term, c.state, err)
 		}
 	}
-	if s.sent != 2 {
-		t.Errorf("%d snapshots were sent, want 2", s.sent)
+	if s.snapshots != 2 {
+		t.Errorf("%d snapshots were sent, want 2", s.snapshots)
 	}
 }
 
@@ -156,7 +156,7 @@ func TestEntriesOfALaterTermAreNotSent(t *testing.T) {
 		{"another leader has changed the log before", 4, 5, 5, false},
 		{"another leader changes the log meanwhile", 4, 4, 5, false},
 	} {
-		w := newGuardedTransport(&answering{InmemTransport: inmem, term: c.term}, &handClock{}, serving, allWritten)
+		w := newGuardedTransport(&respondingTransport{InmemTransport: inmem, term: c.term}, &manualClock{}, serving, allWritten)
 		req := &raft.AppendEntriesRequest{
 			Term:         c.term,
 			PrevLogEntry: 6,
@@ -173,23 +173,23 @@ func serving(raft.ServerID) bool { return true }
 
 func allWritten(index uint64) uint64 { return index }
 
-// sent records the last request.
-type sent struct {
-	answering
+// recordingTransport records the last request.
+type recordingTransport struct {
+	respondingTransport
 	last raft.AppendEntriesRequest
 }
 
-func (s *sent) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (s *recordingTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	s.last = *req
-	return s.answering.AppendEntries(id, to, req, resp)
+	return s.respondingTransport.AppendEntries(id, to, req, resp)
 }
 
-// A follower may have entries of an earlier leader after those in the request. It must not
-// count them as committed.
+// Beyond the entries in the request, a follower may have stale ones from an
+// earlier leader. It must not treat those as committed.
 func TestCommitIndexIsLimitedToSentEntries(t *testing.T) {
 	_, inmem := raft.NewInmemTransport("")
-	s := &sent{answering: answering{InmemTransport: inmem, term: 5}}
-	w := newGuardedTransport(s, &handClock{}, serving, allWritten)
+	s := &recordingTransport{respondingTransport: respondingTransport{InmemTransport: inmem, term: 5}}
+	w := newGuardedTransport(s, &manualClock{}, serving, allWritten)
 	for _, c := range []struct {
 		prev, commit, want uint64
 		entries            int

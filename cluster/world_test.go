@@ -20,24 +20,25 @@ import (
 	"mailraft/internal/mail"
 )
 
-// world is a boundary in one process and in virtual time. Disks are in memory, the network
-// can be cut or slow, and each member has its own clocks.
+// world simulates a cluster in a single process, using virtual time. Disks are
+// in memory, the network can be partitioned or slowed down, and each member has
+// its own clocks.
 type world struct {
-	followJumpAt atomic.Int64 // the result of Config.FollowJumpAt
+	followJumpAt atomic.Int64 // returned by Config.FollowJumpAt
 
 	t       *testing.T
 	span    time.Duration
-	drained atomic.Uint64 // id of a drained member
+	drained atomic.Uint64 // ID of a drained member
 
 	mu    sync.Mutex
 	rng   *rand.Rand
-	slow  time.Duration   // longest delay of a message in one direction
-	cuts  map[[2]int]bool // from and to; in one direction
+	slow  time.Duration   // maximum one-way message delay
+	cuts  map[[2]int]bool // blocked one-way links, keyed by {from, to}
 	hosts []*host
 	tasks sync.WaitGroup
 }
 
-// host is the host of one member. It keeps disk and state when its node is stopped.
+// host runs one member. Its disk and state survive when the node is stopped.
 type host struct {
 	w        *world
 	i        int
@@ -50,16 +51,16 @@ type host struct {
 	node     *Node // nil while stopped; guarded by world.mu
 	trans    *raft.InmemTransport
 	fatal    []error
-	stuck    time.Duration // how long a transfer of leadership hangs
-	mute     atomic.Bool   // the host cannot connect to others; requests on its open link continue
-	deaf     atomic.Bool   // the host accepts no connections, but opens them
-	abstains atomic.Bool   // the host must not vote
-	chosen   atomic.Int32  // how often the host was asked to become the leader
+	stuck    time.Duration // how long a leadership transfer hangs
+	mute     atomic.Bool   // can't open connections, though its existing link still works
+	deaf     atomic.Bool   // can open connections but not accept them
+	abstains atomic.Bool   // isn't allowed to vote
+	chosen   atomic.Int32  // number of times it was asked to become the leader
 	started  func()        // called after each start
 }
 
-// hostClock has a boot time that can be too fast or too slow, and a wall clock that can be
-// wrong.
+// hostClock has a boot-time clock that can run fast or slow, and a wall clock
+// that can be offset.
 type hostClock struct {
 	mu    sync.Mutex
 	start time.Time
@@ -126,7 +127,7 @@ func inWorldOf(t *testing.T, n int, seed uint64, span time.Duration, test func(*
 	})
 }
 
-// timeout returns a context that ends after d in virtual time.
+// timeout returns a context that expires after d of virtual time.
 func (w *world) timeout(d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	w.t.Cleanup(cancel)
@@ -139,7 +140,7 @@ func (h *host) start() {
 		ID:      h.id,
 		Machine: h.machine, Log: h.disk, Stable: h.disk, Snapshots: h.snaps,
 		Transport: &slowTransport{h.trans, h}, Link: h, Logger: hclog.NewNullLogger(),
-		Term:         func(term uint64) []byte { return testEntry(kindTerm, term) },
+		TermEntry:    func(term uint64) []byte { return testEntry(kindTerm, term) },
 		Down:         h.machine.isDown,
 		Yields:       func(id mail.MemberID) bool { return uint64(id) == h.w.drained.Load() },
 		Span:         func() time.Duration { return h.w.span },
@@ -174,7 +175,6 @@ func (h *host) mayVote(uint64, raft.ServerAddress) error {
 	return nil
 }
 
-// stop stops the node.
 func (h *host) stop() {
 	h.w.mu.Lock()
 	n := h.node
@@ -193,7 +193,8 @@ func (h *host) stop() {
 	}
 }
 
-// leader waits until a host that is not in except leads and has opened its term.
+// leader waits for a host other than those in except to become the leader and
+// open its term.
 func (w *world) leader(except ...*host) *host {
 	w.t.Helper()
 	for range 600 {
@@ -241,8 +242,8 @@ func (w *world) heal() {
 	w.slow = 0
 }
 
-// travel delays a message from one host to another. It returns false if the message is
-// lost.
+// travel simulates network latency between two hosts and reports whether the
+// message arrives.
 func (w *world) travel(from, to int) bool {
 	w.mu.Lock()
 	var d time.Duration
@@ -301,7 +302,7 @@ func (h *host) Call(ctx context.Context, addr string, kind byte, body []byte) ([
 	}
 }
 
-// slowTransport is the transport between Raft nodes.
+// slowTransport applies the world's delays and partitions to Raft RPCs.
 type slowTransport struct {
 	*raft.InmemTransport
 	h *host

@@ -10,7 +10,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-func TestMailIsNotReturnedWhileOthersReachItsDestination(t *testing.T) {
+func TestMailDoesNotBounceWhileOtherMembersCanReachDestination(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		w.deliver = func(_ context.Context, a *Attempt) []RecipientResult { return down(a) }
@@ -20,19 +20,19 @@ func TestMailIsNotReturnedWhileOthersReachItsDestination(t *testing.T) {
 		d := Start(c)
 		defer d.Stop(t.Context())
 		w.add("DB1", 1, func(j *Job) { j.Expires = j.Accepted })
-		rest(10 * time.Minute)
+		advance(10 * time.Minute)
 		if got := w.results(); got[mail.Expired] != 0 || got[mail.Deferred] == 0 {
 			t.Fatalf("outcomes while another member reaches the server: %v", got)
 		}
 		isDownForAll.Store(true)
-		rest(10 * time.Minute)
+		advance(10 * time.Minute)
 		if got := w.results(); got[mail.Expired] != 1 {
 			t.Errorf("outcomes after no member reaches the server: %v", got)
 		}
 	})
 }
 
-func TestEndHangingEndsOnlyWhatAnotherMemberMayTake(t *testing.T) {
+func TestInterruptStalledOnlyAffectsDeliveriesThatCanBeHandedOver(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		key      mail.QueueKey
@@ -45,7 +45,7 @@ func TestEndHangingEndsOnlyWhatAnotherMemberMayTake(t *testing.T) {
 		{name: "it has just begun", key: "DB1", after: time.Second},
 		{name: "it is for another destination", key: "DB2", after: time.Minute},
 		{name: "the server may have the message", key: "DB1", after: time.Minute, isFinal: true},
-		{name: "it may only be slow", key: "DB1", after: time.Minute, attempts: endedAttemptsMax},
+		{name: "it may only be slow", key: "DB1", after: time.Minute, attempts: maxInterruptedAttempts},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -59,9 +59,9 @@ func TestEndHangingEndsOnlyWhatAnotherMemberMayTake(t *testing.T) {
 				}
 				d := w.start(t)
 				w.add("DB1", 1, func(j *Job) { j.Recipients[0].Attempts = c.attempts })
-				rest(c.after)
-				d.EndHanging(c.key)
-				rest(time.Second)
+				advance(c.after)
+				d.InterruptStalled(c.key)
+				advance(time.Second)
 				if hasEnded := w.results()[mail.Deferred] == 1; hasEnded != c.wantsEnd {
 					t.Errorf("the delivery has ended: %v, want %v", hasEnded, c.wantsEnd)
 				}

@@ -9,103 +9,112 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Job is the unit of work that the queue gives to the Deliverer: one message for one
-// destination, with the recipients that are due. It has everything but the content, so that a
-// transport need not read the replicated state. If it has Notices, nothing is delivered: the
-// sender is notified instead.
+// Job is one message for one destination, along with the recipients that are
+// due there. It carries everything except the content, so transports don't need
+// to read the replicated state.
+//
+// A job with PendingDSNs doesn't deliver the message. It sends a delivery
+// status notification (DSN) to the message's sender instead.
 type Job struct {
-	ID          mail.ID
-	Content     mail.Content
-	ReversePath string // empty means the null reverse-path
-	EightBit    bool
-	UTF8        bool
-	EnvelopeID  string      // ENVID (RFC 3461 §4.4); may be empty
-	Return      mail.Return // RET (RFC 3461 §4.3)
-	Trace       mail.Trace
-	Fields      mail.Fields
-	Overlay     *mail.Overlay // corrections of the header; nil if there are none
-	Accepted    mail.Time
-	Expires     mail.Time
-	Retry       []time.Duration // waits between attempts, see retryWait; nil: the default
-	Destination Destination
-	Recipients  []Recipient
-	RowSize     int // the message has this many recipients, due or not; a report rewrites them all
-	Notices     []PendingNotice
-	Bounce      bool     // the message has the null reverse-path, as notices do, so no notice is sent about it
-	ToNoticeHop bool     // it is a notice of ours, and its destination is the parameter notice-next-hop
-	Quiet       bool     // the message is a resubmission (see Request), so no notice is sent about it
-	Faults      int      // how many attempts in a row have crashed a member, or failed with an internal error
-	Origin      mail.ID  // the received message that this one was made from, see Source; otherwise zero
-	Header      []byte   // header fields to add above the content, as whole lines with CRLF
-	All         []string // envelope recipients, for the "for" clause of Received
+	ID                 mail.ID
+	Content            mail.Content
+	ReversePath        string // empty for the null reverse-path
+	EightBit           bool
+	UTF8               bool
+	EnvelopeID         string      // ENVID (RFC 3461 §4.4); may be empty
+	Return             mail.Return // RET (RFC 3461 §4.3)
+	Trace              mail.Trace
+	Fields             mail.Fields
+	Overlay            *mail.Overlay // header edits, or nil
+	Accepted           mail.Time
+	Expires            mail.Time
+	RetrySchedule      []time.Duration // retry intervals, or nil for the default; see retryDelay
+	Destination        Destination
+	Recipients         []Recipient
+	TotalRecipients    int // in the whole message, due or not; each report rewrites them all
+	PendingDSNs        []PendingDSN
+	NullSender         bool     // has a null reverse-path, so it never triggers a DSN
+	ToNoticeHop        bool     // one of our own DSNs, routed to notice-next-hop
+	SuppressDSN        bool     // set for resubmissions, which never trigger a DSN
+	Faults             int      // consecutive attempts that crashed a member or hit an internal error
+	Origin             mail.ID  // message this one was created from, or zero; see SourceMessage
+	Header             []byte   // extra headers to prepend, as complete CRLF-terminated lines
+	EnvelopeRecipients []string // for the "for" clause of the Received header
 
-	// RecipientsMax is how many recipients the mailbox server takes in a transaction. Zero means that no limit is configured.
-	RecipientsMax int
+	// MaxRecipients is the mailbox server's configured limit on recipients per
+	// transaction, or zero if there is none.
+	MaxRecipients int
 
-	// These are set for a resubmission, which sends a delivered message again because a
-	// mailbox database may have lost it in a failover or a restore.
-	Request   uint64    // number of its request
-	Requested mail.Time // when the request was created
-	Again     bool      // the operator wants the message stored even if the mailbox has it
+	// The remaining fields are only set for resubmissions, which redeliver a
+	// message that a mailbox database may have lost in a failover or restore.
+	Request         uint64    // resubmit request number
+	RequestedAt     mail.Time // when the request was created
+	AllowDuplicates bool      // store the message even if the mailbox already has it
 }
 
-// Destination is where a job is delivered, as resolved when the job fell due. It is another mail system, or the active
-// copy of one of our databases.
+// Destination is where a job is delivered: either the active copy of one of our
+// mailbox databases, or another mail system. It's resolved when the job becomes
+// due.
 type Destination struct {
-	Key        mail.QueueKey // the queue in which the job waits
-	Addr       string        // such as lmtp://host:port, mx:domain or maildir:/path; empty: nothing was resolved
-	Database   string        // mailbox database; empty for other mail systems
-	Copy       string        // the copy at Addr has this name
-	Activation uint64        // changes each time a copy of the database is made the active one
-	IMAP       string        // where that copy can be asked which messages it has; empty: nowhere
-	Yields     bool          // the queue is one for resubmissions, so it gets fewer connections than new mail
-	ReplacedAt mail.Time     // when Copy has replaced another one; zero for the first copy of a database
+	Key        mail.QueueKey // the job's queue
+	Addr       string        // such as lmtp://host:port, mx:domain or maildir:/path; empty if unresolved
+	Database   string        // mailbox database name; empty for other mail systems
+	Copy       string        // name of the database copy at Addr
+	Activation uint64        // changes whenever a copy of the database is activated
+	IMAP       string        // the copy's IMAP address, for duplicate checks; may be empty
+	IsResubmit bool          // a resubmission queue, which gets fewer connections than new mail
+	ReplacedAt mail.Time     // when Copy took over from another copy; zero for a database's first
 }
 
-// IsDomain reports whether the servers of the destination are found by MX records, so that they belong to strangers.
-func (to Destination) IsDomain() bool { return strings.HasPrefix(to.Addr, directory.MX+":") }
+// IsMX reports whether the destination is a domain whose servers are found
+// through MX records, and are therefore run by third parties.
+func (dest Destination) IsMX() bool { return strings.HasPrefix(dest.Addr, directory.MX+":") }
 
-// Recipient is a recipient that is due.
+// Recipient is a recipient that is due for delivery.
 type Recipient struct {
-	Index    int            // it has this position among the recipients of the message
-	Address  string         // where to deliver
-	Original string         // the client has named this address in the envelope
-	Detail   string         // "+detail" of user+detail@domain, if Address is the mailbox of user
-	Attempts int            // it was tried this often before
-	Doubt    mail.Doubt     // why the server's refusal in the last attempt was not believed; unrelated to InDoubt
-	Asked    mail.DSNParams // notices that the sender requests (RFC 3461)
-	After    []int          // indexes of the recipients that were redirected to this one; their deliveries end first
-	Returned bool           // an operator has bounced the recipient, so the text of Refused is meant for the sender
-	Refused  mail.Reply     // the recipient fails with this reply without an attempt; zero: it has a destination
+	Index             int            // position in the message's recipient list
+	Address           string         // address to deliver to
+	Original          string         // address that the client gave in the envelope
+	Detail            string         // the "+detail" of user+detail@domain, if Address is user's mailbox
+	Attempts          int            // number of previous attempts
+	Doubt             mail.Doubt     // why the last rejection wasn't trusted; unrelated to InDoubt
+	DSN               mail.DSNParams // notifications requested by the sender (RFC 3461)
+	RedirectedFrom    []int          // indexes of recipients redirected here, whose deliveries must end first
+	BouncedByOperator bool           // if set, Rejection's text was written for the sender
+	Rejection         mail.Reply     // if nonzero, the recipient fails with this reply without an attempt
 
-	// The last three fields help to avoid duplicates. They say with growing certainty that the mailbox has
-	// the message already. Job.Again is different: with it, the operator asks for a duplicate.
+	// The remaining fields help transports avoid duplicates. They indicate,
+	// with increasing certainty, that the mailbox already has the message.
+	// Job.AllowDuplicates overrides the duplicate check.
 
-	// Repeated means that an earlier delivery cannot be ruled out: for example, this is a resubmission or a
-	// retry, or the message was taken over from another member.
+	// Repeated is set if an earlier delivery can't be ruled out, as with a
+	// retry, a resubmission or a message taken over from another member.
 	Repeated bool
-	// InDoubt means that an earlier attempt has sent the whole message, but got no clear reply, or went to a
-	// copy of the database that is no longer active.
+	// InDoubt is set if an earlier attempt sent the whole message but didn't
+	// get a clear reply, or went to a database copy that's no longer active.
 	InDoubt bool
-	// DeliveredBefore means that some copy has accepted the message for this mailbox. So the user's rules,
-	// such as a vacation reply, have run already.
+	// DeliveredBefore is set if some copy has accepted the message for this
+	// mailbox, which means that the user's rules, such as vacation replies,
+	// have already run.
 	DeliveredBefore bool
 }
 
-// PendingNotice is an event about which the sender must be notified, other than a failure.
-type PendingNotice struct {
+// PendingDSN is a success, delay or group expansion that the sender hasn't been
+// notified of yet. Failures are bounced as part of the delivery instead.
+type PendingDSN struct {
 	Recipient
-	Event    mail.Notify // success, delay, or groupExpanded, for which Index is that in the envelope
-	Relayed  bool        // success: another mail system has the message, and will not notify the sender
-	Reply    mail.Reply  // last reply for the recipient; zero: none
-	Remote   string      // this server has sent Reply
-	LastTime mail.Time   // the last attempt was at this time; zero means unknown
+	Event       mail.Notify // success, delay or groupExpanded (Index is then an envelope position)
+	Relayed     bool        // success only: passed to a mail system that won't notify the sender
+	Reply       mail.Reply  // last reply for the recipient, if any
+	Remote      string      // server that sent Reply
+	LastAttempt mail.Time   // zero if unknown
 }
 
-// groupExpanded is the Event of the notice that a group was replaced by its members.
+// groupExpanded is the PendingDSN.Event for a group that was expanded into its members.
 const groupExpanded mail.Notify = 0
 
-// recipientsByIndex returns the recipients by Recipient.Index, which is how outcomes refer to them.
+// recipientsByIndex returns j's recipients keyed by Recipient.Index, which is
+// how outcomes refer to them.
 func (j *Job) recipientsByIndex() map[int]Recipient {
 	byIndex := make(map[int]Recipient, len(j.Recipients))
 	for _, r := range j.Recipients {
@@ -114,25 +123,28 @@ func (j *Job) recipientsByIndex() map[int]Recipient {
 	return byIndex
 }
 
-// Source returns the id under which the message was accepted, and when. Two kinds of messages are made from
-// a received one, and use its id and time: a resubmission, and a message for some of the addresses in a large
-// group. A notice is a message of its own.
-func (j *Job) Source() (mail.ID, mail.Time) {
+// SourceMessage returns the queue ID and time under which the message was
+// originally accepted. Resubmissions, and messages that cover part of a large
+// group, inherit both from the message they were created from. A DSN has its
+// own.
+func (j *Job) SourceMessage() (mail.ID, mail.Time) {
 	if j.Origin.IsZero() {
 		return j.ID, j.Accepted
 	}
 	return j.Origin, j.Origin.Time()
 }
 
-// AddedHeader returns the fields that are added above the content at each delivery: Received,
-// and those in Header. For a mailbox database it adds the stamp, a field with the queue id by
-// which the message can later be found in a mailbox.
+// AddedHeader returns the headers to prepend to the content on delivery:
+// Received, the stamp and j.Header. The stamp is only added for mailbox
+// databases. It contains the queue ID, so that the message can be found in the
+// mailbox later.
 func (j *Job) AddedHeader() []byte {
-	id, at := j.Source()
-	fields := j.Trace.Received(id, at, j.All)
+	id, at := j.SourceMessage()
+	fields := j.Trace.Received(id, at, j.EnvelopeRecipients)
 	if j.Destination.Database != "" {
-		// A stamp that is marked as repeated lets the mailbox server drop a duplicate, which Again must prevent.
-		isRepeated := !j.Again && slices.ContainsFunc(j.Recipients, func(r Recipient) bool { return r.Repeated })
+		// The mailbox server may drop a message whose stamp is marked as
+		// repeated, so don't mark it if duplicates were requested.
+		isRepeated := !j.AllowDuplicates && slices.ContainsFunc(j.Recipients, func(r Recipient) bool { return r.Repeated })
 		stamp := mail.Stamp{ID: id, Activation: j.Destination.Activation, Repeated: isRepeated}
 		fields = append(fields, stamp.Field()...)
 	}

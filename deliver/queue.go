@@ -8,68 +8,82 @@ import (
 	"mailraft/internal/mail"
 )
 
-// These interfaces are all that delivery needs from the rest of a member. They keep Raft and
-// the stores out of this package, and state the promises on which it relies.
+// These interfaces are everything that this package needs from the rest of the
+// member. They keep Raft and the stores out of the delivery code, and spell out
+// the guarantees it relies on.
 
-// Queue is the due work of this member.
+// Queue provides the jobs that this member is responsible for delivering.
 type Queue interface {
-	// Due returns jobs that are due at now, oldest first, within the limits. It leaves out suspended queues. next is
-	// when Due must be called again even if nothing changes; 0 or far away: never. Only one goroutine calls Due.
+	// Due returns the jobs that are due at now, oldest first, subject to
+	// limits. It skips suspended queues. next is when to call Due again if
+	// nothing changes; zero or a time far in the future means there's no need
+	// to. Due is only called from one goroutine.
 	Due(now mail.Time, limits Limits) (jobs []Job, next mail.Time, err error)
-	// Changed returns a channel that is closed at the next change of the queue.
+	// Changed returns a channel that's closed the next time the queue changes.
 	Changed() <-chan struct{}
-	// Current reports whether a destination is still the one of its queue.
+	// Current reports whether the destination is still where its queue's mail
+	// should go.
 	Current(Destination) bool
 }
 
-// Limits say which jobs the Deliverer can start now. The functions are fast.
+// Limits tells Queue.Due which jobs the Deliverer can start now. The callbacks
+// are cheap to call.
 type Limits struct {
-	Jobs  int                             // this many jobs may start in all
-	Room  func(Destination) int           // it returns how many jobs a destination can take, or Resting
-	Taken func(mail.ID, Destination) bool // reports whether a job must be left out
+	Jobs     int                             // maximum number of jobs in total
+	Capacity func(Destination) int           // returns how many jobs a destination can take, or Parked
+	Skip     func(mail.ID, Destination) bool // reports whether to leave a job out
 
-	// Recheck means that destinations that were Resting may have room again.
+	// Recheck is set if Parked destinations may have capacity again.
 	Recheck bool
-	// Mailboxes counts the running deliveries to each of our mailboxes. Due adds its jobs, and leaves out the
-	// recipients that have MailboxWidth of them.
+	// Mailboxes holds the number of running deliveries per local mailbox
+	// address. Due adds the jobs it returns to these counts, and omits
+	// recipients whose mailbox has reached MaxMailboxConcurrency.
 	Mailboxes map[string]int
 }
 
-// Resting is the room of a destination that takes no job, and need not be asked again before Limits.Recheck. There may be
-// thousands of dead domains, and a question about each of them in each query would slow down all other mail.
-const Resting = -1
+// Parked is returned by Limits.Capacity for a destination that can't take any
+// jobs and doesn't need to be checked again until Limits.Recheck is set. There
+// may be thousands of dead domains, and checking each of them in every query
+// would slow down all other mail.
+const Parked = -1
 
-// MailboxWidth limits the deliveries to one mailbox at once, so that a slow mailbox leaves connections for the others.
-const MailboxWidth = 4
+// MaxMailboxConcurrency is the maximum number of concurrent deliveries to one
+// mailbox. It keeps a slow mailbox from using up all of a server's connections.
+const MaxMailboxConcurrency = 4
 
-// Source reads stored content. It never returns damaged bytes without an error.
+// Source provides access to stored message content. Corrupt content must always
+// result in an error from Open or Read.
 type Source interface {
 	Open(id mail.ContentID) (io.ReadSeekCloser, error)
 }
 
-// ErrDamaged means that stored content is damaged, and that no other member has an intact
-// copy.
-var ErrDamaged = errors.New("stored content is corrupt")
+// ErrCorrupt is returned by a Source if the stored content is corrupt and no
+// other member has an intact copy.
+var ErrCorrupt = errors.New("stored content is corrupt")
 
-// Reporter makes outcomes part of the replicated state. It returns nil only after Due on this
-// member takes them into account. Reporting an outcome twice does no harm. A call may contain
-// several reports about different recipients of one message.
+// Reporter commits delivery outcomes to the replicated state.
+//
+// Report must not return nil until Queue.Due on this member reflects the
+// outcomes. It must be idempotent. One call may include several reports for
+// different recipients of the same message.
 type Reporter interface {
 	Report(ctx context.Context, reports []mail.AttemptResult) error
 }
 
-// Uploader stores the content of a notice on enough members, and returns these
-// members.
+// Uploader stores a DSN's content on enough members to be durable. Upload
+// returns the content's descriptor and the members that hold it.
 type Uploader interface {
 	Upload(ctx context.Context, r io.Reader) (mail.Content, []mail.MemberID, error)
 }
 
-// Lease is the permission of this member to deliver mail. It is valid for a limited time, so
-// that a member that is cut off stops delivering before other members take over its messages.
+// Lease is this member's permission to deliver mail. It's only valid for a
+// limited time, so a partitioned member stops delivering before the others take
+// over its messages.
 type Lease interface {
 	Valid() bool
-	// Run returns a number that changes whenever the lease was interrupted. It is noLease
-	// while the lease is not valid.
+	// Run returns a number that identifies the current unbroken period of
+	// validity, and so changes after every lapse. It returns 0 (noLease) while
+	// the lease is invalid.
 	Run() uint64
 }
 

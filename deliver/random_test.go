@@ -13,9 +13,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Servers, the lease and reports fail at random for a while. In the end each recipient has exactly
-// one final outcome. After a server has accepted a message for a recipient, it is
-// not sent to this recipient again. The limits are never exceeded.
+// Servers, the lease and reports fail at random for a while. Every recipient
+// must end up with exactly one final outcome, a message must never be resent to
+// a recipient that the server has accepted it for, and no limit may be
+// exceeded.
 func TestRandomFailures(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
@@ -29,21 +30,21 @@ func TestRandomFailures(t *testing.T) {
 }
 
 type randomServers struct {
-	dice    dice
+	rng     lockedRand
 	mu      sync.Mutex
-	calm    bool           // nothing fails any more
-	taken   map[string]int // deliveries of each message to each recipient
+	calm    bool           // stop injecting failures
+	taken   map[string]int // delivery count by message and recipient
 	running map[string]int
 	fail    func(string, ...any)
 }
 
-// dice is a random number generator for several goroutines.
-type dice struct {
+// lockedRand is a random number generator that's safe for concurrent use.
+type lockedRand struct {
 	mu  sync.Mutex
 	rng *rand.Rand
 }
 
-func (d *dice) intN(n int) int {
+func (d *lockedRand) intN(n int) int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.rng.IntN(n)
@@ -58,10 +59,10 @@ func (c *randomServers) isCalm() bool {
 func (c *randomServers) deliver(ctx context.Context, a *Attempt) []RecipientResult {
 	c.mu.Lock()
 	key := string(a.Destination.Key)
-	if c.running[key]++; c.running[key] > widthMax {
+	if c.running[key]++; c.running[key] > maxConcurrency {
 		c.fail("%d deliveries at once to %s", c.running[key], key)
 	}
-	behaviour, pause := c.dice.intN(12), time.Duration(c.dice.intN(3000))*time.Millisecond
+	behaviour, pause := c.rng.intN(12), time.Duration(c.rng.intN(3000))*time.Millisecond
 	if c.calm {
 		behaviour, pause = 11, 0
 	}
@@ -105,10 +106,10 @@ func (c *randomServers) deliver(ctx context.Context, a *Attempt) []RecipientResu
 
 func randomRun(t *testing.T, rng *rand.Rand) {
 	w := newWorld()
-	c := &randomServers{dice: dice{rng: rng}, taken: map[string]int{}, running: map[string]int{}, fail: t.Errorf}
+	c := &randomServers{rng: lockedRand{rng: rng}, taken: map[string]int{}, running: map[string]int{}, fail: t.Errorf}
 	w.deliver = c.deliver
 	w.report = func([]mail.AttemptResult) error {
-		if !c.isCalm() && c.dice.intN(3) == 0 {
+		if !c.isCalm() && c.rng.intN(3) == 0 {
 			return errors.New("no quorum")
 		}
 		return nil
@@ -116,14 +117,14 @@ func randomRun(t *testing.T, rng *rand.Rand) {
 	d := w.start(t)
 	recipients := 0
 	for range 200 {
-		n := 1 + c.dice.intN(5)
-		w.add(fmt.Sprint("db", c.dice.intN(4)), n)
+		n := 1 + c.rng.intN(5)
+		w.add(fmt.Sprint("db", c.rng.intN(4)), n)
 		recipients += n
-		if c.dice.intN(10) == 0 {
-			w.set(func() { w.lease = c.dice.intN(3) > 0 })
+		if c.rng.intN(10) == 0 {
+			w.set(func() { w.lease = c.rng.intN(3) > 0 })
 		}
-		rest(time.Duration(c.dice.intN(2000)) * time.Millisecond)
-		if s := d.status(); s.Open > openMax || s.Running > runningMax {
+		advance(time.Duration(c.rng.intN(2000)) * time.Millisecond)
+		if s := d.status(); s.Open > maxInFlightRecipients || s.Running > defaultMaxDeliveries {
 			t.Fatalf("limits exceeded: %+v", s)
 		}
 	}
@@ -131,7 +132,7 @@ func randomRun(t *testing.T, rng *rand.Rand) {
 	c.calm = true
 	c.mu.Unlock()
 	w.set(func() { w.lease = true })
-	rest(2 * time.Hour)
+	advance(2 * time.Hour)
 	final := map[string]int{}
 	for _, r := range w.reports {
 		for _, o := range r.Outcomes {

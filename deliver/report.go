@@ -12,65 +12,66 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file brings the outcomes of deliveries into the replicated state. Until a report is
-// applied there, the queue still lists its recipients as due, and a crash would send the
-// message again. So a report is retried until it succeeds. Each call costs a round of Raft, so
-// reports are combined in batches.
+// This file commits delivery outcomes to the replicated state. Until a report
+// is applied, the queue still lists its recipients as due, and a crash would
+// cause a duplicate delivery. Reports are therefore retried until they succeed.
+// They're also batched, because each call costs a Raft round trip.
 
 const (
-	outcomesMax   = 256                   // outcomes in one call, so that log entries stay small
-	reportWaitMin = 50 * time.Millisecond // after a failed call
-	reportWaitMax = 5 * time.Second
+	maxOutcomes      = 256                   // per batch, to keep log entries small
+	minReportBackoff = 50 * time.Millisecond // initial delay after a failed call
+	maxReportBackoff = 5 * time.Second
 )
 
-// pending is a report that is not applied yet.
-type pending struct {
-	flight *flight // the delivery that it is about
-	final  []int   // the report finishes the recipients with these positions
-	report mail.AttemptResult
+// pendingReport is a report that hasn't been applied yet.
+type pendingReport struct {
+	flight   *flight // the delivery being reported
+	finished []int   // work that the report finishes, numbered as in Job.indices
+	report   mail.AttemptResult
 }
 
-// outcomes returns how much of the limit of a batch a report uses. A report about notices has
+// outcomes returns how much p counts toward maxOutcomes. A DSN job's report has
 // no outcomes, but counts as one.
-func (p *pending) outcomes() int { return max(1, len(p.report.Outcomes)) }
+func (p *pendingReport) outcomes() int { return max(1, len(p.report.Outcomes)) }
 
-// reporter passes reports to a Reporter, one call at a time. Reports that arrive during a call
-// are combined in the next one. It keeps each report until it is applied.
+// reporter sends reports to a Reporter in the background, one call at a time,
+// and retries them until they're applied. Reports that arrive during a call are
+// batched into the next one.
 type reporter struct {
-	to      Reporter
+	sink    Reporter
 	log     hclog.Logger
-	applied func([]*pending) // called after each batch that has succeeded
+	applied func([]*pendingReport) // called after each successful batch
 	wake    chan struct{}
 	ctx     context.Context
 	cancel  context.CancelFunc
 	done    chan struct{}
 
 	mu      sync.Mutex
-	queue   []*pending
+	queue   []*pendingReport
 	closing bool
 }
 
-func startReporter(to Reporter, log hclog.Logger, applied func([]*pending)) *reporter {
-	r := &reporter{to: to, log: log, applied: applied, wake: make(chan struct{}, 1), done: make(chan struct{})}
+func startReporter(sink Reporter, log hclog.Logger, applied func([]*pendingReport)) *reporter {
+	r := &reporter{sink: sink, log: log, applied: applied, wake: make(chan struct{}, 1), done: make(chan struct{})}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	go r.run()
 	return r
 }
 
-func (r *reporter) add(p *pending) {
+func (r *reporter) add(p *pendingReport) {
 	r.mu.Lock()
 	r.queue = append(r.queue, p)
 	r.mu.Unlock()
 	await.Signal(r.wake)
 }
 
-// stop passes on the remaining reports, and gives up after a time.
-func (r *reporter) stop(within time.Duration) {
+// stop flushes the remaining reports and stops the reporter. It gives up after timeout.
+func (r *reporter) stop(timeout time.Duration) {
 	r.mu.Lock()
 	r.closing = true
 	r.mu.Unlock()
 	await.Signal(r.wake)
-	timer := time.AfterFunc(within, r.cancel)
+	timer := time.AfterFunc(timeout, r.cancel)
 	<-r.done
 	timer.Stop()
 	r.cancel()
@@ -81,70 +82,74 @@ func (r *reporter) stop(within time.Duration) {
 	}
 }
 
-// run sends batches until the reporter stops. After a failure it waits, and sends a smaller batch.
+// run sends batches until the reporter is stopped. After a failure, it backs
+// off and retries with a smaller batch.
 func (r *reporter) run() {
 	defer close(r.done)
 
-	limit, wait := outcomesMax, reportWaitMin
+	limit, backoff := maxOutcomes, minReportBackoff
 	for {
 		batch, closing := r.takeBatch(limit)
 		if len(batch) == 0 {
 			if closing {
 				return
 			}
-			<-r.wake // stop signals it, too
+			<-r.wake // also signaled by stop
 			continue
 		}
 
 		err := r.report(batch)
 		if err == nil {
 			r.applied(batch)
-			limit, wait = min(2*limit, outcomesMax), reportWaitMin
+			limit, backoff = min(2*limit, maxOutcomes), minReportBackoff
 			continue
 		}
 
-		r.log.Warn("cannot report delivery results, will retry", "reports", len(batch), "in", wait, "error", err)
+		r.log.Warn("cannot report delivery results, will retry", "reports", len(batch), "in", backoff, "error", err)
 		limit = r.putBack(batch)
-		if !await.Sleep(r.ctx, wait) {
+		if !await.Sleep(r.ctx, backoff) {
 			return
 		}
-		wait = min(2*wait, reportWaitMax)
+		backoff = min(2*backoff, maxReportBackoff)
 	}
 }
 
-// takeBatch removes the first reports from the queue: at most limit outcomes, and about mail.RecipientsPerEntry
-// recipients in the rows of their messages, but at least one report. The reports about one message follow each other, so
-// that its row is written once.
-func (r *reporter) takeBatch(limit int) (batch []*pending, closing bool) {
+// takeBatch removes a batch of reports from the front of the queue. A batch has
+// at most limit outcomes, and takes no more messages once it covers
+// mail.RecipientsPerEntry recipients. The first report is always taken. Reports
+// for the same message are grouped together so that the message's row is only
+// written once.
+func (r *reporter) takeBatch(limit int) (batch []*pendingReport, closing bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
 	n, outcomes, recipients := 0, 0, 0
-	positions := map[mail.ID]int{} // of the first report about each message
+	positions := map[mail.ID]int{} // queue position of each message's first report
 	for ; n < len(r.queue); n++ {
 		p := r.queue[n]
 		outcomes += p.outcomes()
-		_, isKnown := positions[p.report.ID]
-		needsRoom := !isKnown && recipients >= mail.RecipientsPerEntry
-		if n > 0 && outcomes > limit || needsRoom {
+		_, seen := positions[p.report.ID]
+		full := !seen && recipients >= mail.RecipientsPerEntry
+		if n > 0 && outcomes > limit || full {
 			break
 		}
-		if !isKnown {
+		if !seen {
 			positions[p.report.ID] = n
-			recipients += p.flight.job.RowSize
+			recipients += p.flight.job.TotalRecipients
 		}
 	}
 
 	batch = r.queue[:n:n]
 	r.queue = r.queue[n:]
-	slices.SortStableFunc(batch, func(a, b *pending) int { return positions[a.report.ID] - positions[b.report.ID] })
+	slices.SortStableFunc(batch, func(a, b *pendingReport) int { return positions[a.report.ID] - positions[b.report.ID] })
 	return batch, r.closing
 }
 
-// putBack returns a batch that failed to the queue. It returns half its size as the limit for
-// the next batch, because a single report may be the cause. If that report finally fails
-// alone, it goes to the end of the queue, so that it does not block the other reports.
-func (r *reporter) putBack(batch []*pending) int {
+// putBack requeues a failed batch and returns the limit for the next one. The
+// limit is half the batch's size, which isolates a single bad report by
+// bisection. A report that fails on its own goes to the back of the queue so
+// that it doesn't block the others.
+func (r *reporter) putBack(batch []*pendingReport) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if len(batch) == 1 {
@@ -159,10 +164,10 @@ func (r *reporter) putBack(batch []*pending) int {
 	return max(1, outcomes/2)
 }
 
-func (r *reporter) report(batch []*pending) error {
+func (r *reporter) report(batch []*pendingReport) error {
 	reports := make([]mail.AttemptResult, len(batch))
 	for i, p := range batch {
 		reports[i] = p.report
 	}
-	return r.to.Report(r.ctx, reports)
+	return r.sink.Report(r.ctx, reports)
 }

@@ -7,67 +7,77 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file computes how long a deferred recipient waits for the next attempt. Short waits
-// bring mail soon after an outage, and longer ones spare a server that keeps failing.
+// This file computes retry delays for deferred recipients. Delays start short,
+// so that mail arrives soon after a brief outage, and grow to avoid hammering a
+// server that keeps failing.
 
-// schedule has the waits after the first failed attempt, the second, and so on. The last one
-// is repeated. It is the default for jobs, and applies to probes of a destination that is
-// down. It begins with short waits, because mailbox servers usually fail only for a restart.
+// schedule lists the delays after the first failed attempt, the second, and so
+// on. The last one repeats. It's the default for Job.RetrySchedule, and is also
+// used for probing a destination that's down. The first delays are short
+// because most mailbox server outages are just restarts.
 var schedule = [...]time.Duration{5 * time.Second, 15 * time.Second, time.Minute, 5 * time.Minute, 15 * time.Minute}
 
-// retryWait returns how long to wait after the given number of attempts. waits is like
-// schedule, which is used if it is empty.
+// retryDelay returns how long to wait after the given number of attempts, based
+// on delays, or on schedule if delays is empty.
 //
-// A message waits no longer than it is old, so that a few quick failures do not delay a new
-// one for long. The id changes the wait by up to a fifth, so that messages that failed
-// together are not all tried again at the same time. All members compute the same wait.
-func retryWait(waits []time.Duration, attempts int, age time.Duration, id mail.ID) time.Duration {
-	if len(waits) == 0 {
-		waits = schedule[:]
+// The delay is capped at the message's age or the first delay in the list,
+// whichever is longer, so that a few quick failures don't hold up a new message
+// for long. It's then jittered by up to 20%, so that messages that failed
+// together aren't retried together. The jitter is derived from id, so all
+// members compute the same delay.
+func retryDelay(delays []time.Duration, attempts int, age time.Duration, id mail.ID) time.Duration {
+	if len(delays) == 0 {
+		delays = schedule[:]
 	}
-	wait := waits[min(max(attempts, 1), len(waits))-1]
-	wait = min(wait, max(age, waits[0]))
-	return spreadWait(wait, id[:], attempts)
+	delay := delays[min(max(attempts, 1), len(delays))-1]
+	delay = min(delay, max(age, delays[0]))
+	return jitter(delay, id[:], attempts)
 }
 
-// domainWaitMin is the shortest wait for a domain that is found by MX records. The shorter waits of a schedule are meant for
-// the site's own servers. A provider that limits the rate would count such attempts against the site.
-const domainWaitMin = time.Minute
+// minMXRetryDelay is the shortest retry delay for a domain that's reached
+// through MX records. A schedule's shorter delays are meant for the site's own
+// servers. A provider that enforces rate limits would count such rapid retries
+// against us.
+const minMXRetryDelay = time.Minute
 
-// domainWait is like retryWait for a domain that is found by MX records. It skips the waits below domainWaitMin.
-func domainWait(waits []time.Duration, attempts int, id mail.ID) time.Duration {
-	if len(waits) == 0 {
-		waits = schedule[:]
+// mxRetryDelay is like retryDelay, but for domains reached through MX records.
+// It skips delays shorter than minMXRetryDelay and doesn't depend on the
+// message's age.
+func mxRetryDelay(delays []time.Duration, attempts int, id mail.ID) time.Duration {
+	if len(delays) == 0 {
+		delays = schedule[:]
 	}
-	wait, left := domainWaitMin, attempts
-	for _, w := range waits {
-		if w >= domainWaitMin && left > 0 {
-			wait = w
+	delay, left := minMXRetryDelay, attempts
+	for _, w := range delays {
+		if w >= minMXRetryDelay && left > 0 {
+			delay = w
 			left--
 		}
 	}
-	return spreadWait(wait, id[:], attempts)
+	return jitter(delay, id[:], attempts)
 }
 
-// quickUncertainAttempts is how many attempts a mailbox server gets before uncertainWait applies.
-// A reply that is lost earlier probably means a restart of the server, and its users want their mail.
+// quickUncertainAttempts is the number of attempts a mailbox server gets before
+// uncertainRetryDelay applies. Until then, a lost reply probably means that the
+// server restarted, and its users are waiting for their mail.
 const quickUncertainAttempts = 3
 
-// uncertainWait returns how long to wait at least if the server may have accepted a message of
-// this age. Each further attempt may give the recipient a duplicate. So the waits begin with 5
-// minutes, and double up to 4 hours.
-func uncertainWait(age time.Duration) time.Duration {
+// uncertainRetryDelay returns the minimum retry delay for a message that the
+// server may already have accepted. Every retry risks a duplicate, so the delay
+// equals the message's age, which makes it double each time, from 5 minutes up
+// to 4 hours.
+func uncertainRetryDelay(age time.Duration) time.Duration {
 	return min(max(age, 5*time.Minute), 4*time.Hour)
 }
 
-// spreadWait makes d up to a fifth longer or shorter. It uses a hash of seed and n instead of
-// a random number, so that the result is the same on all members.
-func spreadWait(d time.Duration, seed []byte, n int) time.Duration {
+// jitter returns d adjusted by up to ±20%. The adjustment is a hash of seed and
+// n rather than a random number, so that all members get the same result.
+func jitter(d time.Duration, seed []byte, n int) time.Duration {
 	h := fnv.New64a()
 	h.Write(seed)
 	h.Write([]byte{byte(n), byte(n >> 8), byte(n >> 16)})
 	const steps = 4096
-	const mixBits = 0x9e3779b97f4a7c15                   // the multiplier of Fibonacci hashing
-	at := int64((h.Sum64()*mixBits)>>32) % (2*steps + 1) // 0 … 2*steps
+	const mixBits = 0x9e3779b97f4a7c15                   // Fibonacci hashing multiplier
+	at := int64((h.Sum64()*mixBits)>>32) % (2*steps + 1) // in [0, 2*steps]
 	return d + d/5*time.Duration(at-steps)/steps
 }

@@ -16,7 +16,7 @@ func wantAbout(t *testing.T, got, want time.Duration) {
 	}
 }
 
-func TestRetryWait(t *testing.T) {
+func TestRetryDelay(t *testing.T) {
 	id := mail.NewID(1e12, 5, 0)
 	for _, c := range []struct {
 		attempts int
@@ -27,19 +27,20 @@ func TestRetryWait(t *testing.T) {
 		{4, time.Hour, 5 * time.Minute}, {5, time.Hour, 15 * time.Minute}, {1000, 47 * time.Hour, 15 * time.Minute},
 		{2, 8 * time.Second, 8 * time.Second}, {9, time.Minute, time.Minute}, // not longer than the message is old
 	} {
-		wantAbout(t, retryWait(nil, c.attempts, c.age, id), c.want)
+		wantAbout(t, retryDelay(nil, c.attempts, c.age, id), c.want)
 	}
 }
 
-func TestConfiguredRetryWaits(t *testing.T) {
+func TestConfiguredRetryDelays(t *testing.T) {
 	waits := []time.Duration{time.Hour, 2 * time.Minute}
 	for attempts, want := range []time.Duration{time.Hour, time.Hour, 2 * time.Minute, 2 * time.Minute} {
-		wantAbout(t, retryWait(waits, attempts, 0, mail.NewID(1e12, 5, 0)), want)
+		wantAbout(t, retryDelay(waits, attempts, 0, mail.NewID(1e12, 5, 0)), want)
 	}
 }
 
-// Each attempt may give the recipient a duplicate.
-func TestWaitAfterUncertainAttempt(t *testing.T) {
+// Retries are slower after an uncertain attempt, because each one may deliver a
+// duplicate.
+func TestDelayAfterUncertainAttempt(t *testing.T) {
 	const accepted = mail.Time(1e12)
 	for _, c := range []struct {
 		database string
@@ -56,10 +57,10 @@ func TestWaitAfterUncertainAttempt(t *testing.T) {
 	}
 }
 
-func TestRetriesOfMessagesAreSpread(t *testing.T) {
+func TestRetriesAreJittered(t *testing.T) {
 	shortest, longest := time.Hour, time.Duration(0)
 	for n := range 1000 {
-		d := retryWait(nil, 3, time.Hour, mail.NewID(1e12, uint64(n), 0))
+		d := retryDelay(nil, 3, time.Hour, mail.NewID(1e12, uint64(n), 0))
 		shortest, longest = min(shortest, d), max(longest, d)
 	}
 	if shortest > 50*time.Second || longest < 70*time.Second {
@@ -67,16 +68,16 @@ func TestRetriesOfMessagesAreSpread(t *testing.T) {
 	}
 }
 
-func TestDomainsSkipShortWaits(t *testing.T) {
+func TestMXRetriesSkipShortDelays(t *testing.T) {
 	id := mail.NewID(1e12, 5, 0)
 	for attempts, want := range []time.Duration{time.Minute, 5 * time.Minute, 15 * time.Minute, 15 * time.Minute} {
-		wantAbout(t, domainWait(nil, attempts+1, id), want)
+		wantAbout(t, mxRetryDelay(nil, attempts+1, id), want)
 	}
-	wantAbout(t, domainWait([]time.Duration{time.Second}, 3, id), time.Minute)
-	wantAbout(t, domainWait([]time.Duration{time.Second, time.Hour}, 1, id), time.Hour)
+	wantAbout(t, mxRetryDelay([]time.Duration{time.Second}, 3, id), time.Minute)
+	wantAbout(t, mxRetryDelay([]time.Duration{time.Second, time.Hour}, 1, id), time.Hour)
 }
 
-// toAddress makes a job one for another mail system.
+// toAddress routes a job to another mail system at addr.
 func toAddress(addr string) func(*Job) {
 	return func(j *Job) { j.Destination = Destination{Key: j.Destination.Key, Addr: addr} }
 }
@@ -95,7 +96,7 @@ func TestOnlyOwnServersAreTriedEveryMinute(t *testing.T) {
 		w.add("dead", 1, toAddress("mx:dead.example"))
 		w.add("throttles", 1, toAddress("mx:big.example"))
 		w.start(t)
-		rest(27 * time.Minute)
+		advance(27 * time.Minute)
 		for key, want := range map[string][2]int{"mailbox": {24, 36}, "smart host": {24, 36}, "dead": {4, 4}, "throttles": {4, 4}} {
 			if n := w.tried(key); n < want[0] || n > want[1] {
 				t.Errorf("%s: %d attempts, want %d to %d", key, n, want[0], want[1])

@@ -12,29 +12,31 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A mailbox server can pass every connection check and still store no mail, for example when
-// its disk is full. Only deliveries show that. This file collects such signs for each copy,
-// which is one of the servers that have a mailbox database, and sends test messages. The
-// health check of the copies uses both to decide whether a database must fail over.
+// A mailbox server can pass every connection check and still be unable to store
+// mail, for example because its disk is full. Only real deliveries reveal this.
+// This file collects such evidence ("signs") for each database copy, and sends
+// test messages. The health check uses both to decide whether a database should
+// fail over.
 
 const (
-	hangTime      = 10 * time.Second // a delivery to a mailbox server that takes longer counts as a refusal
-	refusalsMax   = 3                // mailboxes that are remembered for each copy
-	refusalMemory = 30 * time.Minute // longer than the longest wait between two attempts
+	hangThreshold   = 10 * time.Second // a mailbox delivery that takes longer counts as a failure
+	maxFailureSigns = 3                // mailboxes tracked per copy, in addition to the last success
+	signTTL         = 30 * time.Minute // longer than the longest retry interval
 )
 
 // CopyID identifies a copy of a mailbox database.
 type CopyID struct{ Database, Addr string }
 
-// Signs returns the evidence of whether each copy stores mail: its last stored delivery, its
-// latest refusals since then, and a delivery that hangs.
-func (d *Deliverer) Signs() map[CopyID][]mail.StorageSign {
+// StorageSigns returns recent evidence of whether each copy can store mail: its
+// last successful delivery, the latest failures since then, and any deliveries
+// that are currently hanging.
+func (d *Deliverer) StorageSigns() map[CopyID][]mail.StorageSign {
 	now := d.Now()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	all := map[CopyID][]mail.StorageSign{}
 	for id, signs := range d.signs {
-		d.signs[id] = slices.DeleteFunc(signs, func(s mail.StorageSign) bool { return now.Sub(s.At) > refusalMemory })
+		d.signs[id] = slices.DeleteFunc(signs, func(s mail.StorageSign) bool { return now.Sub(s.At) > signTTL })
 		all[id] = slices.Clone(d.signs[id])
 	}
 	for _, f := range d.flights {
@@ -43,76 +45,83 @@ func (d *Deliverer) Signs() map[CopyID][]mail.StorageSign {
 			continue
 		}
 		id := CopyID{Database: to.Database, Addr: to.Addr}
-		refusal := mail.StorageSign{At: f.since, Mailbox: f.job.Recipients[0].Address, Text: "no reply to a delivery attempt"}
-		all[id] = addSign(all[id], refusal)
+		failure := mail.StorageSign{At: f.started, Mailbox: f.job.Recipients[0].Address, Text: "no reply to a delivery attempt"}
+		all[id] = addSign(all[id], failure)
 	}
 	return all
 }
 
-// isHanging reports whether a delivery waits for its server for too long. The caller holds Deliverer.mu.
+// isHanging reports whether f has been waiting on its server for longer than
+// hangThreshold. Deliverer.mu must be held.
 func (f *flight) isHanging() bool {
-	if f.answered || len(f.job.Recipients) == 0 {
+	if f.returned || len(f.job.Recipients) == 0 {
 		return false
 	}
-	// Before a repeated delivery, the mailbox may be searched by IMAP. A delay there says nothing about storing mail.
-	mayWaitForIMAP := f.job.Destination.IMAP != "" && f.job.Recipients[0].Repeated && !f.final
-	return !mayWaitForIMAP && time.Since(f.begun) > hangTime
+	// A repeated delivery may start with an IMAP search for duplicates. A delay
+	// there says nothing about whether the server can store mail.
+	mayWaitForIMAP := f.job.Destination.IMAP != "" && f.job.Recipients[0].Repeated && !f.inFinalStep
+	return !mayWaitForIMAP && time.Since(f.startedLocal) > hangThreshold
 }
 
-// recordSigns remembers what the answers of a mailbox server tell about its storage. The caller holds mu.
-func (d *Deliverer) recordSigns(j *Job, answers []RecipientResult, now mail.Time) {
+// recordSigns records what a delivery's results show about a mailbox server's
+// ability to store mail. d.mu must be held.
+func (d *Deliverer) recordSigns(j *Job, results []RecipientResult, now mail.Time) {
 	id := CopyID{Database: j.Destination.Database, Addr: j.Destination.Addr}
-	for i, a := range answers {
+	for i, res := range results {
 		switch {
-		case a.Reply.Code/100 == 2 && !a.Duplicate: // a duplicate proves nothing, because nothing was written
+		case res.Reply.Code/100 == 2 && !res.Duplicate: // a duplicate writes nothing, so it proves nothing
 			d.signs[id] = []mail.StorageSign{{At: now, Stored: true}}
-		case a.Down && a.Remote == "": // no connection could be opened
-			delete(d.signs, id) // the server was stopped, so earlier refusals say nothing about its next start
-		case a.BlamesServer():
-			reply := shortenReply(a.Reply)
-			refusal := mail.StorageSign{
+		case res.Down && res.Remote == "": // couldn't connect
+			delete(d.signs, id) // the server is stopped, and old failures won't apply after a restart
+		case res.BlamesServer():
+			reply := shortenReply(res.Reply)
+			failure := mail.StorageSign{
 				At:        now,
 				Mailbox:   j.Recipients[i].Address,
 				Permanent: reply.Permanent(),
 				Text:      reply.String(),
 			}
-			d.signs[id] = addSign(d.signs[id], refusal)
+			d.signs[id] = addSign(d.signs[id], failure)
 		}
 	}
 }
 
-// addSign adds a refusal. It replaces an earlier one for the same mailbox, or the oldest one if there are too many.
-func addSign(signs []mail.StorageSign, refusal mail.StorageSign) []mail.StorageSign {
-	signs = slices.DeleteFunc(signs, func(s mail.StorageSign) bool { return s.Mailbox == refusal.Mailbox })
-	if len(signs) > refusalsMax {
+// addSign appends a failure to signs. It replaces any earlier failure for the
+// same mailbox, and drops the oldest failure if there are too many.
+func addSign(signs []mail.StorageSign, failure mail.StorageSign) []mail.StorageSign {
+	signs = slices.DeleteFunc(signs, func(s mail.StorageSign) bool { return s.Mailbox == failure.Mailbox })
+	if len(signs) > maxFailureSigns {
 		oldest := slices.IndexFunc(signs, func(s mail.StorageSign) bool { return !s.Stored })
 		signs = slices.Delete(signs, oldest, oldest+1)
 	}
-	return append(signs, refusal)
+	return append(signs, failure)
 }
 
-// BlamesServer reports whether a server has greeted us and then failed to store a message, for a
-// reason that may concern all its mailboxes.
-func (a RecipientResult) BlamesServer() bool {
-	causedHere := a.Fault || a.Unreadable || a.Postponed
-	if a.Reply.Code < 400 || a.Remote == "" || causedHere {
+// BlamesServer reports whether the server greeted us but then failed to store
+// the message, for a reason that could affect all of its mailboxes.
+func (res RecipientResult) BlamesServer() bool {
+	localError := res.InternalError || res.Unreadable || res.Postponed
+	if res.Reply.Code < 400 || res.Remote == "" || localError {
 		return false
 	}
-	// The codes are those of RFC 3463. Dovecot reports its internal errors as 4.2.0.
-	_, status, _ := strings.Cut(a.Reply.Enhanced, ".")
-	aboutAddress := strings.HasPrefix(status, "1.") || status == "" && a.Reply.Code >= 550 && a.Reply.Code <= 553
-	aboutMailbox := strings.HasPrefix(status, "2.") && status != "2.0"
-	aboutMessage := strings.HasPrefix(status, "6.") || status == "3.4"
-	return !aboutAddress && !aboutMailbox && !aboutMessage
+	// See RFC 3463 for the status codes. X.2.0 isn't treated as specific to a
+	// mailbox, because Dovecot reports its internal errors as 4.2.0.
+	_, status, _ := strings.Cut(res.Reply.Enhanced, ".")
+	addressError := strings.HasPrefix(status, "1.") || status == "" && res.Reply.Code >= 550 && res.Reply.Code <= 553
+	mailboxError := strings.HasPrefix(status, "2.") && status != "2.0"
+	messageError := strings.HasPrefix(status, "6.") || status == "3.4"
+	return !addressError && !mailboxError && !messageError
 }
 
-// testMessage has a new Message-ID each time, because some servers accept a duplicate without storing it.
+// testMessage is the format string for test messages. Each gets a new
+// Message-ID, because some servers accept duplicates without storing them.
 const testMessage = "From: mailraft <postmaster@%[1]s>\r\nTo: <%[2]s>\r\nDate: %[3]s\r\nMessage-ID: <%[4]s@%[1]s>\r\n" +
 	"Subject: mailraft test message\r\nAuto-Submitted: auto-generated\r\n\r\n" +
 	"This message checks that the server can store mail. You can safely delete it.\r\n"
 
-// SendTest delivers a small message to a mailbox of a copy. The message is not queued and has no
-// sender, so it is never repeated or returned.
+// SendTest delivers a small test message to a mailbox on the given copy and
+// returns the result, or a 451 reply if ctx is done first. The message bypasses
+// the queue and has a null sender, so it's never retried or bounced.
 func (d *Deliverer) SendTest(ctx context.Context, to CopyID, mailbox string) RecipientResult {
 	now := d.Now()
 	text := fmt.Sprintf(testMessage, d.Host, mailbox, now.HeaderDate(), rand.Text())
@@ -133,11 +142,11 @@ func (d *Deliverer) SendTest(ctx context.Context, to CopyID, mailbox string) Rec
 	}
 
 	scheme, _, _ := strings.Cut(to.Addr, ":")
-	answers := make(chan RecipientResult, 1)
-	go func() { answers <- d.Transports[scheme].Deliver(ctx, a)[0] }() // a file system that hangs ignores ctx
+	results := make(chan RecipientResult, 1)
+	go func() { results <- d.Transports[scheme].Deliver(ctx, a)[0] }() // a hung file system ignores ctx
 	select {
-	case answer := <-answers:
-		return answer
+	case res := <-results:
+		return res
 	case <-ctx.Done():
 		return RecipientResult{Reply: *mail.Replyf(451, "4.4.2", "timed out waiting for a reply"), Remote: to.Addr}
 	}

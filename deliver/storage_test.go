@@ -11,7 +11,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-func TestRefusalsThatBlameTheServer(t *testing.T) {
+func TestRejectionsThatBlameTheServer(t *testing.T) {
 	for text, want := range map[string]bool{
 		"451 4.2.0": true, "451 4.3.0": true, "452 4.3.1": true, "451 4.4.2": true, "452": true, "554 5.3.0": true, "550 5.7.1": true, "554": true,
 		"250 2.0.0": false, "550 5.1.1": false, "450 4.1.1": false, "550": false, "552": false, // an address or a mailbox
@@ -28,14 +28,14 @@ func TestRefusalsThatBlameTheServer(t *testing.T) {
 	}
 }
 
-func TestSignsAreTheRefusalsSinceTheLastStoredMessage(t *testing.T) {
+func TestStorageSignsListRejectionsSinceLastStoredMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		d := w.start(t)
 		expect := func(want string) {
 			t.Helper()
 			var got []string
-			for _, s := range d.Signs()[CopyID{"DB1", "lmtp://DB1"}] {
+			for _, s := range d.StorageSigns()[CopyID{"DB1", "lmtp://DB1"}] {
 				got = append(got, fmt.Sprintf("%t:%s", s.Stored, strings.TrimSuffix(s.Mailbox, "@example.test")))
 			}
 			if strings.Join(got, " ") != want {
@@ -53,8 +53,8 @@ func TestSignsAreTheRefusalsSinceTheLastStoredMessage(t *testing.T) {
 					return answers
 				}
 			})
-			w.add("DB1", recipients, func(j *Job) { j.Retry = []time.Duration{time.Hour} })
-			rest(time.Second)
+			w.add("DB1", recipients, func(j *Job) { j.RetrySchedule = []time.Duration{time.Hour} })
+			advance(time.Second)
 		}
 		answer := func(code int, enhanced string) RecipientResult {
 			return RecipientResult{Reply: mail.Reply{Code: code, Enhanced: enhanced}, Remote: "mbx1"}
@@ -78,9 +78,9 @@ func TestSignsAreTheRefusalsSinceTheLastStoredMessage(t *testing.T) {
 
 		deliver(1, answer(250, "2.0.0"), time.Minute)
 		expect("true:")
-		rest(hangTime)
+		advance(hangThreshold)
 		expect("true: false:r0")
-		rest(time.Minute)
+		advance(time.Minute)
 		expect("true:")
 	})
 }

@@ -9,66 +9,75 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Transport hands messages over to a kind of destination, such as LMTP servers or Maildirs. It
-// keeps protocols out of this package: a transport only tells what has happened, and the
-// Deliverer decides about retries and notices. Deliver returns one answer for each recipient,
-// in their order, and returns soon after ctx has ended.
+// Transport delivers messages to one kind of destination, such as LMTP servers
+// or Maildirs. A transport only reports what happened. The Deliverer decides
+// whether to retry or bounce.
+//
+// Deliver must return one result for each of a.Recipients, in the same order,
+// and must return promptly once ctx is done. It's called concurrently.
 type Transport interface {
 	Deliver(ctx context.Context, a *Attempt) []RecipientResult
 }
 
-// Attempt is a job that is being delivered by a Transport.
+// Attempt is a job as passed to a Transport.
 type Attempt struct {
 	Job
-	// Open returns the content from its beginning, with the corrections of its header.
-	// Overlay.Size returns its length.
+	// Open returns a new reader for the content, with the header overlay
+	// applied. Use Overlay.Size to compute its length.
 	Open func() (io.ReadSeekCloser, error)
-	// Final checks that this member may still deliver the message. It must be called
-	// immediately before the step that cannot be undone: the final dot, or the link into new/
-	// of a Maildir. If it returns an error, the step must not be taken, and the recipients get
-	// no answer.
+	// Final checks that this member is still allowed to deliver the message.
+	// The transport must call it immediately before the irreversible step:
+	// sending the final dot, or linking the file into a Maildir's new/
+	// directory. If it returns an error, the transport must skip that step and
+	// return an empty RecipientResult ("not attempted") for each affected
+	// recipient.
 	Final func() error
-	// Last means that the message expires if this attempt fails. So the destination must be
-	// contacted, even if it is known to be down.
+	// Last is set if the message will expire should this attempt fail. The
+	// transport must then contact the destination even if it's known to be
+	// down.
 	Last bool
-	// IsTest means that this is a test message, whose answer must be passed on as the server gave it.
+	// IsTest is set for test messages, whose replies must be passed on unchanged.
 	IsTest bool
 }
 
-// RecipientResult is the result of an attempt for one recipient, also called an answer. Reply decides whether
-// the recipient is delivered, deferred or failed. The other fields add what a reply code cannot tell.
+// RecipientResult is the result of an attempt for one recipient. Reply
+// determines whether the recipient is delivered, deferred or failed. The other
+// fields carry information that a reply code can't.
 type RecipientResult struct {
-	Reply          mail.Reply // zero: the recipient was not tried
-	Remote         string     // that has replied: a server with its address, or a Maildir
-	TLS            string     // protection of the connection, see mail.Outcome
+	Reply          mail.Reply // zero if the recipient wasn't attempted
+	Remote         string     // the server (with its address) or Maildir that replied
+	TLS            string     // description of the connection's security; see mail.Outcome
 	Encrypted      bool       // the connection used TLS
 	Duplicate      bool       // delivered, but the mailbox already had the message
-	Missing        bool       // delivered, and the mailbox was searched for the message before, without finding it
-	NotifiesSender bool       // delivered, and the server notifies the sender of the success
-	Uncertain      bool       // the whole message was sent, but no clear reply came, so it may have been delivered
-	Fault          bool       // neither the server nor the network is the cause: handling the message failed here
-	Postponed      bool       // we have deferred the recipient without sending the message, so the server has refused nothing
-	Unreadable     bool       // the content could not be read, so the message must not expire
-	Doubt          mail.Doubt // the server has refused the recipient, but is not believed; unrelated to Uncertain
+	Missing        bool       // delivered after a search of the mailbox didn't find the message
+	NotifiesSender bool       // delivered, and the server will send the success DSN
+	Uncertain      bool       // the whole message was sent without a clear reply; may be delivered
+	InternalError  bool       // the failure was ours, not the server's or the network's
+	Postponed      bool       // deferred by us without sending it, so the server isn't at fault
+	Unreadable     bool       // the content couldn't be read, so the message must not expire
+	Doubt          mail.Doubt // why the server's rejection isn't trusted; unrelated to Uncertain
 
-	Down bool // the connection, the greeting or the login has failed, or a mailbox server cannot take any mail
-	// Busy with Down means that the server refuses further connections for now. Without Down
-	// it was not contacted, because it already has as many connections as it may have.
+	Down bool // connection, greeting or login failed, or a mailbox server can't take any mail
+	// Busy is set if a connection limit was hit. With Down, the server turned
+	// away an additional connection. Without Down, it wasn't contacted because
+	// we already have as many connections to it as allowed.
 	Busy bool
 }
 
-// DuplicateText is the end of the reply by which package mailbox reports a duplicate, because
-// LMTP has no code for it.
+// DuplicateText is the suffix of the reply that package mailbox sends for a
+// duplicate. LMTP has no status code for this.
 const DuplicateText = "the mailbox already has this message"
 
-// Prober is a Transport that can check whether a destination would accept mail now. It sends
-// none, and returns soon after ctx has ended.
+// Prober is implemented by transports that can check whether a destination is
+// ready to accept mail, without sending any. Probe must return promptly once
+// ctx is done.
 type Prober interface {
 	Probe(ctx context.Context, addr string) error
 }
 
-// Probe checks an address with the transport for its scheme. It returns nil if mail could be
-// delivered there now.
+// Probe checks addr using the transport for its scheme, and returns nil if mail
+// could be delivered there now. It returns an error if that transport isn't a
+// Prober.
 func Probe(ctx context.Context, transports map[string]Transport, addr string) error {
 	scheme, _, _ := strings.Cut(addr, ":")
 	p, ok := transports[scheme].(Prober)

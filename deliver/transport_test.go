@@ -37,7 +37,7 @@ func TestStampSaysWhetherTheMailboxMayHaveTheMessage(t *testing.T) {
 	}{
 		"first delivery":    {Job{ID: id, Destination: mailbox}, mail.Stamp{ID: id, Activation: 3}},
 		"resubmission":      {Job{ID: id, Origin: origin, Destination: mailbox, Recipients: repeated}, mail.Stamp{ID: origin, Activation: 3, Repeated: true}},
-		"again":             {Job{ID: id, Origin: origin, Destination: mailbox, Recipients: repeated, Again: true}, mail.Stamp{ID: origin, Activation: 3}},
+		"again":             {Job{ID: id, Origin: origin, Destination: mailbox, Recipients: repeated, AllowDuplicates: true}, mail.Stamp{ID: origin, Activation: 3}},
 		"other mail system": {Job{ID: id, Recipients: repeated}, mail.Stamp{}},
 	} {
 		if got, _ := mail.ReadStamp(bytes.NewReader(c.job.AddedHeader())); got != c.want {
@@ -46,7 +46,7 @@ func TestStampSaysWhetherTheMailboxMayHaveTheMessage(t *testing.T) {
 	}
 }
 
-// Members parse this text from the LMTP replies of other releases.
+// The text can't change, because members parse it from other releases' LMTP replies.
 func TestDuplicateTextIsFrozen(t *testing.T) {
 	if DuplicateText != "the mailbox already has this message" {
 		t.Errorf("DuplicateText is part of the protocol and can't be reworded: %q", DuplicateText)

@@ -18,11 +18,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// world implements the interfaces that a Deliverer needs, with a queue in memory.
+// world implements a Deliverer's dependencies on top of an in-memory queue.
 type world struct {
-	grace   atomic.Int64    // the result of Config.Grace
-	asked   atomic.Int64    // calls of Limits.Room
-	resting map[string]bool // by destination key; only Due uses it
+	grace   atomic.Int64    // returned by Config.Grace
+	asked   atomic.Int64    // calls to Limits.Capacity
+	resting map[string]bool // by destination key; only used by Due
 
 	mu       sync.Mutex
 	keys     []string
@@ -30,21 +30,21 @@ type world struct {
 	next     map[*Job]mail.Time
 	changed  chan struct{}
 	reports  []mail.AttemptResult
-	calls    int // of Report
+	calls    int // calls to Report
 	attempts map[string]int
-	texts    []string // uploaded notices
+	texts    []string // uploaded DSNs
 	lease    bool
 	runs     atomic.Uint64
 	moved    map[Destination]bool // destinations that were replaced
-	deaf     bool                 // reports are accepted, but do not change the queue
-	slow     time.Duration        // duration of a query
+	deaf     bool                 // accept reports without applying them
+	slow     time.Duration        // how long a query takes
 	report   func([]mail.AttemptResult) error
 	upload   error
-	damaged  bool // the content
+	damaged  bool // the content is corrupt
 	absent   bool // no running member has the content
 	deliver  func(context.Context, *Attempt) []RecipientResult
 	seq      uint64
-	due      []Job // result of the last view, whose memory is used again
+	due      []Job // view's last result, reused as a buffer
 }
 
 func newWorld() *world {
@@ -65,8 +65,8 @@ func (w *world) config() Config {
 	}
 }
 
-// rest waits in virtual time, and until all goroutines are idle.
-func rest(d time.Duration) {
+// advance moves virtual time forward by d, then waits until all goroutines are idle.
+func advance(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
@@ -85,7 +85,7 @@ func (w *world) start(t *testing.T) *Deliverer {
 }
 
 func reply(a *Attempt, code int, enhanced string) []RecipientResult {
-	return sameAnswer(&a.Job, RecipientResult{Reply: mail.Reply{Code: code, Enhanced: enhanced, Text: "scripted"}})
+	return uniformResults(&a.Job, RecipientResult{Reply: mail.Reply{Code: code, Enhanced: enhanced, Text: "scripted"}})
 }
 
 func down(a *Attempt) []RecipientResult {
@@ -141,11 +141,11 @@ func (w *world) Due(now mail.Time, l Limits) (jobs []Job, next mail.Time, err er
 	for _, j := range view {
 		key := string(j.Destination.Key)
 		if _, ok := free[key]; !ok && !w.resting[key] {
-			free[key] = l.Room(j.Destination)
-			w.resting[key] = free[key] == Resting
+			free[key] = l.Capacity(j.Destination)
+			w.resting[key] = free[key] == Parked
 			w.asked.Add(1)
 		}
-		if free[key] > 0 && len(jobs) < l.Jobs && !l.Taken(j.ID, j.Destination) {
+		if free[key] > 0 && len(jobs) < l.Jobs && !l.Skip(j.ID, j.Destination) {
 			free[key]--
 			jobs = append(jobs, j)
 		}
@@ -153,8 +153,8 @@ func (w *world) Due(now mail.Time, l Limits) (jobs []Job, next mail.Time, err er
 	return jobs, next, nil
 }
 
-// view returns the due jobs, and the time of the next one. The result is valid until the next
-// call.
+// view returns the jobs that are due and the time when the next one will be.
+// The slice is only valid until the next call.
 func (w *world) view(now mail.Time) (due []Job, next mail.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -267,7 +267,7 @@ func (w *world) Open(mail.ContentID) (io.ReadSeekCloser, error) {
 		return nil, errors.New("open: no running member has it")
 	}
 	if w.damaged {
-		return nil, fmt.Errorf("open: %w", ErrDamaged)
+		return nil, fmt.Errorf("open: %w", ErrCorrupt)
 	}
 	return stored{bytes.NewReader([]byte("Subject: hello\r\nMessage-ID: <1@example.org>\r\n\r\nbody\r\n"))}, nil
 }
@@ -283,7 +283,7 @@ func (w *world) Upload(_ context.Context, r io.Reader) (mail.Content, []mail.Mem
 	return mail.Content{Size: int64(len(b))}, []mail.MemberID{7, 8}, nil
 }
 
-// results returns the number of reported outcomes with each result.
+// results counts the reported outcomes by result.
 func (w *world) results() map[mail.Result]int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -296,7 +296,7 @@ func (w *world) results() map[mail.Result]int {
 	return m
 }
 
-// activate changes the address of a queue, and increases its activation number.
+// activate changes a queue's address and increments its activation number.
 func (w *world) activate(key, addr string) {
 	w.set(func() {
 		for _, j := range w.rows[key] {

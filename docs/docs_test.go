@@ -1,4 +1,5 @@
-// Package docs_test compares the documents with the code, and writes their generated parts.
+// Package docs_test checks the documentation against the code, and writes its
+// generated sections.
 package docs_test
 
 import (
@@ -21,7 +22,8 @@ import (
 	"mailraft/member/config"
 )
 
-// TestMain changes to the root of the repository, because the documents name files from there.
+// TestMain changes to the repository root, because paths in the documentation
+// are relative to it.
 func TestMain(m *testing.M) {
 	if err := os.Chdir(".."); err != nil {
 		panic(err)
@@ -35,8 +37,8 @@ var (
 	listed      = regexp.MustCompile("(?m)^\\| `([^`]+)` \\|")
 )
 
-// docs/development/dependencies.md must give a reason for every module and tool that is used, and for no
-// others.
+// docs/development/dependencies.md must justify every module and tool that we
+// use, and list no others.
 func TestDependenciesAreListed(t *testing.T) {
 	text := read(t, "go.mod") + read(t, "lab/go.mod")
 	var modules []string
@@ -85,7 +87,7 @@ func TestDependenciesAreListed(t *testing.T) {
 	}
 }
 
-// docs/reference/parameters.md lists all parameters of package fsm/params.
+// docs/reference/parameters.md lists every parameter in package fsm/params.
 func TestParametersDocument(t *testing.T) {
 	var b strings.Builder
 	b.WriteString("\n| Parameter | Description | Default | Allowed values | Exchange equivalent |\n|---|---|---|---|---|\n")
@@ -99,8 +101,8 @@ func TestParametersDocument(t *testing.T) {
 	checkGenerated(t, "docs/reference/parameters.md", b.String())
 }
 
-// Every key of the configuration files must occur in a sample in the documents, and the samples
-// must not have unknown keys.
+// Every configuration key must appear in a sample in the documentation, and the
+// samples mustn't contain unknown keys.
 func TestKeysAreDocumented(t *testing.T) {
 	samples := regexp.MustCompile("(?s)\n```(?:toml)?\n(.*?)\n```")
 	for _, c := range []struct {
@@ -131,7 +133,8 @@ func TestKeysAreDocumented(t *testing.T) {
 	}
 }
 
-// The configuration file in packages must be valid when "boundary init" has set the empty values.
+// The packaged configuration file must be valid once "boundary init" has filled
+// in the blanks.
 func TestPackagedConfiguration(t *testing.T) {
 	d, err := config.LoadDraft("cmd/mailraft/packaging/mailraft.toml")
 	if err != nil {
@@ -155,7 +158,7 @@ func TestPackagedConfiguration(t *testing.T) {
 	}
 }
 
-// The values that docs/reference/configuration.md shows as defaults must be the defaults.
+// The defaults shown in docs/reference/configuration.md must match the code.
 func TestDefaultsAreDocumented(t *testing.T) {
 	text := read(t, "docs/reference/configuration.md")
 	defaults := config.Config{Name: "m1", Dir: "/var/lib/mailraft", Cluster: config.Cluster{Listen: "192.0.2.11:8025"}}
@@ -167,11 +170,11 @@ func TestDefaultsAreDocumented(t *testing.T) {
 		part    func(*config.Config) any
 	}{
 		{"General settings", func(c *config.Config) any {
-			c.Pressure.MemoryMax = "" // depends on the machine
+			c.Pressure.MaxMemory = "" // depends on the machine
 			return []any{c.LogLevel, c.LogJSON, c.Socket, c.HTTP, c.Disk, c.Log, c.Content,
 				c.Pressure.MemoryMedium, c.Pressure.MemoryHigh, c.Pressure.QueueMedium, c.Pressure.QueueHigh}
 		}},
-		{"SMTP limits", func(c *config.Config) any { return c.SMTP.Limits.Bounds() }},
+		{"SMTP limits", func(c *config.Config) any { return c.SMTP.Limits.Parsed() }},
 	} {
 		_, section, _ := strings.Cut(text, "\n## "+c.heading+"\n")
 		_, sample, _ := strings.Cut(section, "\n```")
@@ -190,7 +193,7 @@ func TestDefaultsAreDocumented(t *testing.T) {
 	}
 }
 
-// keysOf returns the TOML keys of a type, including those of nested types.
+// keysOf returns a type's TOML keys, including those of nested types.
 func keysOf(t reflect.Type) (keys []string) {
 	switch t.Kind() {
 	case reflect.Pointer, reflect.Slice, reflect.Map:
@@ -221,7 +224,7 @@ var (
 	punctuation = regexp.MustCompile(`[^\w -]`)
 )
 
-// Links between files of the repository must lead to an existing file, and to an existing heading in it.
+// Links within the repository must point to an existing file and heading.
 func TestLinks(t *testing.T) {
 	for _, p := range documents(t) {
 		for _, m := range link.FindAllStringSubmatch(fence.ReplaceAllString(read(t, p), ""), -1) {
@@ -241,7 +244,7 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-// anchorsOf returns the names by which links refer to the headings of a page.
+// anchorsOf returns the anchors for a page's headings.
 func anchorsOf(page string) (anchors []string) {
 	for _, m := range heading.FindAllStringSubmatch(fence.ReplaceAllString(page, ""), -1) {
 		words := punctuation.ReplaceAllString(strings.ToLower(m[1]), "")
@@ -250,7 +253,6 @@ func anchorsOf(page string) (anchors []string) {
 	return anchors
 }
 
-// A reader must find each page from the index.
 func TestIndexLinksToEveryPage(t *testing.T) {
 	index := read(t, "docs/README.md")
 	for _, p := range documents(t) {
@@ -263,7 +265,7 @@ func TestIndexLinksToEveryPage(t *testing.T) {
 
 var goPath = regexp.MustCompile("`((?:cmd|mailhost|member|smtpd|deliver|resubmit|admin|cluster|fsm|store|frontend|lab|internal)(?:/[a-z0-9]+)*)`")
 
-// Packages that the documents name must exist.
+// Packages mentioned in the documentation must exist.
 func TestNamedPackagesExist(t *testing.T) {
 	for _, p := range []string{"README.md", "CONTRIBUTING.md", "docs/development/life-of-a-message.md"} {
 		var named []string
@@ -279,10 +281,12 @@ func TestNamedPackagesExist(t *testing.T) {
 	}
 }
 
-// functionLink matches a link from docs/development/life-of-a-message.md to a function or a method.
+// functionLink matches a link from docs/development/life-of-a-message.md to a
+// function or method.
 var functionLink = regexp.MustCompile("\\[`(?:(\\w+)\\.)?(\\w+)`\\]\\(\\.\\./\\.\\./([^)]+\\.go)\\)")
 
-// The functions that docs/development/life-of-a-message.md names must be in the files to which it links.
+// Each function mentioned in docs/development/life-of-a-message.md must be in
+// the file that it links to.
 func TestNamedFunctionsExist(t *testing.T) {
 	links := functionLink.FindAllStringSubmatch(read(t, "docs/development/life-of-a-message.md"), -1)
 	if len(links) == 0 {
@@ -300,7 +304,7 @@ func TestNamedFunctionsExist(t *testing.T) {
 	}
 }
 
-// The samples must have CRLF line ends, independently of git's configuration.
+// The samples must have CRLF line endings, regardless of git's configuration.
 func TestSampleMail(t *testing.T) {
 	samples, err := filepath.Glob("testdata/mail/*.eml")
 	if err != nil || len(samples) < 12 {

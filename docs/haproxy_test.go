@@ -6,8 +6,10 @@ import (
 	"testing"
 )
 
-// haproxyEdits turn the template of "host connect" into lines that an administrator adds to Debian's haproxy.cfg, on a host
-// that runs neither a member nor Dovecot. All other lines, and so the rules for a failover, are those of the template.
+// haproxyEdits converts the "host connect" template into lines that an
+// administrator can add to Debian's haproxy.cfg, on a host that runs neither a
+// member nor Dovecot. Everything else, including the failover rules, comes
+// straight from the template.
 var haproxyEdits = []struct{ pattern, replacement string }{
 	// Debian's file has its own sections "global" and "defaults", so the timeouts move into ours.
 	{

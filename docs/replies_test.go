@@ -20,11 +20,12 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write the generated parts of documents")
 
-// endMark ends a generated part, unless that part is the end of its document.
+// endMark terminates a generated section, unless the section runs to the end of
+// the page.
 const endMark = "<!-- end -->\n"
 
-// checkGenerated compares the generated part of a document with text. With -rewrite, it
-// replaces that part.
+// checkGenerated compares a page's generated section with text or, with
+// -rewrite, replaces it.
 func checkGenerated(t *testing.T, path, text string) {
 	t.Helper()
 	command := "go test ./docs -run " + t.Name() + " -rewrite"
@@ -48,7 +49,7 @@ func checkGenerated(t *testing.T, path, text string) {
 	}
 }
 
-// stages contains the stages in the order of a dialogue.
+// stages lists the stages of an SMTP session in order.
 var stages = []reply.Stage{
 	reply.Connect, reply.Any, reply.Hello, reply.StartTLS, reply.Auth, reply.MailFrom,
 	reply.RcptTo, reply.Data, reply.Chunk, reply.Message, reply.Other,
@@ -105,8 +106,8 @@ func TestRepliesAreValid(t *testing.T) {
 // replyingPackages lists the packages and files that create replies for SMTP clients.
 var replyingPackages = []string{"smtpd", "frontend", "member/queue", "fsm/queue/accept.go", "internal/directory/verify.go"}
 
-// Replies to clients must be defined in internal/mail/reply. Otherwise docs/reference/smtp-replies.md would not list
-// them.
+// Replies to clients must be defined in internal/mail/reply, or
+// docs/reference/smtp-replies.md won't list them.
 func TestRepliesComeFromTheTable(t *testing.T) {
 	for _, f := range structure.ReadTree(t) {
 		if f.IsTest || !structure.IsWithin(f.Path, replyingPackages...) {
@@ -132,9 +133,10 @@ func TestRepliesComeFromTheTable(t *testing.T) {
 	}
 }
 
-// A test must produce every reply. It is expected by a dialogue in testdata/smtp, returned by
-// the state machine in testdata/fsm, or named in a test. Replies that a dialogue lets the
-// queue return do not count.
+// Every reply must be covered by a test, which means that a dialogue in
+// testdata/smtp expects it, the state machine returns it in testdata/fsm, or a
+// test refers to it by name. Replies that a dialogue scripts for the queue
+// don't count.
 func TestRepliesAreTested(t *testing.T) {
 	if testing.Short() {
 		t.Skip("reads the whole source")
@@ -188,7 +190,7 @@ func findTestedReplies(t *testing.T, tested map[*reply.Entry]bool) {
 	}
 }
 
-// findUnique returns the only entry that matches text, or nil if there are several or none.
+// findUnique returns the entry that matches text, or nil unless there's exactly one.
 func findUnique(text string) (one *reply.Entry) {
 	if e, ok := reply.Find(text); ok {
 		return e
@@ -207,10 +209,10 @@ func findUnique(text string) (one *reply.Entry) {
 	return one
 }
 
-// definition is what the source of internal/mail/reply says about a reply.
+// definition describes a reply's declaration in internal/mail/reply.
 type definition struct {
-	name string // of the variable
-	when string // condition, from the doc comment; empty if the comment has another form
+	name string // variable name
+	when string // condition from the doc comment, or empty if it's not in the expected form
 }
 
 var (
@@ -218,7 +220,8 @@ var (
 	conditionText  = regexp.MustCompile(`^(\w+) is sent (?:when|for) (.+)\.$`)
 )
 
-// readDefinitions returns the definitions of all replies by their text and enhanced code.
+// readDefinitions returns every reply's definition, keyed by its text and
+// enhanced code.
 func readDefinitions(t *testing.T) map[string]definition {
 	all := map[string]definition{}
 	for _, f := range structure.ReadTree(t) {
@@ -240,7 +243,7 @@ func readDefinitions(t *testing.T) map[string]definition {
 
 var libraryReply = regexp.MustCompile(`(?:writeResponse|protocolError)\((\d{3}), (?:EnhancedCode\{[\d, ]+\}|NoEnhancedCode), (?:fmt\.Sprintf\()?"([^"]+)"`)
 
-// unreachableReplies lists the replies of the SMTP library that clients never get, with the reason.
+// unreachableReplies lists the SMTP library's replies that clients never see, and why.
 var unreachableReplies = map[string]string{
 	"Error: bad syntax":                        "smtpd/wire answers empty lines and unknown commands",
 	"Bad command":                              "smtpd/wire answers empty lines and unknown commands",
@@ -292,7 +295,8 @@ var unreachableReplies = map[string]string{
 	"Authentication succeeded":                 "the library does not offer AUTH",
 }
 
-// Every reply of the SMTP library must be defined in internal/mail/reply, or be listed in unreachableReplies.
+// Every reply in the SMTP library must be either defined in internal/mail/reply
+// or listed in unreachableReplies.
 func TestLibraryReplies(t *testing.T) {
 	out, err := exec.Command("go", "list", "-f", "{{.Dir}}", "github.com/emersion/go-smtp").Output()
 	if err != nil {
@@ -304,7 +308,7 @@ func TestLibraryReplies(t *testing.T) {
 		for _, m := range libraryReply.FindAllStringSubmatch(read(t, filepath.Join(dir, file)), -1) {
 			seen++
 			code, _ := strconv.Atoi(m[1])
-			if listed := reply.FindLibrary(code, m[2]) != nil; listed == (unreachableReplies[m[2]] != "") {
+			if listed := reply.ReplacementFor(code, m[2]) != nil; listed == (unreachableReplies[m[2]] != "") {
 				t.Errorf("reply %d %s of the library: defined in internal/mail/reply: %t, reason why it is never sent: %q", code, m[2], listed, unreachableReplies[m[2]])
 			}
 		}

@@ -11,10 +11,11 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Config is the configuration file of a front end. TLS, users, filters and all other rules are configured at the members.
+// Config is a frontend's TOML configuration. TLS, users, filters and all other
+// mail policy are configured on the members instead.
 type Config struct {
-	Site        string `toml:"site"`         // members of the same site are preferred
-	SessionsMax int    `toml:"sessions-max"` // of all listeners together
+	Site        string `toml:"site"`         // members with the same site are preferred
+	MaxSessions int    `toml:"sessions-max"` // total across all listeners
 	LogLevel    string `toml:"log-level"`
 	LogJSON     bool   `toml:"log-json"`
 	HTTP        struct {
@@ -23,35 +24,38 @@ type Config struct {
 	Listeners []Listener `toml:"listener"`
 }
 
-// Listener is a port for clients, with the ports of the members that serve them.
+// Listener configures a client-facing address and the members that its
+// connections are forwarded to.
 type Listener struct {
 	Listen      string   `toml:"listen"`
-	ImplicitTLS bool     `toml:"implicit-tls"` // clients begin with TLS, so they cannot read a reply of the front end
+	ImplicitTLS bool     `toml:"implicit-tls"` // clients start with a TLS handshake, so don't send plaintext rejections
 	Members     []Member `toml:"members"`
 }
 
-// Member says how to reach a member.
+// Member holds a member's addresses, in host:port form, and its location.
 type Member struct {
-	SMTP string `toml:"smtp"` // a listener that has the front end in proxy-from
-	HTTP string `toml:"http"` // serves /readyz; the default is port 8125 of the same host
+	SMTP string `toml:"smtp"` // SMTP listener, which must list this frontend in proxy-from
+	HTTP string `toml:"http"` // serves /readyz; defaults to port 8125 on the SMTP host
 	Site string `toml:"site"`
 }
 
-// Load reads and checks a configuration file. An error names the line or the key.
+// Load reads the configuration file at path, applies defaults and validates it.
+// If the file is invalid, the error identifies the offending line or key.
 func Load(path string) (c Config, err error) {
 	err = ingress.ReadFile(path, &c)
 	return c, err
 }
 
-// Complete sets defaults, and returns an error for the first invalid key.
+// Complete fills in defaults and validates c. The error names an invalid key.
+// Load calls it automatically.
 func (c *Config) Complete() error {
-	c.SessionsMax = cmp.Or(c.SessionsMax, 10_000)
+	c.MaxSessions = cmp.Or(c.MaxSessions, 10_000)
 	c.LogLevel = cmp.Or(c.LogLevel, "info")
 	c.HTTP.Listen = cmp.Or(c.HTTP.Listen, "127.0.0.1:8126")
 
 	switch {
-	case c.SessionsMax < sharesOfSessions:
-		return fmt.Errorf("sessions-max: must be at least %d", sharesOfSessions)
+	case c.MaxSessions < sessionShares:
+		return fmt.Errorf("sessions-max: must be at least %d", sessionShares)
 	case hclog.LevelFromString(c.LogLevel) == hclog.NoLevel:
 		return fmt.Errorf("log-level: %q: must be trace, debug, info, warn, error or off", c.LogLevel)
 	case len(c.Listeners) == 0:

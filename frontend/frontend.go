@@ -1,6 +1,15 @@
-// Package frontend is a TCP load balancer that gives SMTP clients one address for all members. It passes the bytes of each
-// connection to a member that accepts mail, after a PROXY header with the address of the client. It has no key, and neither
-// parses nor stores anything. So a client gets 250 only from a member, which also does TLS, logins, limits and timeouts.
+// Package frontend implements a TCP load balancer that gives SMTP clients a
+// single address for the whole cluster.
+//
+// For each connection, it picks a member that is accepting mail, sends a PROXY
+// protocol header with the client's address, and then copies bytes in both
+// directions. It holds no keys, doesn't parse SMTP and stores nothing, so a 250
+// reply always comes from a member. The members also handle TLS,
+// authentication, and the SMTP limits and timeouts.
+//
+// [Load] reads a [Config], and [Start] runs a [Frontend] with it. [Sessions]
+// tracks open connections across reloads. To follow a connection through the
+// code, start with Frontend.serveClient.
 package frontend
 
 import (
@@ -22,37 +31,42 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// Frontend is a running front end.
+// Frontend is a running load balancer. Use [Start] to create one.
 type Frontend struct {
 	cfg      Config
 	log      hclog.Logger
 	sessions *Sessions
 	ports    []*port
 	health   *http.Server
-	cancel   context.CancelFunc // ends the polls of the members
+	cancel   context.CancelFunc // stops polling the members and closes the HTTP listener
 }
 
-// port is an open listener.
+// port is the runtime state of a configured Listener.
 type port struct {
 	Listener
-	open    net.Listener
-	members []*member
-	refused atomic.Int64 // connections that no member has got
+	ln       net.Listener
+	members  []*member
+	rejected atomic.Int64 // connections that weren't forwarded to a member
 }
 
-// Start opens all listeners, or none. The sessions belong to the caller, so that they survive a reload.
+// Start opens the SMTP and HTTP listeners and serves them in the background. If
+// any listener can't be opened, it closes the others and returns an error.
+//
+// c must have been completed by [Load] or [Config.Complete]. When reloading,
+// pass the same sessions to the new Frontend so that existing connections still
+// count toward the limits.
 func Start(c Config, sessions *Sessions, log hclog.Logger) (*Frontend, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	f := &Frontend{cfg: c, log: log, sessions: sessions, cancel: cancel}
 	f.health = admin.PublicServer(f.healthHandler(), log)
 
 	for _, l := range c.Listeners {
-		open, err := net.Listen("tcp", l.Listen)
+		ln, err := net.Listen("tcp", l.Listen)
 		if err != nil {
 			f.Stop()
 			return nil, fmt.Errorf("open SMTP listener: %w", err)
 		}
-		p := &port{Listener: l, open: open}
+		p := &port{Listener: l, ln: ln}
 		for _, m := range l.Members {
 			p.members = append(p.members, watchMember(ctx, m, log))
 		}
@@ -67,25 +81,26 @@ func Start(c Config, sessions *Sessions, log hclog.Logger) (*Frontend, error) {
 	}
 	f.cancel = func() {
 		cancel()
-		health.Close() // Serve may not have begun yet
+		health.Close() // f.health.Close won't close it if Serve hasn't started yet
 	}
 
 	go f.health.Serve(health)
 	return f, nil
 }
 
-// Stop closes the listeners. Open sessions continue.
+// Stop closes the listeners without interrupting open sessions. Use
+// [Sessions.Wait] to wait for those to finish.
 func (f *Frontend) Stop() {
 	f.cancel()
 	f.health.Close()
 	for _, p := range f.ports {
-		p.open.Close()
+		p.ln.Close()
 	}
 }
 
 func (f *Frontend) acceptClients(p *port) {
 	for {
-		client, err := p.open.Accept()
+		client, err := p.ln.Accept()
 		switch {
 		case errors.Is(err, net.ErrClosed):
 			return
@@ -98,28 +113,29 @@ func (f *Frontend) acceptClients(p *port) {
 	}
 }
 
-// serveClient connects a client with a member, or refuses the client.
+// serveClient forwards a client to the best available member. It rejects the
+// client if a session limit has been reached or no member is available.
 func (f *Frontend) serveClient(p *port, client *net.TCPConn) {
 	defer client.Close()
-	network := networkOf(client)
-	refusal := f.sessions.enter(network, f.cfg.SessionsMax)
-	if refusal == nil {
-		defer f.sessions.leave(network)
+	network := clientNetwork(client)
+	rejection := f.sessions.acquire(network, f.cfg.MaxSessions)
+	if rejection == nil {
+		defer f.sessions.release(network)
 		for _, m := range rankMembers(p.members, f.cfg.Site) {
 			if m.relay(client) {
 				return
 			}
 		}
-		refusal = reply.NoMember.Reply()
+		rejection = reply.NoMember.Reply()
 	}
-	p.refused.Add(1)
-	f.log.Info("rejected", "remote", client.RemoteAddr(), "reply", refusal.String())
+	p.rejected.Add(1)
+	f.log.Info("rejected", "remote", client.RemoteAddr(), "reply", rejection.String())
 	if !p.ImplicitTLS {
-		fmt.Fprintf(client, "%s\r\n", refusal.String())
+		fmt.Fprintf(client, "%s\r\n", rejection.String())
 	}
 }
 
-// healthHandler serves /metrics, and /readyz, which answers 200 while each listener has a member that accepts mail.
+// healthHandler returns the handler for /metrics and /readyz.
 func (f *Frontend) healthHandler() http.Handler {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(metric.Collector(f.writeMetrics))
@@ -129,22 +145,24 @@ func (f *Frontend) healthHandler() http.Handler {
 	return mux
 }
 
-// serveReadiness also names the members that refuse the PROXY header, because their own status does not show this fault.
+// serveReadiness responds with 200 if every listener has a member that is
+// accepting mail, and 503 otherwise. It also lists any members that reject our
+// PROXY header, since their own status doesn't show that problem.
 func (f *Frontend) serveReadiness(w http.ResponseWriter, _ *http.Request) {
-	verdict := "ok"
+	summary := "ok"
 	for _, p := range f.ports {
 		if !slices.ContainsFunc(p.members, (*member).acceptsMail) {
-			verdict = "no member is accepting mail for " + p.Listen
+			summary = "no member is accepting mail for " + p.Listen
 			w.WriteHeader(http.StatusServiceUnavailable)
 			break
 		}
 	}
-	fmt.Fprintln(w, verdict)
+	fmt.Fprintln(w, summary)
 
 	for _, p := range f.ports {
 		for _, m := range p.members {
-			if m.refusesHeader.Load() {
-				fmt.Fprintf(w, "%s rejects the PROXY header; %s\n", m.SMTP, headerRemedy)
+			if m.rejectsHeader.Load() {
+				fmt.Fprintf(w, "%s rejects the PROXY header; %s\n", m.SMTP, headerHint)
 			}
 		}
 	}
@@ -154,12 +172,12 @@ func (f *Frontend) writeMetrics(w metric.Writer) {
 	w.Gauge("frontend_sessions", "Open sessions.", float64(f.sessions.count()))
 	for _, p := range f.ports {
 		w.Counter("frontend_refused_total", "Connections rejected because a limit was reached or no member was accepting mail.",
-			float64(p.refused.Load()), "listener", p.Listen)
+			float64(p.rejected.Load()), "listener", p.Listen)
 		for _, m := range p.members {
 			w.Gauge("frontend_member_ready", "1 if the member is accepting mail.",
 				metric.Bool(m.acceptsMail()), "listener", p.Listen, "member", m.SMTP)
 			w.Gauge("frontend_header_refused", "1 if the member rejects the PROXY header because this frontend is missing from proxy-from.",
-				metric.Bool(m.refusesHeader.Load()), "listener", p.Listen, "member", m.SMTP)
+				metric.Bool(m.rejectsHeader.Load()), "listener", p.Listen, "member", m.SMTP)
 		}
 	}
 }

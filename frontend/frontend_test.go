@@ -18,13 +18,15 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// fakeMember greets with its site and the PROXY header. It echoes the rest when the client has closed its side.
+// fakeMember sends a greeting containing its site and the PROXY header. Once
+// the client has closed its side of the connection, it echoes the remaining
+// input.
 type fakeMember struct {
 	Member
 	listener  net.Listener
 	isDrained atomic.Bool
 	hangs     atomic.Bool
-	refusal   atomic.Value // string that replaces the greeting, unless it is empty
+	refusal   atomic.Value // string that replaces the greeting if nonempty
 }
 
 func startMember(t *testing.T, site string) *fakeMember {
@@ -66,13 +68,14 @@ func startMember(t *testing.T, site string) *fakeMember {
 	return m
 }
 
-// startFrontend starts a front end of the site "near" with 20 sessions. Its second listener has implicit TLS.
+// startFrontend starts a frontend in site "near" with a limit of 20 sessions.
+// Its second listener uses implicit TLS.
 func startFrontend(t *testing.T, members ...*fakeMember) *Frontend {
 	l := Listener{Listen: "127.0.0.1:0"}
 	for _, m := range members {
 		l.Members = append(l.Members, m.Member)
 	}
-	c := Config{Site: "near", SessionsMax: 20, Listeners: []Listener{l, l}}
+	c := Config{Site: "near", MaxSessions: 20, Listeners: []Listener{l, l}}
 	c.Listeners[1].ImplicitTLS = true
 	c.HTTP.Listen = "127.0.0.1:0"
 	f, err := Start(c, new(Sessions), hclog.NewNullLogger())
@@ -99,10 +102,11 @@ func await(t *testing.T, what string, isDone func() bool) {
 	t.Fatalf("waited in vain until %s", what)
 }
 
-// connect returns a connection from the address 127.0.0.host, and its first line.
+// connect dials p from 127.0.0.host, and returns the connection and the first
+// line received.
 func connect(t *testing.T, p *port, host byte) (*net.TCPConn, string) {
 	t.Helper()
-	conn, err := net.DialTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, host)}, p.open.Addr().(*net.TCPAddr))
+	conn, err := net.DialTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, host)}, p.ln.Addr().(*net.TCPAddr))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -112,7 +116,7 @@ func connect(t *testing.T, p *port, host byte) (*net.TCPConn, string) {
 	return conn, strings.TrimSpace(line)
 }
 
-func askHealth(f *Frontend, path string) *httptest.ResponseRecorder {
+func getHealth(f *Frontend, path string) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
 	f.health.Handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
 	return w
@@ -121,7 +125,7 @@ func askHealth(f *Frontend, path string) *httptest.ResponseRecorder {
 func TestSessionPassesUnchangedAndSurvivesAReload(t *testing.T) {
 	f := startFrontend(t, startMember(t, "near"))
 	conn, greeting := connect(t, f.ports[0], 9)
-	from, to := plainAddress(conn.LocalAddr()), plainAddress(conn.RemoteAddr())
+	from, to := normalizeAddr(conn.LocalAddr()), normalizeAddr(conn.RemoteAddr())
 	if want := fmt.Sprintf("220 near PROXY TCP4 127.0.0.9 127.0.0.1 %d %d", from.Port(), to.Port()); greeting != want {
 		t.Errorf("got %q, want %q", greeting, want)
 	}
@@ -149,7 +153,7 @@ func TestClientGetsTheNearestReadyMember(t *testing.T) {
 		}
 	}
 	expect(f.ports[0], "220 near")
-	if w := askHealth(f, "/readyz"); w.Code != http.StatusOK {
+	if w := getHealth(f, "/readyz"); w.Code != http.StatusOK {
 		t.Errorf("/readyz answers %d", w.Code)
 	}
 	near.isDrained.Store(true)
@@ -157,8 +161,8 @@ func TestClientGetsTheNearestReadyMember(t *testing.T) {
 	far.isDrained.Store(true)
 	expect(f.ports[0], reply.NoMember.Reply().String())
 	expect(f.ports[1], "")
-	await(t, "/readyz fails", func() bool { return askHealth(f, "/readyz").Code == http.StatusServiceUnavailable })
-	if got := askHealth(f, "/metrics").Body.String(); !strings.Contains(got, `mailraft_frontend_refused_total{listener="127.0.0.1:0"} 3`) {
+	await(t, "/readyz fails", func() bool { return getHealth(f, "/readyz").Code == http.StatusServiceUnavailable })
+	if got := getHealth(f, "/metrics").Body.String(); !strings.Contains(got, `mailraft_frontend_refused_total{listener="127.0.0.1:0"} 3`) {
 		t.Errorf("the metrics do not count the refusals:\n%s", got)
 	}
 	near.listener.Close()
@@ -167,7 +171,8 @@ func TestClientGetsTheNearestReadyMember(t *testing.T) {
 	expect(f.ports[0], "220 far")
 }
 
-// pollAll updates what the front end knows about its members. Its own poll may overwrite that with an older result.
+// pollAll refreshes the frontend's view of its members. The frontend's own poll
+// may overwrite it with an older result.
 func pollAll(f *Frontend) {
 	for _, p := range f.ports {
 		for _, m := range p.members {
@@ -176,7 +181,7 @@ func pollAll(f *Frontend) {
 	}
 }
 
-func TestMemberThatRefusesTheHeaderGetsNoSession(t *testing.T) {
+func TestMemberThatRejectsProxyHeaderGetsNoSessions(t *testing.T) {
 	unlisted := reply.ProxyUnlisted.Reply().String()
 	for name, refusal := range map[string]string{
 		"instead of the greeting": unlisted,
@@ -203,14 +208,14 @@ func TestMemberThatRefusesTheHeaderGetsNoSession(t *testing.T) {
 	}
 }
 
-func TestRefusedHeaderIsShownToTheAdministrator(t *testing.T) {
+func TestRejectedProxyHeaderIsReported(t *testing.T) {
 	m := startMember(t, "near")
 	f := startFrontend(t, m)
 	m.refusal.Store(reply.ProxyUnlisted.Reply().String())
 	awaitHealth := func(path, want string) (w *httptest.ResponseRecorder) {
 		await(t, path+" shows "+want, func() bool {
 			pollAll(f)
-			w = askHealth(f, path)
+			w = getHealth(f, path)
 			return strings.Contains(w.Body.String(), want)
 		})
 		return w
@@ -223,7 +228,7 @@ func TestRefusedHeaderIsShownToTheAdministrator(t *testing.T) {
 	awaitHealth("/metrics", fmt.Sprintf(`mailraft_frontend_header_refused{listener="127.0.0.1:0",member=%q} 1`, m.SMTP))
 }
 
-func TestStrangerCannotMakeAMemberCountAsFaulty(t *testing.T) {
+func TestUntrustedClientCannotMakeMemberLookUnhealthy(t *testing.T) {
 	m := startMember(t, "near")
 	f := startFrontend(t, m)
 
@@ -235,14 +240,14 @@ func TestStrangerCannotMakeAMemberCountAsFaulty(t *testing.T) {
 	m.refusal.Store(reply.Busy.Reply().String())
 	pollAll(f)
 
-	if w := askHealth(f, "/readyz"); w.Code != http.StatusOK {
+	if w := getHealth(f, "/readyz"); w.Code != http.StatusOK {
 		t.Errorf("/readyz answers %d: %s", w.Code, w.Body)
 	}
 }
 
 func TestOneClientCannotUseUpTheSessions(t *testing.T) {
 	f := startFrontend(t, startMember(t, "near"))
-	for host := range byte(sharesOfSessions) {
+	for host := range byte(sessionShares) {
 		for _, want := range []string{"220", "220", reply.BusyClient.Reply().String()} {
 			if _, got := connect(t, f.ports[0], 1+host); !strings.HasPrefix(got, want) {
 				t.Fatalf("client %d got %q, want %q", host, got, want)
@@ -265,7 +270,7 @@ func TestSessionsOfAHangingMemberAreClosed(t *testing.T) {
 	}
 }
 
-// addressed is a connection that has only addresses.
+// addressed is a stub connection that only has addresses.
 type addressed struct {
 	net.Conn
 	remote, local string
@@ -283,7 +288,7 @@ func TestClientsOfAnIPv6Socket(t *testing.T) {
 		{remote: "[::ffff:192.0.2.7]:9", local: "[::ffff:192.0.2.1]:25"}: "PROXY TCP4 192.0.2.7 192.0.2.1 9 25\r\n192.0.2.7/32",
 		{remote: "[2001:db8:1:2::7]:9", local: "[fe80::1%eth0]:25"}:      "PROXY TCP6 2001:db8:1:2::7 fe80::1 9 25\r\n2001:db8:1::/48",
 	} {
-		if got := proxyHeader(c) + networkOf(c).String(); got != want {
+		if got := proxyHeader(c) + clientNetwork(c).String(); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}

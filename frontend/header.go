@@ -11,54 +11,61 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// A member that lacks the front end in proxy-from is ready, but refuses each client. So the front end tests with a
-// connection of its own whether the member accepts its PROXY header. The sessions of clients are no evidence, because a
-// stranger can send a second header, and get the same refusal from a healthy member.
+// If a member doesn't list this frontend in proxy-from, it reports itself as
+// ready but rejects every client we forward. To detect that, we probe it with a
+// PROXY header on a connection of our own. We can't rely on client sessions,
+// because an untrusted client could send a second header and get the same
+// rejection from a healthy member.
 
-// testHeader names no client. So the member applies no limit for clients to the test, and does not delay its greeting.
-const testHeader = "PROXY UNKNOWN\r\n"
+// probeHeader doesn't identify a client, so the member won't apply per-client
+// limits to the probe or delay its greeting.
+const probeHeader = "PROXY UNKNOWN\r\n"
 
-// headerRemedy tells the administrator what to do about a member that refuses the header.
-const headerRemedy = "add this frontend's address to proxy-from on the member's listener and restart the member"
+// headerHint tells the administrator how to fix a member that rejects the header.
+const headerHint = "add this frontend's address to proxy-from on the member's listener and restart the member"
 
-// checkHeader updates m.refusesHeader. The last result stays if the test shows nothing, for example because the member is busy.
+// checkHeader probes the member and updates m.rejectsHeader. If the probe is
+// inconclusive, for example because the member is busy, the previous result is
+// kept.
 func (m *member) checkHeader() {
-	replies, err := m.sendTestHeader()
-	hasReply := func(start string) bool {
-		return slices.ContainsFunc(strings.Split(replies, "\n"), func(line string) bool { return strings.HasPrefix(line, start) })
+	replies, err := m.sendProbe()
+	hasReply := func(prefix string) bool {
+		return slices.ContainsFunc(strings.Split(replies, "\n"), func(line string) bool { return strings.HasPrefix(line, prefix) })
 	}
 
-	// The refusal may follow a greeting, if the header came late. With implicit TLS, a member that accepts the header is silent.
-	isRefused := hasReply(fmt.Sprintf("%d %s ", reply.ProxyUnlisted.Code, reply.ProxyUnlisted.Enhanced))
+	// If the header arrives late, the rejection may come after a greeting. With
+	// implicit TLS, a member that accepts the header sends nothing.
+	isRejected := hasReply(fmt.Sprintf("%d %s ", reply.ProxyUnlisted.Code, reply.ProxyUnlisted.Enhanced))
 	isAccepted := err == nil && (replies == "" || hasReply("220"))
 
 	switch {
-	case isRefused:
-		if wasRefused := m.refusesHeader.Swap(true); !wasRefused {
-			m.log.Error("member rejects the PROXY header; " + headerRemedy)
+	case isRejected:
+		if wasRejected := m.rejectsHeader.Swap(true); !wasRejected {
+			m.log.Error("member rejects the PROXY header; " + headerHint)
 		}
 	case isAccepted:
-		if wasRefused := m.refusesHeader.Swap(false); wasRefused {
+		if wasRejected := m.rejectsHeader.Swap(false); wasRejected {
 			m.log.Info("member accepts the PROXY header again")
 		}
 	}
 }
 
-// sendTestHeader sends only a header to the member, and returns what the member sends until it closes the connection.
-func (m *member) sendTestHeader() (replies string, err error) {
-	conn, err := net.DialTimeout("tcp", m.SMTP, answerTimeout)
+// sendProbe connects to the member, sends probeHeader, and returns everything
+// that the member sends before closing the connection.
+func (m *member) sendProbe() (replies string, err error) {
+	conn, err := net.DialTimeout("tcp", m.SMTP, connectTimeout)
 	if err != nil {
 		return "", err
 	}
 	defer conn.Close()
 
-	_ = conn.SetDeadline(time.Now().Add(answerTimeout))
-	if _, err := io.WriteString(conn, testHeader); err != nil {
+	_ = conn.SetDeadline(time.Now().Add(connectTimeout))
+	if _, err := io.WriteString(conn, probeHeader); err != nil {
 		return "", err
 	}
-	_ = conn.(*net.TCPConn).CloseWrite() // if this fails, so does the read
+	_ = conn.(*net.TCPConn).CloseWrite() // if this fails, the read will too
 
-	const repliesMax = 4 << 10
-	text, err := io.ReadAll(io.LimitReader(conn, repliesMax))
+	const maxReplyBytes = 4 << 10
+	text, err := io.ReadAll(io.LimitReader(conn, maxReplyBytes))
 	return string(text), err
 }

@@ -17,32 +17,36 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// A member that is drained or dead must get no new session, so the front end asks its /readyz before each one. It also
-// polls the members, so that clients do not wait for a member that is known to be silent.
+// This file health-checks the members and relays sessions to them.
+//
+// A drained or dead member must not get new sessions, so we query its /readyz
+// before forwarding each one. We also poll in the background, so that clients
+// don't have to wait on a member that's already known to be unresponsive.
 
 const (
-	pollInterval  = time.Second
-	answerTimeout = 3 * time.Second  // for a new session, until the next member is tried
-	hangTimeout   = 10 * time.Second // for a poll, until the sessions of the member are closed
-	stallTimeout  = 10 * time.Minute // for a side that reads nothing; longer than mail filters may take
+	pollInterval   = time.Second
+	connectTimeout = 3 * time.Second  // per step of session setup, before trying the next member
+	hangTimeout    = 10 * time.Second // if a poll takes this long, the member's sessions are closed
+	stallTimeout   = 10 * time.Minute // for a peer that stops reading; longer than mail filters may take
 )
 
-// member is a member as one listener sees it.
+// member is the state of one backend for one listener.
 type member struct {
 	Member
 	log    hclog.Logger
 	health *http.Client
 	ready  atomic.Bool  // result of the last poll
-	logged atomic.Value // readiness that was logged last; nil before the first poll
-	conns  sync.Map     // has the *net.TCPConn of each session as a key
+	logged atomic.Value // last readiness value logged (a bool), or nil before the first poll
+	conns  sync.Map     // set of open connections to the member, keyed by *net.TCPConn
 
-	refusesHeader atomic.Bool // the member does not have this front end in proxy-from; see header.go
+	rejectsHeader atomic.Bool // this frontend is missing from the member's proxy-from; see header.go
 }
 
-// watchMember returns a member that is polled until ctx and its last session have ended.
+// watchMember returns a new member and polls it in the background, until ctx is
+// done and the member has no sessions left.
 func watchMember(ctx context.Context, c Member, log hclog.Logger) *member {
-	const connsMax = 4 // so that a flood of clients does not fill the HTTP listener of the member
-	transport := &http.Transport{MaxConnsPerHost: connsMax, MaxIdleConnsPerHost: connsMax, IdleConnTimeout: time.Minute}
+	const maxConns = 4 // keeps a flood of clients from overwhelming the member's HTTP listener
+	transport := &http.Transport{MaxConnsPerHost: maxConns, MaxIdleConnsPerHost: maxConns, IdleConnTimeout: time.Minute}
 	m := &member{Member: c, log: log.With("member", c.SMTP), health: &http.Client{Transport: transport}}
 	go func() {
 		for ctx.Err() == nil || m.hasSessions() {
@@ -60,19 +64,20 @@ func (m *member) hasSessions() bool {
 	return false
 }
 
-// acceptsMail reports whether the last poll has found that the member accepts mail from this front end.
-func (m *member) acceptsMail() bool { return m.ready.Load() && !m.refusesHeader.Load() }
+// acceptsMail reports whether the member was accepting mail from this frontend
+// as of the last poll.
+func (m *member) acceptsMail() bool { return m.ready.Load() && !m.rejectsHeader.Load() }
 
-// poll updates what is known about the member. It closes the sessions of a member that hangs, because their clients
-// would wait for minutes.
+// poll updates the member's health. If the check times out, it closes the
+// member's sessions, since their clients would otherwise hang for minutes.
 func (m *member) poll(timeout time.Duration) {
-	err := m.askReady(timeout)
+	err := m.checkReady(timeout)
 	if err == nil {
-		m.checkHeader() // before the member counts as ready, because it may have restarted with other settings
+		m.checkHeader() // before marking it ready, since it may have restarted with new settings
 	}
 
 	m.ready.Store(err == nil)
-	if isKnown := m.logged.Swap(err == nil) == (err == nil); !isKnown {
+	if unchanged := m.logged.Swap(err == nil) == (err == nil); !unchanged {
 		m.log.Info("member readiness changed", "ready", err == nil, "error", err)
 	}
 	if os.IsTimeout(err) {
@@ -82,50 +87,55 @@ func (m *member) poll(timeout time.Duration) {
 	}
 }
 
-// askReady returns nil if the member accepts mail now.
-func (m *member) askReady(timeout time.Duration) error {
+// checkReady queries the member's /readyz and returns nil if it is accepting mail.
+func (m *member) checkReady(timeout time.Duration) error {
 	client := *m.health
 	client.Timeout = timeout
-	answer, err := client.Get("http://" + m.HTTP + "/readyz")
+	resp, err := client.Get("http://" + m.HTTP + "/readyz")
 	if err != nil {
 		return err
 	}
-	defer answer.Body.Close()
-	reason, err := io.ReadAll(io.LimitReader(answer.Body, 1000))
-	if answer.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s: %q", answer.Status, reason)
+	defer resp.Body.Close()
+	reason, err := io.ReadAll(io.LimitReader(resp.Body, 1000))
+	if resp.StatusCode != http.StatusOK {
+		return fmt.Errorf("%s: %q", resp.Status, reason)
 	}
 	return err
 }
 
-// rankMembers returns the members in the order in which a client tries them: the ready ones of the site, the other
-// ready ones, and the rest, which may have become ready since the last poll. Members that refuse the PROXY header
-// come last. Equal members are in random order.
+// rankMembers returns the members in order of preference, shuffled within each
+// group:
+//
+//  1. Ready members at the given site.
+//  2. Other ready members.
+//  3. Members that weren't ready at the last poll, but may be now.
+//  4. Members that reject the PROXY header.
 func rankMembers(all []*member, site string) []*member {
-	var near, far, unready, refusing []*member
+	var local, remote, unready, rejecting []*member
 	for _, i := range rand.Perm(len(all)) {
 		switch m := all[i]; {
-		case m.refusesHeader.Load():
-			refusing = append(refusing, m)
+		case m.rejectsHeader.Load():
+			rejecting = append(rejecting, m)
 		case !m.ready.Load():
 			unready = append(unready, m)
 		case m.Site == site:
-			near = append(near, m)
+			local = append(local, m)
 		default:
-			far = append(far, m)
+			remote = append(remote, m)
 		}
 	}
-	return slices.Concat(near, far, unready, refusing)
+	return slices.Concat(local, remote, unready, rejecting)
 }
 
-// relay passes bytes in both directions until the member ends the session. It returns false if the member
-// has not taken the client, who can then try another member.
+// relay proxies client to the member until the session is over. It returns
+// false if the member isn't ready or can't be reached. In that case nothing has
+// been read from or written to client, so the caller can try another member.
 func (m *member) relay(client *net.TCPConn) bool {
-	if m.askReady(answerTimeout) != nil {
+	if m.checkReady(connectTimeout) != nil {
 		return false
 	}
 
-	conn, err := net.DialTimeout("tcp", m.SMTP, answerTimeout)
+	conn, err := net.DialTimeout("tcp", m.SMTP, connectTimeout)
 	if err == nil {
 		defer conn.Close()
 		_, err = io.WriteString(conn, proxyHeader(client))
@@ -140,29 +150,31 @@ func (m *member) relay(client *net.TCPConn) bool {
 	defer m.conns.Delete(server)
 
 	go func() {
-		passBytes(server, client)
-		_ = server.CloseWrite() // the client may still wait for replies
+		copyBytes(server, client)
+		_ = server.CloseWrite() // half-close, since the client may still be waiting for replies
 		_ = server.SetReadDeadline(time.Now().Add(stallTimeout))
 	}()
-	passBytes(client, server)
+	copyBytes(client, server)
 	return true
 }
 
-// passBytes copies until from ends or to fails. io.Copy would wait for ever for a client that does not read.
-func passBytes(to, from *net.TCPConn) {
+// copyBytes copies from src to dst until EOF or an error. Unlike io.Copy, it
+// sets a deadline for each write, so it won't block forever on a peer that
+// stops reading.
+func copyBytes(dst, src *net.TCPConn) {
 	buffer := make([]byte, 16<<10)
 	for {
-		n, readErr := from.Read(buffer)
-		_ = to.SetWriteDeadline(time.Now().Add(stallTimeout))
-		if _, err := to.Write(buffer[:n]); err != nil || readErr != nil {
+		n, readErr := src.Read(buffer)
+		_ = dst.SetWriteDeadline(time.Now().Add(stallTimeout))
+		if _, err := dst.Write(buffer[:n]); err != nil || readErr != nil {
 			return
 		}
 	}
 }
 
-// proxyHeader returns the line that names the client, in version 1 of the PROXY protocol.
+// proxyHeader returns the PROXY protocol version 1 header for client.
 func proxyHeader(client net.Conn) string {
-	from, to := plainAddress(client.RemoteAddr()), plainAddress(client.LocalAddr())
+	from, to := normalizeAddr(client.RemoteAddr()), normalizeAddr(client.LocalAddr())
 	family := "TCP6"
 	if from.Addr().Is4() {
 		family = "TCP4"
@@ -170,8 +182,9 @@ func proxyHeader(client net.Conn) string {
 	return fmt.Sprintf("PROXY %s %s %s %d %d\r\n", family, from.Addr(), to.Addr(), from.Port(), to.Port())
 }
 
-// plainAddress returns a TCP address without a zone, and with IPv4 in its own form.
-func plainAddress(addr net.Addr) netip.AddrPort {
+// normalizeAddr converts a TCP address to an AddrPort, removing any IPv6 zone
+// and unmapping IPv4-mapped addresses.
+func normalizeAddr(addr net.Addr) netip.AddrPort {
 	a := addr.(*net.TCPAddr).AddrPort()
 	return netip.AddrPortFrom(a.Addr().Unmap().WithZone(""), a.Port())
 }

@@ -10,44 +10,52 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// Sessions counts the open sessions, so that one client cannot use up those of the front end. The members have the
-// finer limits, and close idle sessions when they need room. The zero value is ready for use.
+// Sessions counts open sessions and limits them, both in total and per client,
+// so that one client can't exhaust the frontend. The members enforce
+// finer-grained limits, and close idle sessions when they run out of slots.
+//
+// The zero value is ready to use. Sessions is safe for concurrent use.
 type Sessions struct {
 	mu        sync.Mutex
-	all       int
+	total     int
 	byNetwork map[netip.Prefix]int
 }
 
-// sharesOfSessions is the number of clients that it takes to use all sessions.
-const sharesOfSessions = 10
+// sessionShares sets the per-client limit: each client may use 1/sessionShares
+// of the total.
+const sessionShares = 10
 
-// networkOf returns what counts as one client: an IPv4 address, or the /48 that one customer can have in IPv6.
-func networkOf(client net.Conn) netip.Prefix {
-	addr := plainAddress(client.RemoteAddr()).Addr()
+// clientNetwork returns the prefix that counts as a single client. That's one
+// address for IPv4, and a /48 for IPv6, since one customer may have a prefix
+// that large.
+func clientNetwork(client net.Conn) netip.Prefix {
+	addr := normalizeAddr(client.RemoteAddr()).Addr()
 	return netip.PrefixFrom(addr, min(addr.BitLen(), 48)).Masked()
 }
 
-// enter counts a new session, or returns the reply that refuses it.
-func (s *Sessions) enter(network netip.Prefix, most int) *mail.Reply {
+// acquire counts a new session from network and returns nil. If a limit has
+// been reached, it returns the SMTP reply to reject the client with instead.
+// Each successful call must be matched by a call to release.
+func (s *Sessions) acquire(network netip.Prefix, maxSessions int) *mail.Reply {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.byNetwork[network] >= most/sharesOfSessions:
+	case s.byNetwork[network] >= maxSessions/sessionShares:
 		return reply.BusyClient.Reply()
-	case s.all >= most:
+	case s.total >= maxSessions:
 		return reply.Busy.Reply()
 	case s.byNetwork == nil:
 		s.byNetwork = map[netip.Prefix]int{}
 	}
-	s.all++
+	s.total++
 	s.byNetwork[network]++
 	return nil
 }
 
-func (s *Sessions) leave(network netip.Prefix) {
+func (s *Sessions) release(network netip.Prefix) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.all--
+	s.total--
 	s.byNetwork[network]--
 	if s.byNetwork[network] == 0 {
 		delete(s.byNetwork, network)
@@ -57,12 +65,12 @@ func (s *Sessions) leave(network netip.Prefix) {
 func (s *Sessions) count() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.all
+	return s.total
 }
 
-// Wait returns when all sessions have ended, or after the given time.
-func (s *Sessions) Wait(most time.Duration) {
-	for end := time.Now().Add(most); s.count() > 0 && time.Now().Before(end); {
+// Wait blocks until all sessions have closed or timeout has elapsed.
+func (s *Sessions) Wait(timeout time.Duration) {
+	for deadline := time.Now().Add(timeout); s.count() > 0 && time.Now().Before(deadline); {
 		time.Sleep(10 * time.Millisecond)
 	}
 }

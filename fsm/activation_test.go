@@ -16,9 +16,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// One log entry activates a copy and creates the request for the mail that it lacks.
-// If a member loses power during any disk operation of that entry, it has both at
-// its next start, or neither.
+// A single log entry both activates a copy and creates the resubmit request for
+// its missing mail. If power fails during any of that entry's disk writes, the
+// member must restart with either both changes or neither.
 func TestCrashDuringActivation(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()
@@ -55,7 +55,7 @@ func TestCrashDuringActivation(t *testing.T) {
 	for i, fs := range append(crashed, m.fs.CrashClone(vfs.CrashCloneCfg{})) {
 		c := &machine{t: t, now: m.now, term: 1}
 		c.open(fs)
-		what := activated(c.f)
+		what := activationEffects(c.f)
 		seen[what]++
 		switch hash := c.hash(); {
 		case what == "neither" && hash != before, what == "both" && hash != after:
@@ -73,8 +73,10 @@ func TestCrashDuringActivation(t *testing.T) {
 	}
 }
 
-// activated lists the effects that the activation of copy b had on the state.
-func activated(f *FSM) string {
+// activationEffects reports whether the state reflects both the activation of
+// copy b and its resubmit request ("both") or neither of them ("neither").
+// Otherwise it describes the inconsistent state.
+func activationEffects(f *FSM) string {
 	v := f.View()
 	defer v.Close()
 	d, _ := v.Database("DB1")
@@ -90,7 +92,7 @@ func activated(f *FSM) string {
 	}
 }
 
-func TestCopyThatStoredNothingNeedsATestUntilItIsHealthy(t *testing.T) {
+func TestUnwritableCopyNeedsATestUntilItIsHealthy(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()
 	for i, step := range []struct{ healthy, storesNothing, needsTest bool }{
@@ -100,12 +102,12 @@ func TestCopyThatStoredNothingNeedsATestUntilItIsHealthy(t *testing.T) {
 		{healthy: true},
 		{},
 	} {
-		verdict := command.CopyHealth{Database: "DB1", Copy: "a", Addr: "maildir:/x", Healthy: step.healthy, StoresNothing: step.storesNothing}
+		verdict := command.CopyHealth{Database: "DB1", Copy: "a", Addr: "maildir:/x", Healthy: step.healthy, Unwritable: step.storesNothing}
 		m.must(command.KindHealth, command.Health{Term: m.term, Copies: []command.CopyHealth{verdict}})
 		v := m.f.View()
 		r := v.Health("DB1")[0]
 		v.Close()
-		if r.NeedsTest != step.needsTest || r.StoresNothing != step.storesNothing {
+		if r.NeedsTest != step.needsTest || r.Unwritable != step.storesNothing {
 			t.Errorf("step %d: %+v", i, r)
 		}
 	}

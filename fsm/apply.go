@@ -12,8 +12,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// applyLog applies one entry of the Raft log. Every change of the replicated state passes through here.
-func applyLog(t *tables.Tx, l *raft.Log) command.Answer {
+// applyLog applies one Raft log entry to t and returns its result.
+func applyLog(t *tables.Tx, l *raft.Log) command.Result {
 	switch l.Type {
 	case raft.LogCommand:
 		return applyCommand(t, l)
@@ -21,61 +21,64 @@ func applyLog(t *tables.Tx, l *raft.Log) command.Answer {
 		before := t.Settings()
 		applyConfiguration(t, raft.DecodeConfiguration(l.Data), l.Index, l.Data)
 		recordEvents(t, before, nil)
-		return command.Answer{}
-	default: // Raft's own entries change nothing
-		return command.Answer{}
+		return command.Result{}
+	default: // Raft's internal entries don't affect the state
+		return command.Result{}
 	}
 }
 
-// applyCommand advances the time, calls the handler for the kind of the command, and records the events that
-// the command has caused in the audit trail.
-func applyCommand(t *tables.Tx, l *raft.Log) (a command.Answer) {
-	kind, at, body, err := command.Header(l.Data)
+// applyCommand advances the state machine's clock, runs the command's handler,
+// and adds any resulting events to the audit log.
+func applyCommand(t *tables.Tx, l *raft.Log) (res command.Result) {
+	kind, at, body, err := command.ParseHeader(l.Data)
 	if err != nil {
 		t.Fatal(fmt.Errorf("apply entry %d: %w", l.Index, err))
-		return command.Refuse(451, "4.3.0", "unknown entry")
+		return command.Reject(451, "4.3.0", "unknown entry")
 	}
 
 	recordOutage(t, at)
 	advanceTime(t, at)
-	t.MessagesCreated, t.RecipientsRead = 0, 0 // these counters limit the work of one entry
+	t.MessagesCreated, t.RecipientsRead = 0, 0 // reset the per-entry work limits
 
-	// Most events, such as a member going down, are differences between the settings before and after the command.
-	// Comparing them for every command would be slow. So the settings are cached here, t drops the cache when a row of
-	// the settings is written, and recordEvents compares only if the cache is gone.
+	// Most audit events, such as a member going down, are detected by diffing
+	// the settings before and after the command. That's too slow to do every
+	// time, so we use the cache as a dirty flag: writing a settings row clears
+	// it, and recordEvents skips the diff if it's still set.
 	before := t.Settings()
 	t.CachedSettings = before
 
-	record, malformed := command.DecodeRecord(l.Data) // an administrator's note for the audit trail, or nil
+	record, recordErr := command.DecodeRecord(l.Data) // nil if the entry has no audit record
 	handle, isKnown := handlers[kind]
 	switch {
-	case malformed != nil:
-		a = refuseMalformed(t, malformed)
+	case recordErr != nil:
+		res = rejectMalformed(t, recordErr)
 	case isKnown:
-		a = handle(t, body)
+		res = handle(t, body)
 		saveRequests(t)
-		if a.Refused == nil && affectsOutages(kind) {
+		if res.Rejected == nil && affectsOutages(kind) {
 			safetynet.TrackOutages(t)
 		}
-		if a.Refused != nil { // the change that the note describes was not made
+		if res.Rejected != nil { // don't log a change that never happened
 			record = nil
 		}
 		recordEvents(t, before, record)
 	case kind&command.KindSkippable != 0:
-		// A newer version has marked this kind as one that older members may ignore.
+		// A newer version added this kind and marked it as safe to ignore.
 	default:
-		// Skipping any other unknown kind would make our state differ from that of the other members.
+		// We have to halt. Skipping the entry would make our state diverge from
+		// the members that understand it.
 		t.Fatal(fmt.Errorf("apply entry %d: kind %d: %w: this member is running an older version than the cluster",
-			l.Index, kind, command.ErrEntry))
+			l.Index, kind, command.ErrInvalidEntry))
 	}
 
-	if a.Refused != nil {
-		t.Log.Trace("entry refused", "index", l.Index, "kind", kind, "reason", a.Refused.String())
+	if res.Rejected != nil {
+		t.Log.Trace("entry refused", "index", l.Index, "kind", kind, "reason", res.Rejected.String())
 	}
-	return a
+	return res
 }
 
-// affectsOutages reports whether a command can start or end the outage of a database.
+// affectsOutages reports whether a command of this kind can start or end a
+// mailbox database outage.
 func affectsOutages(kind command.Kind) bool {
 	switch kind {
 	case command.KindHealth, command.KindActivate, command.KindDatabase, command.KindQueue, command.KindRefound:
@@ -84,8 +87,8 @@ func affectsOutages(kind command.Kind) bool {
 	return false
 }
 
-// handlers has a function for each command.
-var handlers = map[command.Kind]func(*tables.Tx, []byte) command.Answer{
+// handlers maps each kind to the function that applies it.
+var handlers = map[command.Kind]func(*tables.Tx, []byte) command.Result{
 	command.KindFound:         handler(createBoundary),
 	command.KindTermStart:     handler(startTerm),
 	command.KindTick:          handler(recordProgress),
@@ -104,7 +107,7 @@ var handlers = map[command.Kind]func(*tables.Tx, []byte) command.Answer{
 	command.KindConfigure:     handler(setParameters),
 	command.KindDirectory:     handler(changeDirectory),
 	command.KindNextHop:       handler(setNextHops),
-	command.KindDatabase:      handler(failover.Database),
+	command.KindDatabase:      handler(failover.ChangeDatabase),
 	command.KindToken:         handler(addToken),
 	command.KindQueue:         handler(queue.Queue),
 	command.KindMessage:       handler(queue.Message),
@@ -114,8 +117,8 @@ var handlers = map[command.Kind]func(*tables.Tx, []byte) command.Answer{
 	command.KindMemberSet:     handler(updateMember),
 	command.KindHandOver:      handler(queue.HandOver),
 	command.KindActivate:      handler(failover.Activate),
-	command.KindHealth:        handler(failover.Health),
-	command.KindServer:        handler(failover.Server),
+	command.KindHealth:        handler(failover.RecordHealth),
+	command.KindServer:        handler(failover.RecordServerReport),
 	command.KindRequestAdd:    handler(safetynet.RequestAdd),
 	command.KindAdvance:       handler(safetynet.Advance),
 	command.KindDelays:        handler(queue.Delays),
@@ -131,43 +134,48 @@ var handlers = map[command.Kind]func(*tables.Tx, []byte) command.Answer{
 	command.KindRecipients:    handler(recordRecipients),
 	command.KindUseFormat:     handler(setFormat),
 	command.KindMailCounts:    handler(recordMailCounts),
-	command.KindMark:          handler(func(*tables.Tx, command.Mark) command.Answer { return command.Answer{} }),
+	command.KindMark:          handler(func(*tables.Tx, command.Mark) command.Result { return command.Result{} }),
 }
 
-// handler returns a function that decodes the body of an entry and applies it with
-// f. A body that does not decode is refused, which has the same result on all
-// members. Stopping would stop all members, again at every restart.
-func handler[T any](f func(*tables.Tx, T) command.Answer) func(*tables.Tx, []byte) command.Answer {
-	return func(t *tables.Tx, body []byte) command.Answer {
+// handler adapts f for the handlers table by decoding the entry's body into a
+// T.
+//
+// A body that can't be decoded is rejected, which is deterministic and
+// therefore safe. Halting instead would take down every member, and would do so
+// again on each restart.
+func handler[T any](f func(*tables.Tx, T) command.Result) func(*tables.Tx, []byte) command.Result {
+	return func(t *tables.Tx, body []byte) command.Result {
 		var c T
 		if err := tables.Dec.Unmarshal(body, &c); err != nil {
-			return refuseMalformed(t, err)
+			return rejectMalformed(t, err)
 		}
 		return f(t, c)
 	}
 }
 
-func refuseMalformed(t *tables.Tx, err error) command.Answer {
+func rejectMalformed(t *tables.Tx, err error) command.Result {
 	t.Log.Error("ignoring malformed log entry", "index", t.At.Index, "error", err)
-	return command.Refuse(451, "4.3.0", "malformed entry")
+	return command.Reject(451, "4.3.0", "malformed entry")
 }
 
-// saveRequests updates the states of the resubmit requests that the entry has read or changed, and writes
-// the changed ones. Doing this once, after the handler, spares each handler from checking whether it has
-// completed a request. A resubmit request sends delivered mail again. A shadow request is a part of another request,
-// its parent, and cannot end before the parent has scanned all that mail; see tables.Request.
+// saveRequests updates the state of every resubmit request that the entry
+// touched, and writes those that changed. Doing this once per entry means that
+// handlers don't have to check whether they just completed a request.
+//
+// A shadow request can't finish until its parent has finished scanning the
+// Safety Net, so its state is updated through the parent. See tables.Request.
 func saveRequests(t *tables.Tx) {
-	for _, id := range t.RequestIDs() {
+	for _, id := range t.EditedRequestIDs() {
 		r := t.Edited[id]
 		if r.Parent != 0 {
 			r = t.EditRequest(r.Parent)
 		}
-		if r != nil { // the parent of a shadow request may have been removed before it
+		if r != nil { // the parent may already have been deleted
 			safetynet.UpdateState(t, r)
 		}
 	}
 
-	for _, id := range t.RequestIDs() {
+	for _, id := range t.EditedRequestIDs() {
 		t.SaveRequest(t.Edited[id])
 	}
 	clear(t.Edited)

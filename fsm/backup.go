@@ -12,12 +12,14 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A backup lets an operator start anew after all members of a boundary were lost. It contains the replicated rows. A
-// restore reads them into the empty state of one new member, and the command Refound then turns that state into a new
-// boundary, to which the old members have no access.
+// Backups let an administrator rebuild a cluster after losing every member. A
+// backup contains the replicated rows. To restore it, we load those rows into a
+// new member's empty state. The Refound command then turns that state into a
+// new cluster, which the old members can't access.
 
-// WriteBackup writes the state in the format of a snapshot. It leaves out the private keys of the CA, so
-// that a backup cannot be used to issue certificates. A restored boundary gets a new CA.
+// WriteBackup writes the replicated state to w in the snapshot stream format.
+// It omits the CA's private keys so that the backup can't be used to issue
+// certificates. A restored cluster gets a new CA.
 func WriteBackup(t tables.Tables, w io.Writer) error {
 	return writeRows(w, func(yield func(k, v []byte) bool) {
 		for k, v := range t.Scan(tables.ReplicatedLow, tables.ReplicatedHigh) {
@@ -31,7 +33,7 @@ func WriteBackup(t tables.Tables, w io.Writer) error {
 	})
 }
 
-// removeCAKeys returns the row of the boundary without private keys.
+// removeCAKeys returns a copy of the encoded Boundary row v without its private keys.
 func removeCAKeys(t tables.Tables, v []byte) []byte {
 	var b tables.Boundary
 	t.Decode(tables.BoundaryKey, v, &b)
@@ -46,8 +48,8 @@ func removeCAKeys(t tables.Tables, v []byte) []byte {
 	return out
 }
 
-// ReadBackup reads what WriteBackup has written, all or nothing. The state must be
-// empty.
+// ReadBackup atomically loads a backup written by WriteBackup. It returns an
+// error if the state isn't empty or the backup is corrupt.
 func (f *FSM) ReadBackup(r io.Reader) error {
 	if at, _ := f.Applied(); at != 0 {
 		return fmt.Errorf("state is not empty (last entry is %d)", at)
@@ -55,12 +57,15 @@ func (f *FSM) ReadBackup(r io.Reader) error {
 	return f.Restore(io.NopCloser(r))
 }
 
-// MergeShards prepares a state from a backup for a boundary that begins with one member, by moving all messages
-// into the first shard. If the backup has no Safety Net, it first drops the delivered mail, and records that
-// resubmit requests cannot reach back before the backup.
+// MergeShards moves every message into the first shard, since a cluster
+// restored from a backup starts with a single member. If withoutSafetyNet is
+// set, the backup doesn't include the Safety Net, so MergeShards also drops
+// delivered mail and records that nothing from before the backup can be
+// resubmitted.
 //
-// It changes the state without log entries, because there may be many millions of messages. That is safe only
-// before the first member starts. All other members get this state as a snapshot.
+// There may be millions of messages, so MergeShards bypasses the log and
+// modifies the state directly. This is only safe before the first member
+// starts. Members that join later receive the result as a snapshot.
 func (f *FSM) MergeShards(withoutSafetyNet bool) {
 	const messagesPerCommit = 1000
 	v := f.View()
@@ -69,7 +74,7 @@ func (f *FSM) MergeShards(withoutSafetyNet bool) {
 
 	t, n := f.begin(), 0
 	for m := range v.Messages(mail.ID{}) {
-		_, isKept := safetynet.WhyKept(v.Tables, m, requests)
+		_, isKept := safetynet.KeepReason(v.Tables, m, requests)
 		switch {
 		case withoutSafetyNet && !isKept:
 			t.Drop(t.Open(m.ID))
@@ -99,28 +104,30 @@ func (f *FSM) MergeShards(withoutSafetyNet bool) {
 	f.commit(t)
 }
 
-// restoreBoundary applies Refound. All members of the old boundary are retired: they count as removed, and their
-// messages are taken over by the new first member. Delivery is suspended until an operator resumes it, because it is
-// not known what was delivered after the backup.
+// restoreBoundary applies Refound. It retires all of the old cluster's members
+// so that the new first member takes over their messages. We don't know what
+// was delivered after the backup, so delivery is suspended until an
+// administrator resumes it.
 //
-// The entry has the time of the backup, so t.Now() is that time here.
-func restoreBoundary(t *tables.Tx, c command.Refound) command.Answer {
+// The entry carries the backup's timestamp, so t.Now() is the time of the
+// backup.
+func restoreBoundary(t *tables.Tx, c command.Refound) command.Result {
 	b, _ := t.Boundary()
 	_, isMember := t.Member(c.First.ID)
-	_, isFormer := t.Former(c.First.ID)
-	hasOwnIdentity := c.Boundary != "" && c.Boundary != b.Boundary
+	_, isFormer := t.FormerMember(c.First.ID)
+	hasNewID := c.Boundary != "" && c.Boundary != b.Boundary
 	switch {
 	case b.Boundary == "":
-		return command.Refuse(550, "5.5.0", "no cluster to restore")
-	case !hasOwnIdentity || c.First.ID == 0 || c.First.Name == "":
-		return command.Refuse(501, "5.5.4", "a restored cluster requires a new ID and an initial member")
+		return command.Reject(550, "5.5.0", "no cluster to restore")
+	case !hasNewID || c.First.ID == 0 || c.First.Name == "":
+		return command.Reject(501, "5.5.4", "a restored cluster requires a new ID and an initial member")
 	case isMember || isFormer:
-		return command.Refuse(550, "5.5.0", "%s was a member of the cluster that was backed up", c.First.ID)
+		return command.Reject(550, "5.5.0", "%s was a member of the cluster that was backed up", c.First.ID)
 	case !slices.Equal(b.Voters, []mail.MemberID{c.First.ID}):
-		return command.Refuse(550, "5.5.0", "%s is not the only voter", c.First.Name)
+		return command.Reject(550, "5.5.0", "%s is not the only voter", c.First.Name)
 	}
 
-	why := fmt.Sprintf("restored from a backup taken at %s", t.Now())
+	reason := fmt.Sprintf("restored from a backup taken at %s", t.Now())
 	b.Restored = &tables.Restored{
 		PreviousID: b.Boundary,
 		Index:      c.Index,
@@ -129,33 +136,33 @@ func restoreBoundary(t *tables.Tx, c command.Refound) command.Answer {
 		Reason:     c.Reason,
 	}
 
-	// The boundary gets a new identity and a new CA.
+	// Give the cluster a new ID and CA.
 	b.Boundary = c.Boundary
 	b.CA, b.CAKey, b.Rotation = c.CA, c.CAKey, nil
-	b.Theft = nil    // a thief of the old boundary does not have the new CA
-	b.Opened = false // the new boundary must reach min-voters before it accepts mail
+	b.Theft = nil    // any stolen key belongs to the old CA
+	b.Opened = false // don't accept mail until we reach min-voters again
 	if c.Name != "" {
 		b.Name = c.Name
 	}
 	t.PutBoundary(b)
 
-	beginHistory(t, c.Index+1, c.Nonce) // from here on, the log differs from that of the old boundary
-	retireLost(t, c.First.ID, c.By, why)
+	beginHistory(t, c.Index+1, c.Nonce) // the log diverges from the old cluster's here
+	retireLost(t, c.First.ID, c.By, reason)
 
-	// The first member is the only one that remains.
+	// Add the new cluster's only member.
 	m := resetFirstMember(c.First, t.Now())
 	m.Since = t.Now()
-	// The member counts as having the bytes of all messages so far. Earlier entries have marked those that it lacks
-	// as lost.
+	// Treat the member as having all content so far. Earlier entries have
+	// already marked anything it's missing as lost.
 	m.Complete = t.At.Index
 	t.PutMember(m)
 	inheritLostName(t, m)
 
-	t.DeleteTokens() // the tokens name the old CA
-	t.DeletePeers()  // API clients have certificates from the old CA
-	// Without a Key, it covers all queues.
-	t.PutSuspension(tables.Suspension{Reason: why, By: c.By, At: t.Now()})
+	t.DeleteTokens() // they pin the old CA
+	t.DeletePeers()  // their certificates came from the old CA
+	// A suspension with no Key applies to every queue.
+	t.PutSuspension(tables.Suspension{Reason: reason, By: c.By, At: t.Now()})
 
-	openBoundary(t)
+	openIfEnoughVoters(t)
 	return command.Changed
 }

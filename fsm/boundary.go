@@ -11,39 +11,42 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file creates the boundary, and copies what only Raft and the leader know into the replicated state: who leads, who votes,
-// and how much each member has stored. Commands about messages need these facts, and may read nothing but the state.
+// This file creates the cluster and copies facts known only to Raft and the
+// leader into the replicated state: the current leader, the voters, and how
+// much each member has stored. Message commands depend on these facts, but
+// aren't allowed to read anything outside the state.
 
-// createBoundary applies Found, the first command in the log of a boundary.
-func createBoundary(t *tables.Tx, c command.Found) command.Answer {
+// createBoundary applies Found, the first command in a cluster's log.
+func createBoundary(t *tables.Tx, c command.Found) command.Result {
 	if b, ok := t.Boundary(); ok && b.Boundary != "" {
-		return command.Refuse(550, "5.5.0", "cluster %s already exists", b.Boundary)
+		return command.Reject(550, "5.5.0", "cluster %s already exists", b.Boundary)
 	}
 	if c.Boundary == "" || c.First.ID == 0 {
-		return command.Refuse(501, "5.5.4", "missing cluster ID or initial member")
+		return command.Reject(501, "5.5.4", "missing cluster ID or initial member")
 	}
-	if a := checkTexts(c.First); a.Refused != nil {
-		return a
+	if res := checkMemberStrings(c.First); res.Rejected != nil {
+		return res
 	}
-	if a := setParameters(t, command.Configure{Set: c.Set}); a.Refused != nil {
-		return a
+	if res := setParameters(t, command.Configure{Set: c.Set}); res.Rejected != nil {
+		return res
 	}
 	b, _ := t.Boundary()
-	// setParameters has remembered the old values of two parameters for members that are still delivering under
-	// them, and for mail that has expired under them. A new boundary has neither.
+	// setParameters treats the initial values as a change from the defaults,
+	// and saves history for existing leases and expired mail. A new cluster has
+	// neither.
 	b.PreviousSpan, b.SpanChanged, b.HeldFrom = 0, 0, 0
 	b.Boundary, b.Name = c.Boundary, c.Name
 	b.CA, b.CAKey = c.CA, c.CAKey
-	b.Generation = 1 // grows with each recovery from the loss of a majority
+	b.Generation = 1 // incremented by each Recover
 	b.Created = t.Now()
 	t.PutBoundary(b)
 	t.PutMember(resetFirstMember(c.First, t.Now()))
-	openBoundary(t)
-	return command.Answer{}
+	openIfEnoughVoters(t)
+	return command.Result{}
 }
 
-// resetFirstMember returns the row for the first member of a boundary: it has just joined, is not up yet,
-// and has reported no content.
+// resetFirstMember returns m initialized as a cluster's first member: newly
+// joined, not yet up, and with no content reported.
 func resetFirstMember(m tables.Member, now mail.Time) tables.Member {
 	m.Joined = now
 	m.Token = nil
@@ -53,44 +56,47 @@ func resetFirstMember(m tables.Member, now mail.Time) tables.Member {
 	return m
 }
 
-// startTerm applies TermStart: it records the new leader.
-func startTerm(t *tables.Tx, c command.TermStart) command.Answer {
+// startTerm applies TermStart, recording the new leader.
+func startTerm(t *tables.Tx, c command.TermStart) command.Result {
 	b, _ := t.Boundary()
 	b.Term, b.Leader = c.Term, c.Leader
 	t.PutBoundary(b)
-	beginHistory(t, t.At.Index-1, c.Nonce) // Raft's own first entry is not applied
-	return command.Answer{}
+	beginHistory(t, t.At.Index-1, c.Nonce) // the term began with Raft's no-op entry, which we never see
+	return command.Result{}
 }
 
-// beginHistory records that the present term begins at the log index begin. The random nonce lets members
-// notice later that their logs differ from there on, even if indexes and terms are equal. That happens if
-// a clone of the boundary was started separately; see tables.Term.
+// beginHistory records that the current term starts at log index begin. The
+// random nonce lets members detect that their logs diverged at this point even
+// if the indexes and terms match, as they can when a clone of the cluster has
+// run separately. See tables.Term.
 func beginHistory(t *tables.Tx, begin, nonce uint64) {
 	t.PutTerm(tables.Term{Term: t.At.Term, Begin: begin, Nonce: nonce})
 }
 
-// recordProgress applies Tick: it records what members have reported about their log, and about their content, which
-// they fetch separately. The numbers only grow. A report about an entry that does not exist yet is ignored.
-func recordProgress(t *tables.Tx, c command.Tick) command.Answer {
+// recordProgress applies Tick, recording each member's progress through the log
+// and through message content, which is replicated separately. The counters
+// never decrease. Reports that refer to a future log index are ignored.
+func recordProgress(t *tables.Tx, c command.Tick) command.Result {
 	recordClocks(t, c.Clocks)
 	for _, r := range c.Complete {
 		m, ok := t.Member(r.Member)
 		if !ok || max(r.Index, r.Commit, r.Active) > t.At.Index {
 			continue
 		}
-		was := m.Complete + m.CompleteActive + m.Commit + m.Starts // the sum changes if any of the numbers grows
-		m.Commit = max(m.Commit, r.Commit)                         // highest log index that it knows to be committed
-		m.Starts = max(m.Starts, r.Starts)                         // how often its data directory was opened
-		m.Complete = max(m.Complete, r.Index)                      // it has all content up to this log index
-		m.CompleteActive = max(m.CompleteActive, r.Active)         // likewise, for unfinished messages only
-		if m.Complete+m.CompleteActive+m.Commit+m.Starts != was {
+		oldSum := m.Complete + m.CompleteActive + m.Commit + m.Starts // changes if any counter increases
+		m.Commit = max(m.Commit, r.Commit)                            // highest index it knows is committed
+		m.Starts = max(m.Starts, r.Starts)                            // times its data directory has been opened
+		m.Complete = max(m.Complete, r.Index)                         // it has all content up to this index
+		m.CompleteActive = max(m.CompleteActive, r.Active)            // the same, for unfinished messages only
+		if m.Complete+m.CompleteActive+m.Commit+m.Starts != oldSum {
 			t.PutMember(m)
 		}
 	}
-	return command.Answer{}
+	return command.Result{}
 }
 
-// applyConfiguration records the voters and learners of a Raft configuration.
+// applyConfiguration records the voters and non-voters in a Raft configuration.
+// raw is the encoded form of c.
 func applyConfiguration(t *tables.Tx, c raft.Configuration, index uint64, raw []byte) {
 	b, _ := t.Boundary()
 	b.Config, b.ConfigIndex = slices.Clone(raw), index
@@ -110,16 +116,16 @@ func applyConfiguration(t *tables.Tx, c raft.Configuration, index uint64, raw []
 	slices.Sort(b.Voters)
 	slices.Sort(b.Learners)
 	t.PutBoundary(b)
-	openBoundary(t)
-	// The new configuration may have been the last reference to a removed member.
+	openIfEnoughVoters(t)
+	// The old configuration may have held the last reference to a retired member.
 	for _, m := range slices.Collect(t.Members()) {
 		queue.DeleteRetired(t, m)
 	}
 }
 
-// openBoundary lets the boundary accept mail as soon as it has min-voters voters.
-// After that, a majority of the voters is enough.
-func openBoundary(t *tables.Tx) {
+// openIfEnoughVoters lets the cluster start accepting mail once it has min-voters
+// voters. This is a one-time threshold. From then on, a quorum is enough.
+func openIfEnoughVoters(t *tables.Tx) {
 	b, _ := t.Boundary()
 	if !b.Opened && b.Boundary != "" && len(b.Voters) >= t.Params().MinVoters {
 		b.Opened = true

@@ -8,37 +8,40 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// changeCA applies CAChange, with which an operator replaces the certificate authority (CA) that signs the
-// certificates of the members. The exchange has three steps, so that members trust each other all the
-// time:
+// changeCA applies CAChange, one step in replacing the certificate authority
+// (CA) that signs the members' certificates. Rotation takes three steps so that
+// members never stop trusting each other:
 //
-//  1. Rotate: members trust the new CA as well.
-//  2. Use: the new CA signs, and members renew their certificates.
-//  3. Finish: members no longer trust the old CA.
+//  1. Rotate: members trust the new CA alongside the old one.
+//  2. Use: the new CA starts signing, and members renew their certificates.
+//  3. Finish: members stop trusting the old CA.
 //
-// A step would shut out a member that has not completed the one before, so it is refused unless c.Now is
-// set. A pin is the hash of the public key of a CA.
+// Moving on would lock out any member that hasn't completed the previous step,
+// so the command is rejected in that case unless c.Now is set. A CA is
+// identified by its pin, the hash of its public key.
 //
-// A thief of the old CA must get nothing from the new one. So the new key has a new secret, which only the present
-// members can decrypt, and no token and no API client from the time of the old CA remains.
-func changeCA(t *tables.Tx, c command.CAChange) command.Answer {
+// An attacker who holds the old CA's key must not gain access to the new one.
+// The new key is therefore sealed with a new secret that only current members
+// can decrypt, and all tokens and API clients created under the old CA are
+// deleted along the way.
+func changeCA(t *tables.Tx, c command.CAChange) command.Result {
 	b, _ := t.Boundary()
-	r := b.Rotation // the exchange that is under way, or nil
+	r := b.Rotation // nil unless a rotation is in progress
 	isUsableCA := c.Pin != "" && c.Pin != c.PreviousPin && len(c.CA) > 0 && len(c.CAKey) > 0
 	switch {
 	case b.Boundary == "":
-		return command.Refuse(550, "5.5.0", "the cluster has not been created yet")
+		return command.Reject(550, "5.5.0", "the cluster has not been created yet")
 	case c.Op == ops.Rotate && r != nil && r.Pin == c.Pin:
-		return command.Answer{} // a repeated command
+		return command.Result{} // duplicate command
 	case c.Op == ops.Rotate && r != nil:
-		return command.Refuse(450, "4.3.2", "a CA rotation is already in progress; see: mailraft boundary ca show")
+		return command.Reject(450, "4.3.2", "a CA rotation is already in progress; see: mailraft boundary ca show")
 	case c.Op == ops.Rotate && !isUsableCA:
-		return command.Refuse(501, "5.5.4", "a new CA requires its own certificate, key and pin")
+		return command.Reject(501, "5.5.4", "a new CA requires its own certificate, key and pin")
 	case c.Op == ops.Rotate:
-		if a := distributeSecret(t, c.Secrets); a.Refused != nil {
-			return a
+		if res := distributeSecret(t, c.Secrets); res.Rejected != nil {
+			return res
 		}
-		t.DeleteTokens() // a member that joins from now on gets the new secret
+		t.DeleteTokens() // anyone joining from now on would get the new secret
 
 		b.Rotation = &tables.CARotation{
 			Pin:         c.Pin,
@@ -50,24 +53,24 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Answer {
 			Reason:      c.Reason,
 		}
 	case c.Op != ops.Use && c.Op != ops.Finish:
-		return command.Refuse(501, "5.5.4", "unknown operation %q", c.Op)
+		return command.Reject(501, "5.5.4", "unknown operation %q", c.Op)
 	case r == nil || r.Pin != c.Pin:
-		return command.Refuse(550, "5.5.0", "no rotation to that CA is in progress")
+		return command.Reject(550, "5.5.0", "no rotation to that CA is in progress")
 	case c.Op == ops.Use && r.NewCASigns:
-		return command.Answer{} // a repeated command
+		return command.Result{} // duplicate command
 	case c.Op == ops.Finish && !r.NewCASigns:
-		return command.Refuse(450, "4.3.2", "the new CA is not in use yet")
-	default: // Use or Finish, in the right order
-		if name, ok := t.BehindCA(c.Op, r.Pin); ok && !c.Now {
-			return command.Refuse(450, "4.3.2", "%s is not ready yet; see: mailraft boundary ca show", name)
+		return command.Reject(450, "4.3.2", "the new CA is not in use yet")
+	default: // Use or Finish, in the correct order
+		if name, ok := t.MemberBehindCA(c.Op, r.Pin); ok && !c.Now {
+			return command.Reject(450, "4.3.2", "%s is not ready yet; see: mailraft boundary ca show", name)
 		}
 		if c.Op == ops.Finish {
 			finishRotation(t, &b)
 			break
 		}
-		t.DeleteTokens() // a token contains the pin of the old CA
+		t.DeleteTokens() // they pin the old CA
 
-		// The two CAs change places. The old key is deleted, because it must not sign anything any more.
+		// Swap the CAs, and delete the old key so that it can't sign anything else.
 		b.CA, r.CA = r.CA, b.CA
 		b.CAKey, r.CAKey = r.CAKey, nil
 		r.NewCASigns, r.Since = true, t.Now()
@@ -77,27 +80,29 @@ func changeCA(t *tables.Tx, c command.CAChange) command.Answer {
 	return command.Changed
 }
 
-// distributeSecret stores the secret of a new CA in the row of each member. It refuses if a member has joined since the
-// command was made, because that member could not sign certificates with the new CA.
-func distributeSecret(t *tables.Tx, secrets map[string][]byte) command.Answer {
+// distributeSecret stores the new CA's secret in each member's row. secrets is
+// keyed by Member.Key. The command is rejected if a member joined after it was
+// prepared, because that member couldn't sign certificates with the new CA.
+func distributeSecret(t *tables.Tx, secrets map[string][]byte) command.Result {
 	members := slices.Collect(t.Members())
 	for _, m := range members {
 		if m.Retired == 0 && secrets[m.Key] == nil {
-			return command.Refuse(450, "4.3.2", "%s has just joined; try again", m.Name)
+			return command.Reject(450, "4.3.2", "%s has just joined; try again", m.Name)
 		}
 	}
 	for _, m := range members {
 		m.NewSecret = secrets[m.Key]
 		t.PutMember(m)
 	}
-	return command.Answer{}
+	return command.Result{}
 }
 
-// finishRotation drops the old CA from b, and removes the API clients that have joined under it.
+// finishRotation removes the old CA from b and deletes the API clients that
+// enrolled under it.
 func finishRotation(t *tables.Tx, b *tables.Boundary) {
 	pin := b.Rotation.Pin
 	b.Rotation = nil
-	if b.Theft != nil && b.Theft.KnownPin != pin { // the thief does not have the key of the new CA
+	if b.Theft != nil && b.Theft.KnownPin != pin { // the attacker doesn't have the new CA's key
 		b.Theft = nil
 	}
 	for _, peer := range slices.Collect(t.Peers()) {

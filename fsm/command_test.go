@@ -15,7 +15,7 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// commands are the words that a script line may begin with.
+// commands maps the first word of a script line to its handler.
 var commands map[string]func(*script, args) string
 
 func init() {
@@ -28,8 +28,8 @@ func init() {
 			return s.apply(command.KindReroute, command.Reroute{IDs: s.idList(a.words)})
 		},
 		"mail-counts": (*script).mailCounts,
-		"recipients":  (*script).recipientAnswers,
-		"tell":        (*script).tell,
+		"recipients":  (*script).recipientResults,
+		"tell":        (*script).notify,
 		"term-start":  (*script).termStart,
 		"tick":        (*script).tick, "clocks": (*script).tickClocks,
 		"accept":      (*script).accept,
@@ -93,7 +93,7 @@ func init() {
 		"configuration": (*script).configuration,
 		// The world around.
 		"by":       (*script).by,
-		"boundary": (*script).three,
+		"boundary": (*script).threeMembers,
 		"upload":   (*script).upload,
 		"advance":  (*script).advance,
 		"until":    (*script).until,
@@ -105,22 +105,24 @@ func init() {
 }
 
 func (s *script) apply(k command.Kind, body any) string {
-	if s.order != nil {
-		body = command.Recorded{Command: body, Record: *s.order}
-		s.order = nil
+	if s.record != nil {
+		body = command.Recorded{Command: body, Record: *s.record}
+		s.record = nil
 	}
 	return s.show(s.do(k, body))
 }
 
-// by ann min-voters 3 1 reason=x order=7: the next command is an order of ann, which changes a parameter from
-// 3 to 1.
+// by attaches an administrator's audit record to the next command. This example
+// records that ann changed a parameter from 3 to 1:
+//
+//	by ann min-voters 3 1 reason=x order=7
 func (s *script) by(a args) string {
-	s.order = &command.Record{Nonce: uint64(s.int(a.get("order", strconv.Itoa(len(s.log)+1)))), By: a.word(0), Reason: a.get("reason", ""), Omitted: s.int(a.get("more", "0")),
+	s.record = &command.Record{Nonce: uint64(s.int(a.get("order", strconv.Itoa(len(s.log)+1)))), By: a.word(0), Reason: a.get("reason", ""), Omitted: s.int(a.get("more", "0")),
 		Changes: []tables.BoundaryEvent{{Object: ops.Object(a.get("object", "parameter")), Name: a.word(1), Action: ops.Op(a.get("action", "set")), From: a.word(2), To: a.word(3)}}}
 	return ""
 }
 
-// until repeats a command until its answer says that there is nothing more to do.
+// until repeats a command until its result shows that no work is left.
 func (s *script) until(a args) string {
 	line := strings.Join(a.words, " ")
 	for _, p := range a.pairs {
@@ -135,10 +137,10 @@ func (s *script) until(a args) string {
 	return fmt.Sprintf("done in %d", n)
 }
 
-func (s *script) show(a command.Answer) string {
+func (s *script) show(a command.Result) string {
 	var out []string
-	if a.Refused != nil {
-		out = append(out, a.Refused.String())
+	if a.Rejected != nil {
+		out = append(out, a.Rejected.String())
 	}
 	if a.Count > 0 {
 		out = append(out, strconv.Itoa(a.Count))
@@ -156,13 +158,14 @@ func (s *script) show(a command.Answer) string {
 	}
 	text := ""
 	if a.Text != "" {
-		text = "\n" + strings.TrimSuffix(s.clocks(a.Text), "\n")
+		text = "\n" + strings.TrimSuffix(s.shortenTimes(a.Text), "\n")
 	}
 	return strings.Join(out, ", ") + text
 }
 
-// clocks replaces the times in a text by times of day, as dumps show them.
-func (s *script) clocks(text string) string {
+// shortenTimes rewrites the timestamps in text as times of day, the way dumps
+// show them.
+func (s *script) shortenTimes(text string) string {
 	return rfc3339.ReplaceAllStringFunc(text, func(w string) string {
 		at, err := time.Parse(time.RFC3339, w)
 		if err != nil {
@@ -181,7 +184,9 @@ func (s *script) change(a args) command.MemberChange {
 		Addr: a.get("addr", ""), Site: a.get("site", "")}
 }
 
-// found m1 boundary=b1 NAME=VALUE: all other pairs are parameters.
+// found creates a cluster. Every key other than boundary sets a parameter.
+//
+//	found m1 boundary=b1 NAME=VALUE
 func (s *script) found(a args) string {
 	id := s.member(a.word(0))
 	f := command.Found{Boundary: a.get("boundary", "b1"), Name: "test", First: tables.Member{ID: id, Name: a.word(0), Addr: "a"}, Set: map[string]string{}}
@@ -198,8 +203,9 @@ func (s *script) configuration(a args) string {
 	return ""
 }
 
-// three creates a boundary with three members. They can have sites.
-func (s *script) three(a args) string {
+// threeMembers creates a three-member cluster. Arguments such as m1=west assign
+// members to sites.
+func (s *script) threeMembers(a args) string {
 	s.boundary()
 	for i := range 3 {
 		if site := a.get("m"+strconv.Itoa(i+1), ""); site != "" {
@@ -213,7 +219,10 @@ func (s *script) termStart(a args) string {
 	return s.apply(command.KindTermStart, command.TermStart{Term: uint64(s.int(a.word(0))), Leader: s.member(a.word(1))})
 }
 
-// tick m2=now m3=17: these members have all content up to the given log index.
+// tick applies a Tick, reporting that the given members have all message
+// content up to a log index.
+//
+//	tick m2=now m3=17
 func (s *script) tick(a args) string {
 	var t command.Tick
 	for _, p := range a.pairs {
@@ -230,7 +239,10 @@ func (s *script) tick(a args) string {
 	return s.apply(command.KindTick, t)
 }
 
-// advance 2d lets time pass; with "silent" there is no quorum meanwhile.
+// advance moves the clock forward. With "silent", the cluster has no quorum
+// during that time.
+//
+//	advance 2d [silent]
 func (s *script) advance(a args) string {
 	if a.word(1) == "silent" {
 		s.silent(s.span(a.word(0)))
@@ -240,7 +252,9 @@ func (s *script) advance(a args) string {
 	return ""
 }
 
-// upload A finishes an upload. Its not-after time counts from here.
+// upload simulates a completed upload. Its not-after time is relative to now.
+//
+//	upload A
 func (s *script) upload(a args) string {
 	name := a.word(0)
 	sub := s.submission(byte(len(s.subs)+1), s.member(a.get("primary", "m1")), s.memberList(a.get("holders", "m1,m2,m3"))...)
@@ -252,7 +266,7 @@ func (s *script) upload(a args) string {
 	sub.Envelope.Relay = a.get("relay", "false") == "true"
 	sub.Trace.User = a.get("user", "")
 	if network := a.get("stranger", ""); network != "" {
-		sub.Trace.Client = mail.Client{Kind: mail.StrangerClient, Name: network}
+		sub.Trace.Client = mail.Client{Kind: mail.UntrustedClient, Name: network}
 	}
 	sub.Fields.MessageID = a.get("message-id", "")
 	if add := a.get("add-field", ""); add != "" {
@@ -280,7 +294,9 @@ func (s *script) upload(a args) string {
 	return ""
 }
 
-// accept A …: accepts the upload with that name, and finishes it first if necessary.
+// accept accepts the named upload, creating it first if necessary.
+//
+//	accept A …
 func (s *script) accept(a args) string {
 	name := a.word(0)
 	if _, ok := s.subs[name]; !ok {
@@ -294,7 +310,9 @@ func (s *script) accept(a args) string {
 	return s.named(name, answer)
 }
 
-// salvage from=800 end=900 801 805 lists messages by the index of their entry.
+// salvage applies a Salvage, identifying each message by its log index.
+//
+//	salvage from=800 end=900 801 805
 func (s *script) salvage(a args) string {
 	c := command.Salvage{Term: salvagedTerm(s, a), From: uint64(s.int(a.get("from", "1"))), End: uint64(s.int(a.get("end", "1")))}
 	for _, w := range a.words {
@@ -307,7 +325,7 @@ func salvagedTerm(s *script, a args) tables.Term {
 	return tables.Term{Term: 7, Begin: 790, Nonce: uint64(s.int(a.get("nonce", "1")))}
 }
 
-func (s *script) named(name string, a command.Answer) string {
+func (s *script) named(name string, a command.Result) string {
 	if a.ID.IsZero() {
 		return s.show(a)
 	}
@@ -326,8 +344,10 @@ func (s *script) withdraw(a args) string {
 	return s.named(name, s.do(command.KindWithdraw, command.Withdraw{Content: s.subs[name].Content.ID}))
 }
 
-// report m1 A 0=delivered@a/1 1=deferred+5m 2=failed dsn=D faults=1 queue=db/DB1: D is an
-// upload of the reporting member, and is finished first if necessary.
+// report applies the results of a delivery attempt. dsn names an upload by the
+// reporting member, which is created if necessary.
+//
+//	report m1 A 0=delivered@a/1 1=deferred+5m 2=failed dsn=D faults=1 queue=db/DB1
 func (s *script) report(a args) string {
 	r := mail.AttemptResult{ID: s.id(a.word(1))}
 	for _, p := range a.pairs {
@@ -345,19 +365,22 @@ func (s *script) report(a args) string {
 			s.upload(args{words: []string{d}, pairs: append(a.pairs, [2]string{"from", ""}, [2]string{"primary", a.word(0)})})
 		}
 		sub := s.subs[d]
-		r.DSN = &sub
+		r.Bounce = &sub
 	}
 	return s.apply(command.KindReport, command.Report{Member: s.member(a.word(0)), Reports: []mail.AttemptResult{r}})
 }
 
-// tell m1 A D success=0,1 delay=2 expanded=0: D is the DSN, or "-" for none.
-func (s *script) tell(a args) string {
+// notify reports that the sender has been notified of the given events. D names
+// the DSN, or is "-" if there is none.
+//
+//	tell m1 A D success=0,1 delay=2 expanded=0
+func (s *script) notify(a args) string {
 	r := mail.AttemptResult{ID: s.id(a.word(1))}
 	for _, p := range a.pairs {
 		event, ok := map[string]mail.Notify{"success": mail.NotifySuccess, "delay": mail.NotifyDelay, "expanded": 0}[p[0]]
 		for n := range strings.SplitSeq(p[1], ",") {
 			if ok {
-				r.Notified = append(r.Notified, mail.NoticeEvent{Recipient: s.int(n), Event: event})
+				r.Notified = append(r.Notified, mail.DSNEvent{Recipient: s.int(n), Event: event})
 			}
 		}
 	}
@@ -366,7 +389,7 @@ func (s *script) tell(a args) string {
 			s.upload(args{words: []string{d}, pairs: append(a.pairs, [2]string{"from", ""}, [2]string{"primary", a.word(0)})})
 		}
 		sub := s.subs[d]
-		r.Notice = &sub
+		r.StatusDSN = &sub
 	}
 	return s.apply(command.KindReport, command.Report{Member: s.member(a.word(0)), Reports: []mail.AttemptResult{r}})
 }
@@ -401,13 +424,16 @@ func (s *script) outcome(i int, text string) mail.Outcome {
 	return o
 }
 
-// discard m2 A B: without names, m2 discards all finished messages.
+// discard makes a member discard the named messages, or all of its finished
+// messages if none are named.
+//
+//	discard m2 A B
 func (s *script) discard(a args) string {
 	d := command.Discard{Member: s.member(a.word(0)), IDs: s.idList(a.words[1:])}
 	if d.IDs == nil {
 		v := s.f.View()
 		defer v.Close()
-		for id := range v.Discards(d.Member) {
+		for id := range v.PendingDiscards(d.Member) {
 			d.IDs = append(d.IDs, id)
 		}
 	}
@@ -417,7 +443,7 @@ func (s *script) discard(a args) string {
 func (s *script) token(a args) string {
 	return s.apply(command.KindToken, command.TokenAdd{Hash: [32]byte{1: a.word(0)[0]}, Role: tables.Role(a.get("role", "member")),
 		Until: s.now.Add(s.span(a.get("life", "1h"))), Uses: s.int(a.get("uses", "1")), Replace: a.get("replace", ""),
-		By: a.get("by", ""), Revoke: a.has("revoke"), Shard: tables.ShardNumbered(s.int(a.get("shard", "1"))), Witness: a.has("witness")})
+		By: a.get("by", ""), Revoke: a.has("revoke"), Shard: tables.ShardFromNumber(s.int(a.get("shard", "1"))), Witness: a.has("witness")})
 }
 
 func (s *script) memberAdd(a args) string {
@@ -431,14 +457,17 @@ func (s *script) memberAdd(a args) string {
 
 func (s *script) memberRemove(a args) string {
 	return s.apply(command.KindMemberRemove, command.MemberRemove{Member: s.member(a.word(0)), Now: a.word(1) == "now",
-		Stolen: a.has("stolen"), Reason: a.get("reason", "")})
+		Compromised: a.has("stolen"), Reason: a.get("reason", "")})
 }
 
 func (s *script) drain(a args) string {
 	return s.apply(command.KindDrain, command.Drain{Member: s.member(a.word(0)), Stop: a.word(1) == "stop"})
 }
 
-// handOver m2 A B to=m1,m3 queue=db/DB1 after=3: after is taken from the state if it is not given.
+// handOver hands a member's messages over to others. after defaults to the
+// member's current handover number.
+//
+//	hand-over m2 A B to=m1,m3 queue=db/DB1 after=3
 func (s *script) handOver(a args) string {
 	v := s.f.View()
 	m, _ := v.Member(s.member(a.word(0)))
@@ -453,19 +482,28 @@ func (s *script) handOver(a args) string {
 	return s.apply(command.KindHandOver, h)
 }
 
-// recovered m3 generation=2: it first writes the configuration.
+// recovered recovers the cluster from one surviving member. The script must
+// write the new Raft configuration first.
+//
+//	recover m3 generation=2
 func (s *script) recovered(a args) string {
 	return s.apply(command.KindRecover, command.Recover{Survivor: s.member(a.word(0)), Generation: uint64(s.int(a.get("generation", "2"))),
 		CertainIndex: uint64(s.int(a.get("certain", "7"))), Reason: a.get("reason", "")})
 }
 
-// refounded m7 id=b2 at=20: it first writes the configuration.
+// refounded restores the cluster under a new ID. The script must write the new
+// Raft configuration first.
+//
+//	refound m7 id=b2 at=20
 func (s *script) refounded(a args) string {
 	return s.apply(command.KindRefound, command.Refound{Boundary: a.get("id", "b2"), Name: a.get("called", ""), CA: []byte("ca"), CAKey: []byte("key"),
 		First: tables.Member{ID: s.member(a.word(0)), Name: a.word(0), Addr: "a"}, Index: uint64(s.int(a.get("at", "20"))), By: "op", Reason: a.get("reason", "")})
 }
 
-// contentLost A B gives up the content; with found=m2, m2 reports that it has it.
+// contentLost declares the messages' content lost. With found, it reports that
+// a member has the content after all.
+//
+//	content-lost A B [found=m2]
 func (s *script) contentLost(a args) string {
 	c := command.ContentLost{IDs: s.idList(a.words), Reason: a.get("reason", "")}
 	if a.has("found") {
@@ -474,7 +512,11 @@ func (s *script) contentLost(a args) string {
 	return s.apply(command.KindContentLost, c)
 }
 
-// changeCA rotate new was=old; use new; finish new now.
+// changeCA applies one step of a CA rotation.
+//
+//	ca rotate new was=old
+//	ca use new
+//	ca finish new now
 func (s *script) changeCA(a args) string {
 	c := command.CAChange{Op: ops.Op(a.word(0)), Pin: a.word(1), PreviousPin: a.get("was", ""), Now: a.word(2) == "now"}
 	if c.Op == ops.Rotate && c.Pin != "" {
@@ -484,11 +526,15 @@ func (s *script) changeCA(a args) string {
 	return s.apply(command.KindCA, c)
 }
 
-// changePeer join c1 01 token=secret; renew c1 02 was=01; remove c1.
+// changePeer adds, renews or removes a client.
+//
+//	client join c1 01 token=secret
+//	client renew c1 02 was=01
+//	client remove c1
 func (s *script) changePeer(a args) string {
 	c := command.PeerChange{Op: ops.Op(a.word(0)), Name: a.word(1), Serial: a.word(2), PreviousSerial: a.get("was", ""), SigningCA: a.get("signer", "")}
 	c.Token[1] = a.get("token", "x")[0]
-	c.Key, c.Stolen = a.get("key", ""), a.has("stolen")
+	c.Key, c.Compromised = a.get("key", ""), a.has("stolen")
 	return s.apply(command.KindPeer, c)
 }
 
@@ -500,7 +546,12 @@ func (s *script) configure(a args) string {
 	return s.apply(command.KindConfigure, command.Configure{Set: set})
 }
 
-// directory domain NAME … ; mailbox ADDRESS … ; group … ; remove KIND NAME: one entry.
+// directory adds or removes a directory entry.
+//
+//	directory domain NAME …
+//	directory mailbox ADDRESS …
+//	directory group …
+//	directory remove KIND NAME
 func (s *script) directory(a args) string {
 	d := command.Directory{Force: a.has("force"), GroupsAsOf: uint64(s.int(a.get("groups-as-of", "0")))}
 	word := func(i int) string { return a.word(i) }
@@ -531,7 +582,10 @@ func (s *script) directory(a args) string {
 	return s.apply(command.KindDirectory, d)
 }
 
-// next-hop ADDRESS tls=verified credential=isp … ; next-hop remove ADDRESS.
+// nextHop adds or removes a next hop.
+//
+//	next-hop ADDRESS tls=verified credential=isp …
+//	next-hop remove ADDRESS
 func (s *script) nextHop(a args) string {
 	if a.word(0) == "remove" {
 		return s.apply(command.KindNextHop, command.NextHops{Remove: a.words[1:], Force: a.has("force")})
@@ -543,7 +597,9 @@ func (s *script) nextHop(a args) string {
 	return s.apply(command.KindNextHop, command.NextHops{Put: []directory.NextHop{h}})
 }
 
-// groupOf big@example.test from=1 to=2500 also=x@y: members u1@ to u2500@.
+// groupOf creates a group with numbered members, here u1@ to u2500@ plus x@y:
+//
+//	group-of big@example.test from=1 to=2500 also=x@y
 func (s *script) groupOf(a args) string {
 	g := directory.Group{Address: a.word(0)}
 	for n := s.int(a.get("from", "1")); n <= s.int(a.get("to", "1")); n++ {
@@ -555,9 +611,12 @@ func (s *script) groupOf(a args) string {
 	return s.apply(command.KindDirectory, command.Directory{Groups: []directory.Group{g}})
 }
 
-// database put DB2 a=maildir:/x b=lmtp://host:24 lag=2h: copies by name, and
-// settings for all of them. Reports are "database report DB2 b=-1h", with times
-// relative to now. Copies to suspend are given as words.
+// database applies a DatabaseChange. Copies are given as NAME=ADDRESS, and
+// settings such as lag apply to all of them. Times in a report are relative to
+// now. Copies to suspend are listed by name alone.
+//
+//	database put DB2 a=maildir:/x b=lmtp://host:24 lag=2h
+//	database report DB2 b=-1h
 func (s *script) database(a args) string {
 	c := command.DatabaseChange{Op: ops.Op(a.word(0)), Name: a.word(1), By: a.get("by", ""), Reason: a.get("reason", "")}
 	if a.has("verify") {
@@ -595,7 +654,8 @@ func (s *script) database(a args) string {
 	return s.apply(command.KindDatabase, c)
 }
 
-// addCompared reads compared=anna@x:-1m,bob@x:0s, and makes the report the answer to the pending switchover.
+// addCompared parses compared=anna@x:-1m,bob@x:0s and marks the report as the
+// response to the pending switchover.
 func (s *script) addCompared(c *command.DatabaseChange, a args) {
 	v := s.f.View()
 	defer v.Close()
@@ -608,8 +668,13 @@ func (s *script) addCompared(c *command.DatabaseChange, a args) {
 	}
 }
 
-// addExceptions reads healthy=bob@x,carl@x except=anna@x:-1h,new@x disabled=1 delimiters=+ names=lower,short,unknown.
-// An exception without a time is unknown. healthy=same leaves out the stored set, and healthy=other leaves out another one.
+// addExceptions parses these arguments:
+//
+//	healthy=bob@x,carl@x except=anna@x:-1h,new@x disabled=1 delimiters=+ names=lower,short,unknown
+//
+// An exception without a time has an unknown data-through time. healthy=same
+// sends only the stored set's digest, and healthy=other sends a digest that
+// doesn't match.
 func (s *script) addExceptions(c *command.DatabaseChange, a args) {
 	names := a.get("names", "")
 	c.Exceptions = &tables.Exceptions{Earliest: s.now, Disabled: s.int(a.get("disabled", "0")), Naming: mail.Naming{
@@ -642,8 +707,11 @@ func (s *script) addExceptions(c *command.DatabaseChange, a args) {
 	}
 }
 
-// request add DB1 start=-1h end=0s …: times are relative to now; "-" means no
-// database. request suspend 7: by number.
+// request adds a resubmit request, or changes one by number. Times are relative
+// to now, and a database of "-" means none.
+//
+//	request add DB1 start=-1h end=0s …
+//	request suspend 7
 func (s *script) request(a args) string {
 	if a.word(0) != "add" {
 		return s.apply(command.KindRequestChange, command.RequestChange{Op: ops.Op(a.word(0)), Request: uint64(s.int(a.word(1))),
@@ -653,7 +721,7 @@ func (s *script) request(a args) string {
 	c := command.RequestAdd{Database: strings.TrimPrefix(a.word(1), "-"), Recipients: recipients,
 		Sender: a.get("sender", ""), MessageID: a.get("message-id", ""),
 		ResubmitTo: a.get("to", ""), Unresponsive: a.get("unresponsive", ""), Correlation: a.get("correlation", ""), Rate: s.int(a.get("rate", "0")),
-		Again: a.word(2) == "again", OwnMail: a.word(2) == "own-mail", Returned: a.word(2) == "returned", Reason: a.get("reason", ""), By: a.get("by", "")}
+		AllowDuplicates: a.word(2) == "again", OwnMail: a.word(2) == "own-mail", Bounced: a.word(2) == "returned", Reason: a.get("reason", ""), By: a.get("by", "")}
 	c.Unrestored = uint64(s.int(a.get("unrestored", "0")))
 	if a.has("ids") {
 		c.IDs = s.idList(strings.Split(a.get("ids", ""), ","))
@@ -665,7 +733,7 @@ func (s *script) request(a args) string {
 		c.End = s.now.Add(s.span(a.get("end", "")))
 	}
 	answer := s.do(command.KindRequestAdd, c)
-	if answer.Refused != nil {
+	if answer.Rejected != nil {
 		return s.show(answer)
 	}
 	return "request " + answer.Text
@@ -675,8 +743,10 @@ func (s *script) millis(a args, name string) mail.Duration {
 	return mail.Duration(s.span(a.get(name, "0")).Milliseconds())
 }
 
-// activate DB1 b auto from=a/1 through=-1h term=1: from is taken from the state if
-// it is not given.
+// activate activates a copy. from defaults to the active copy and its
+// activation number.
+//
+//	activate DB1 b auto from=a/1 through=-1h term=1
 func (s *script) activate(a args) string {
 	v := s.f.View()
 	d, _ := v.Database(a.word(0))
@@ -690,8 +760,10 @@ func (s *script) activate(a args) string {
 	return s.apply(command.KindActivate, c)
 }
 
-// health DB1 a=healthy b=dead text=… term=1 addr=…: the address and the term are
-// taken from the state if they are not given.
+// health records the health of a database's copies. term and addr default to
+// their current values.
+//
+//	health DB1 a=healthy b=dead text=… term=1 addr=…
 func (s *script) health(a args) string {
 	v := s.f.View()
 	d, _ := v.Database(a.word(0))
@@ -710,7 +782,10 @@ func (s *script) health(a args) string {
 	return s.apply(command.KindHealth, h)
 }
 
-// flap DB1 b times=9: the copy becomes dead and healthy again, nine times.
+// flap reports a copy's health the given number of times, alternating between
+// healthy and dead.
+//
+//	flap DB1 b times=9
 func (s *script) flap(a args) string {
 	for i := range s.int(a.get("times", "1")) {
 		s.now = s.now.Add(time.Second)
@@ -720,12 +795,14 @@ func (s *script) flap(a args) string {
 	return ""
 }
 
-// resubmit 7 rows=10 silent=m1,m2: one Advance of request 7.
+// resubmit advances a resubmit request by one batch.
+//
+//	resubmit 7 rows=10 silent=m1,m2
 func (s *script) resubmit(a args) string {
 	return s.apply(command.KindAdvance, command.Advance{
-		Request: uint64(s.int(a.word(0))),
-		Rows:    s.int(a.get("rows", "64")),
-		Silent:  s.memberList(a.get("silent", "")),
+		Request:      uint64(s.int(a.word(0))),
+		Rows:         s.int(a.get("rows", "64")),
+		Unresponsive: s.memberList(a.get("silent", "")),
 	})
 }
 
@@ -739,7 +816,8 @@ func (s *script) message(a args) string {
 		Recipients: strings.Fields(strings.ReplaceAll(a.get("recipients", ""), ",", " "))})
 }
 
-// mark compares the hash of the state machine with that of its rows.
+// mark applies a Mark and compares the resulting hash with one computed
+// directly from the rows.
 func (s *script) mark(args) string {
 	a := s.must(command.KindMark, command.Mark{})
 	hash := s.f.HashAt(a.Index)
@@ -759,7 +837,7 @@ func (s *script) restart(args) string {
 	return ""
 }
 
-// crashed loses everything that was not synced, and applies the log again.
+// crashed simulates a crash that may lose unsynced writes, then replays the log.
 func (s *script) crashed(args) string {
 	rng := rand.New(rand.NewPCG(2, uint64(len(s.log))))
 	want := s.hash()
@@ -770,8 +848,8 @@ func (s *script) crashed(args) string {
 	return "same state"
 }
 
-// installed continues with a second machine that has received the state as a
-// snapshot.
+// installed installs the state on a second machine as a snapshot, and continues
+// the script there.
 func (s *script) installed(args) string {
 	want := s.hash()
 	to := newMachine(s.t)

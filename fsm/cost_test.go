@@ -20,24 +20,26 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Every member applies every command, so the work for one message limits the speed of the boundary. These tests count
-// that work, because a count does not depend on the machine. Raise a limit only if the change is worth its cost.
+// Every member applies every command, so the cost of one message limits the
+// cluster's throughput. These tests count operations instead of measuring time,
+// which keeps the results independent of the hardware. Only raise a limit if
+// the change is worth the cost.
 
-// cost is the work of applying some commands.
+// cost is the work done to apply a series of commands.
 type cost struct {
-	reads       int // lookups of single rows
-	writes      int // rows and index keys that were set or deleted
-	bytes       int // of these writes
+	reads       int // single-row lookups
+	writes      int // rows and index keys set or deleted
+	bytes       int // total size of the writes
 	allocations int
 }
 
-// meter applies commands to a machine, and adds up their cost.
+// meter applies commands to a machine and adds up their cost.
 type meter struct {
 	*machine
 	cost
 }
 
-// lookupCounter counts the lookups of a transaction.
+// lookupCounter counts a transaction's lookups.
 type lookupCounter struct {
 	state.Reader
 	reads *int
@@ -49,13 +51,13 @@ func (r lookupCounter) Get(key []byte) ([]byte, bool) {
 }
 
 // apply applies and commits one command, as ApplyBatch does.
-func (m *meter) apply(k command.Kind, body any) command.Answer {
+func (m *meter) apply(k command.Kind, body any) command.Result {
 	m.t.Helper()
 	entry, err := command.Encode(k, body)
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	command.Stamp(entry, m.now)
+	command.SetTimestamp(entry, m.now)
 	l := &raft.Log{Type: raft.LogCommand, Index: uint64(len(m.log)) + 1, Term: m.term, Data: entry}
 	m.log = append(m.log, l)
 
@@ -68,14 +70,15 @@ func (m *meter) apply(k command.Kind, body any) command.Answer {
 	m.f.commit(tx)
 	runtime.ReadMemStats(&after)
 	m.allocations += int(after.Mallocs - before.Mallocs)
-	if a.Refused != nil || m.fatal != nil {
-		m.t.Fatalf("kind %d: refused: %v, fatal: %v", k, a.Refused, m.fatal)
+	if a.Rejected != nil || m.fatal != nil {
+		m.t.Fatalf("kind %d: refused: %v, fatal: %v", k, a.Rejected, m.fatal)
 	}
 	return a
 }
 
-// readWritten returns the number and the size of all writes so far. They are in Pebble's write-ahead logs, because
-// these tests write too little for a flush.
+// readWritten returns the number and total size of all writes so far. It reads
+// them from Pebble's write-ahead logs, which works because these tests don't
+// write enough to trigger a flush.
 func (m *meter) readWritten() (writes, bytes int) {
 	m.t.Helper()
 	m.f.Sync()
@@ -127,12 +130,13 @@ func (m *meter) measure(f func()) cost {
 	return m.cost
 }
 
-// live takes a message from Accept to the end of its hold time. Each Report has up to 100 recipients.
-func (m *meter) live(n byte, to ...string) {
+// runLifecycle takes a message from Accept to the end of its hold time. Each
+// Report covers up to 100 recipients.
+func (m *meter) runLifecycle(n byte, to ...string) {
 	s := m.submission(n, m1, m1, m2)
 	s.Envelope.Recipients = to
 	s.Fields.MessageID = "<1@example.org>"
-	s.Trace.Client = mail.Client{Kind: mail.StrangerClient, Name: "192.0.2.0/24"}
+	s.Trace.Client = mail.Client{Kind: mail.UntrustedClient, Name: "192.0.2.0/24"}
 	id := m.apply(command.KindAccept, command.Accept{Submission: s}).ID
 	var outcomes []mail.Outcome
 	for i := range m.row(id).Recipients {
@@ -147,7 +151,7 @@ func (m *meter) live(n byte, to ...string) {
 	m.apply(command.KindDiscard, command.Discard{Member: m2, IDs: []mail.ID{id}})
 
 	// The time is set without entries, so that ticks are not counted, and the step is not an outage.
-	m.now = m.now.Add(params.Standard.SafetyNetHoldTime + time.Minute)
+	m.now = m.now.Add(params.Defaults.SafetyNetHoldTime + time.Minute)
 	m.f.applied.Time = m.now
 	m.apply(command.KindExpire, command.Limit{Rows: 100})
 	if m.row(id) != nil {
@@ -155,24 +159,25 @@ func (m *meter) live(n byte, to ...string) {
 	}
 }
 
-// groupSize is that of big@example.test. Its members fit into one row.
+// groupSize is the number of members in big@example.test. They all fit in one row.
 const groupSize = 900
 
-// measureLife returns the cost of a message. An earlier message has filled the caches.
-func measureLife(t *testing.T, to ...string) cost {
+// measureLifecycle returns the cost of one message, after warming the caches
+// with another.
+func measureLifecycle(t *testing.T, to ...string) cost {
 	m := &meter{machine: newMachine(t)}
 	m.boundary()
 	group := largeGroup()
 	group.Groups[0].Members = group.Groups[0].Members[:groupSize]
 	m.must(command.KindDirectory, group)
-	m.live(1, "alice@example.test")
-	c := m.measure(func() { m.live(2, to...) })
+	m.runLifecycle(1, "alice@example.test")
+	c := m.measure(func() { m.runLifecycle(2, to...) })
 	t.Logf("%+v", c)
 	return c
 }
 
 func TestMessageNeedsFewReadsAndWrites(t *testing.T) {
-	c := measureLife(t, "alice@example.test")
+	c := measureLifecycle(t, "alice@example.test")
 	if limit := 30; c.writes > limit { // includes the position of the state and the tally, once for each of the four commits
 		t.Errorf("%d writes, want at most %d", c.writes, limit)
 	}
@@ -186,25 +191,25 @@ func TestMessageNeedsFewAllocations(t *testing.T) {
 		t.Skip("the race detector changes the number of allocations")
 	}
 	// The least of some runs counts, because other goroutines allocate too, and the collector empties pools.
-	least := measureLife(t, "alice@example.test").allocations
+	least := measureLifecycle(t, "alice@example.test").allocations
 	for range 4 {
-		least = min(least, measureLife(t, "alice@example.test").allocations)
+		least = min(least, measureLifecycle(t, "alice@example.test").allocations)
 	}
 	if limit := 345; least > limit {
 		t.Errorf("%d allocations, want at most %d", least, limit)
 	}
 }
 
-func TestMemberOfGroupNeedsFewBytes(t *testing.T) {
-	c := measureLife(t, "big@example.test")
+func TestGroupMemberNeedsFewBytes(t *testing.T) {
+	c := measureLifecycle(t, "big@example.test")
 	if got, limit := c.bytes/groupSize, 700; got > limit {
 		t.Errorf("%d bytes are written for a recipient, want at most %d", got, limit)
 	}
 }
 
-func TestRecipientOfEnvelopeNeedsFewBytes(t *testing.T) {
+func TestEnvelopeRecipientNeedsFewBytes(t *testing.T) {
 	to := largeGroup().Groups[0].Members[:groupSize]
-	if got, limit := measureLife(t, to...).bytes/groupSize, 880; got > limit {
+	if got, limit := measureLifecycle(t, to...).bytes/groupSize, 880; got > limit {
 		t.Errorf("%d bytes are written for a recipient, want at most %d", got, limit)
 	}
 }
@@ -236,7 +241,7 @@ func TestRestoringAGroupNeedsFewAllocations(t *testing.T) {
 	v.Close()
 
 	m.cost = cost{}
-	m.now = m.now.Add(params.Standard.SafetyNetHoldTime + time.Minute)
+	m.now = m.now.Add(params.Defaults.SafetyNetHoldTime + time.Minute)
 	m.f.applied.Time = m.now
 	m.apply(command.KindExpire, command.Limit{Rows: 100})
 	if !m.row(id).IsRetained() {

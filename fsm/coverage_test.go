@@ -17,12 +17,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// checkCoverage compares the sums of the Safety Net with a full count. After a restart and after a
-// snapshot was installed, it counts them first.
+// checkCoverage compares the Safety Net's running totals with a full count. If
+// the totals are incomplete, as they are after a restart or a snapshot install,
+// it rebuilds them first.
 func checkCoverage(f *FSM, v *tables.View) error {
 	sums := f.Coverage()
 	if !sums.Complete() {
-		if err := sums.Count(f.View, func() error { return nil }); err != nil || !sums.Complete() {
+		if err := sums.Rebuild(f.View, func() error { return nil }); err != nil || !sums.Complete() {
 			return fmt.Errorf("the sums are not complete after a count: %w", err)
 		}
 	}
@@ -34,7 +35,7 @@ func checkCoverage(f *FSM, v *tables.View) error {
 	counted, summed := map[place]coverage.Sum{}, map[place]coverage.Sum{}
 	for m := range v.Messages(mail.ID{}) {
 		for i := range m.Recipients {
-			if r := &m.Recipients[i]; r.Held() {
+			if r := &m.Recipients[i]; r.InSafetyNet() {
 				name := strings.ToLower(r.Database)
 				times[name] = append(times[name], r.Done)
 				at := place{name, r.Done - r.Done%mail.Time(time.Hour.Milliseconds())}
@@ -75,8 +76,9 @@ func checkCoverage(f *FSM, v *tables.View) error {
 	return errors.Join(wrong...)
 }
 
-// The random commands of TestRandomCommands deliver few messages, so all of them are in the same span.
-func TestSumsOfTheSafetyNetFollowTheLog(t *testing.T) {
+// TestRandomCommands delivers so few messages that they all fall in the same
+// span. This test covers larger Safety Nets.
+func TestSafetyNetSumsFollowTheLog(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
 	}
@@ -121,7 +123,7 @@ func TestSumsOfTheSafetyNetFollowTheLog(t *testing.T) {
 	deliverLate()
 
 	m.f.Coverage().Reset()
-	err := m.f.Coverage().Count(func() *tables.View {
+	err := m.f.Coverage().Rebuild(func() *tables.View {
 		deliver(60, time.Minute) // before the view, so it is counted
 		v := m.f.View()
 		deliver(60, time.Minute) // while the deliveries are being counted
@@ -147,7 +149,8 @@ func TestSumsOfTheSafetyNetFollowTheLog(t *testing.T) {
 	}
 }
 
-// The state machine calls Follow after a commit. A short count can read the commit and end before that.
+// The state machine calls Update after each commit. A quick rebuild can see
+// that commit and finish before the call, so Update must not count it again.
 func TestSumsCountACommitOnce(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()
@@ -156,13 +159,13 @@ func TestSumsCountACommitOnce(t *testing.T) {
 	id := m.must(command.KindAccept, command.Accept{Submission: s}).ID
 	m.must(command.KindReport, reportOf(m1, id))
 	sums := m.f.Coverage()
-	if err := sums.Count(m.f.View, func() error { return nil }); err != nil {
+	if err := sums.Rebuild(m.f.View, func() error { return nil }); err != nil {
 		t.Fatal(err)
 	}
 	v := m.f.View()
 	defer v.Close()
 	delivered, _ := v.Message(id)
-	sums.Follow(v.Tables.Applied().Index, []tables.HeldChange{{Key: delivered.DeliveryKey(0)}})
+	sums.Update(v.Tables.Applied().Index, []tables.SafetyNetChange{{Key: delivered.DeliveryKey(0)}})
 	if n := sums.Total("DB1").Deliveries; n != 1 {
 		t.Errorf("%d deliveries, expected 1", n)
 	}

@@ -10,27 +10,28 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// The directory says where the mail for an address goes: it has the domains, mailboxes and groups, and the
-// settings of next hops (other mail servers). This file applies an administrator's changes to it. It makes
-// sure that each address belongs to one object only, because otherwise the destination of mail would be
-// ambiguous.
+// The directory determines where mail for each address goes. It holds domains,
+// mailboxes, groups and the settings for next hops (other mail servers). This
+// file applies an administrator's changes to it, and keeps routing unambiguous
+// by ensuring that each address belongs to only one object.
 
-// changeDirectory applies Directory: it removes and writes objects, all or none. New
-// objects may have addresses of removed ones.
-func changeDirectory(t *tables.Tx, c command.Directory) command.Answer {
+// changeDirectory applies Directory, atomically removing and writing objects. A
+// new object may reuse the address of one that the same command removes.
+func changeDirectory(t *tables.Tx, c command.Directory) command.Result {
 	if err := checkObjects(t, c); err != nil {
-		return command.Refuse(501, "5.5.4", "%v", err)
+		return command.Reject(501, "5.5.4", "%v", err)
 	}
 
-	// The admin API has searched all groups for the removed addresses, which is too slow for a log entry. Its
-	// result is outdated if a group was written since. GroupsAsOf is LastGroupVersion at the time of the search plus
-	// one, so that zero can mean that there was no search.
+	// Searching every group for the removed addresses is too slow for a log
+	// entry, so the admin API does it beforehand. That search is stale if any
+	// group has been written since. GroupsAsOf is the LastGroupVersion it saw,
+	// plus one so that zero can mean "no search".
 	wasSearched := c.GroupsAsOf != 0
 	if wasSearched && c.GroupsAsOf != t.Settings().Boundary.LastGroupVersion+1 {
-		return command.Refuse(451, "4.3.0", "a group was modified concurrently; try again")
+		return command.Reject(451, "4.3.0", "a group was modified concurrently; try again")
 	}
 	if used := DomainsInUse(t.Tables, c); len(used) > 0 && !c.Force {
-		return command.Refuse(501, "5.5.4", "%s", used[0])
+		return command.Reject(501, "5.5.4", "%s", used[0])
 	}
 
 	removed := removeObjects(t, c.Remove)
@@ -43,23 +44,24 @@ func changeDirectory(t *tables.Tx, c command.Directory) command.Answer {
 			t.DeleteMailbox(old)
 		}
 	}
-	for _, m := range c.Mailboxes { // after all removals, because an alias may have moved from one mailbox to another
+	for _, m := range c.Mailboxes { // a second pass, since an alias may have moved between mailboxes
 		m.Database = databaseName(t, m.Database)
 		t.PutMailbox(m)
 	}
 	for _, g := range c.Groups {
 		t.PutGroup(g)
 	}
-	for _, r := range c.Refused { // notes about imports that wait for an administrator's consent
+	for _, r := range c.RejectedImports { // imports awaiting an administrator's confirmation
 		r.At = t.Now()
-		t.PutImportRefusal(r)
+		t.PutRejectedImport(r)
 	}
 
-	return command.Answer{Count: len(c.Domains) + len(c.Mailboxes) + len(c.Groups) + removed}
+	return command.Result{Count: len(c.Domains) + len(c.Mailboxes) + len(c.Groups) + removed}
 }
 
-// databaseName returns the name of a database with the case in which it was created. Queues are named
-// after databases, so another spelling would create a second queue.
+// databaseName returns name with the capitalization that the database was
+// created with. Queues are named after databases, so a different spelling would
+// create a second queue.
 func databaseName(t *tables.Tx, name string) string {
 	if d, ok := t.Database(name); ok {
 		return d.Name
@@ -67,8 +69,9 @@ func databaseName(t *tables.Tx, name string) string {
 	return name
 }
 
-// checkObjects refuses objects that are invalid, that have an address of another object in the directory or in the
-// same command, or whose domain does not receive mail here.
+// checkObjects returns an error if an object in c is invalid, uses an address
+// that belongs to another object (stored or in c), or fails
+// checkAddressDomains.
 func checkObjects(t *tables.Tx, c command.Directory) error {
 	for _, d := range c.Domains {
 		if err := d.Validate(); err != nil {
@@ -104,21 +107,23 @@ func checkObjects(t *tables.Tx, c command.Directory) error {
 		first := conflicts[0]
 		return fmt.Errorf("%s %s: %s", first.Object.Kind, first.Object.Name, first.Reason)
 	}
-	return checkHomes(t, c)
+	return checkAddressDomains(t, c)
 }
 
-// AddressConflict says why a mailbox or group cannot have one of its addresses.
+// AddressConflict explains why a mailbox or group can't use one of its addresses.
 type AddressConflict struct {
 	Object command.ObjectName
 	Reason string
 }
 
-// AddressConflicts returns a conflict for each address that would belong to two objects after a command.
+// AddressConflicts returns a conflict for each address that would belong to two
+// objects after applying c.
 //
-// There is one exception. A group may list its own address as a member, so that ann@example.org both keeps her mail and
-// forwards it. Such a group keeps the mail, and shares its address with the mailbox that has it as its main address.
+// One kind of sharing is allowed. A group that lists its own address as a
+// member may share that address with the mailbox that has it as its main
+// address. This is how ann@example.org can both keep her mail and forward it.
 func AddressConflicts(t tables.Tables, c command.Directory) []AddressConflict {
-	claims := addressClaims{stored: t, leaving: findLeaving(c), owners: map[string]command.ObjectName{}}
+	claims := addressClaims{stored: t, superseded: supersededObjects(c), owners: map[string]command.ObjectName{}}
 
 	for _, m := range c.Mailboxes {
 		object, keys := command.ObjectName{Kind: ops.Mailbox, Name: m.Address}, m.Keys()
@@ -131,7 +136,7 @@ func AddressConflicts(t tables.Tables, c command.Directory) []AddressConflict {
 
 	for _, g := range c.Groups {
 		sharesWith := sharesWithNone
-		if g.KeepsMail() {
+		if g.IncludesSelf() {
 			sharesWith = ops.Mailbox
 		}
 		claims.add(command.ObjectName{Kind: ops.Group, Name: g.Address}, g.Key(), sharesWith)
@@ -139,19 +144,19 @@ func AddressConflicts(t tables.Tables, c command.Directory) []AddressConflict {
 	return claims.conflicts
 }
 
-// addressClaims collects the addresses that the mailboxes and groups of one command ask for.
+// addressClaims tracks the addresses claimed by one command's mailboxes and groups.
 type addressClaims struct {
-	stored    tables.Tables                 // the directory before the command
-	leaving   map[command.ObjectName]bool   // stored objects that the command removes or replaces
-	owners    map[string]command.ObjectName // objects of the command, by the keys of their addresses
-	conflicts []AddressConflict
+	stored     tables.Tables                 // the directory before the command
+	superseded map[command.ObjectName]bool   // objects that the command removes or replaces
+	owners     map[string]command.ObjectName // claims so far, by address key
+	conflicts  []AddressConflict
 }
 
-// sharesWithNone means that no other object may have the same address.
+// sharesWithNone marks an address that can't be shared with any other object.
 const sharesWithNone ops.Object = ""
 
-// add gives the address with this key to an object, or records a conflict. sharesWith is the kind of object that may
-// have the same address as its main address.
+// add assigns the address key to object, or records a conflict. An object of
+// kind sharesWith is allowed to have the same address as its main address.
 func (c *addressClaims) add(object command.ObjectName, key string, sharesWith ops.Object) {
 	if reason, found := c.findConflict(object, key, sharesWith); found {
 		c.conflicts = append(c.conflicts, AddressConflict{Object: object, Reason: reason})
@@ -160,59 +165,62 @@ func (c *addressClaims) add(object command.ObjectName, key string, sharesWith op
 	c.owners[key] = object
 }
 
-// findConflict returns why an object cannot have an address, or false if it can.
+// findConflict reports whether another object prevents object from using the
+// address key, and if so, why.
 func (c *addressClaims) findConflict(object command.ObjectName, key string, sharesWith ops.Object) (reason string, found bool) {
 	mayShare := func(other command.ObjectName) bool { return other.Kind == sharesWith && other.Name == key }
 
-	// An earlier object of the same command may have the address.
+	// Check the objects that came earlier in this command.
 	if owner, ok := c.owners[key]; ok {
-		switch name := byKey(owner.Kind, owner.Name); {
-		case name == byKey(object.Kind, object.Name):
+		switch name := canonicalName(owner.Kind, owner.Name); {
+		case name == canonicalName(object.Kind, object.Name):
 			return "listed more than once", true
 		case !mayShare(name):
 			return fmt.Sprintf("%s also belongs to %s %s in the same change", key, owner.Kind, owner.Name), true
 		}
 	}
 
-	// So may a stored mailbox, unless the command removes or replaces it.
+	// Check stored mailboxes and groups, ignoring any that the command removes
+	// or replaces.
 	if mailbox, ok := c.stored.Mailbox(key); ok {
-		name := byKey(ops.Mailbox, mailbox.Address)
-		if !mayShare(name) && !c.leaving[name] {
+		name := canonicalName(ops.Mailbox, mailbox.Address)
+		if !mayShare(name) && !c.superseded[name] {
 			return key + " belongs to mailbox " + mailbox.Address, true
 		}
 	}
 
-	// So may a stored group.
 	if group, ok := c.stored.Group(key, 0); ok {
-		isShared := sharesWith == ops.Group && group.KeepsMail()
-		if !isShared && !c.leaving[byKey(ops.Group, group.Address)] {
+		isShared := sharesWith == ops.Group && group.IncludesSelf()
+		if !isShared && !c.superseded[canonicalName(ops.Group, group.Address)] {
 			return group.Address + " is a group", true
 		}
 	}
 	return "", false
 }
 
-// byKey names a mailbox or group by the key of its address, so that all spellings are equal.
-func byKey(kind ops.Object, address string) command.ObjectName {
+// canonicalName names a mailbox or group by its address key, so that different
+// spellings of an address compare equal.
+func canonicalName(kind ops.Object, address string) command.ObjectName {
 	return command.ObjectName{Kind: kind, Name: directory.AddressKey(address)}
 }
 
-// findLeaving returns the set of objects that a command removes or replaces, as byKey names them.
-func findLeaving(c command.Directory) map[command.ObjectName]bool {
-	leaving := map[command.ObjectName]bool{}
+// supersededObjects returns the set of objects that c removes or replaces,
+// keyed by canonicalName.
+func supersededObjects(c command.Directory) map[command.ObjectName]bool {
+	superseded := map[command.ObjectName]bool{}
 	for _, n := range c.Remove {
-		leaving[byKey(n.Kind, n.Name)] = true
+		superseded[canonicalName(n.Kind, n.Name)] = true
 	}
 	for _, m := range c.Mailboxes {
-		leaving[byKey(ops.Mailbox, m.Address)] = true
+		superseded[canonicalName(ops.Mailbox, m.Address)] = true
 	}
 	for _, g := range c.Groups {
-		leaving[byKey(ops.Group, g.Address)] = true
+		superseded[canonicalName(ops.Group, g.Address)] = true
 	}
-	return leaving
+	return superseded
 }
 
-// removeObjects removes objects by name, and returns how many of them there were.
+// removeObjects removes the named objects and returns how many of them existed.
 func removeObjects(t *tables.Tx, names []command.ObjectName) (n int) {
 	for _, name := range names {
 		switch name.Kind {
@@ -223,7 +231,7 @@ func removeObjects(t *tables.Tx, names []command.ObjectName) (n int) {
 			}
 		case ops.Mailbox:
 			k := directory.AddressKey(name.Name)
-			if m, ok := t.Mailbox(k); ok && m.Key() == k { // a mailbox cannot be removed by the name of an alias
+			if m, ok := t.Mailbox(k); ok && m.Key() == k { // don't remove a mailbox by its alias
 				t.DeleteMailbox(m)
 				n++
 			}
@@ -236,16 +244,16 @@ func removeObjects(t *tables.Tx, names []command.ObjectName) (n int) {
 	return n
 }
 
-// setNextHops applies NextHops, all or none. The settings also apply to queued mail,
-// because a queue only has the address of its next hop.
-func setNextHops(t *tables.Tx, c command.NextHops) command.Answer {
+// setNextHops applies NextHops atomically. The new settings also affect mail
+// that's already queued, because a queue only stores its next hop's address.
+func setNextHops(t *tables.Tx, c command.NextHops) command.Result {
 	for _, h := range c.Put {
 		if err := h.Validate(); err != nil {
-			return command.Refuse(501, "5.5.4", "next hop %s: %v", h.Address, err)
+			return command.Reject(501, "5.5.4", "next hop %s: %v", h.Address, err)
 		}
 	}
 	if used := NextHopsInUse(t.Tables, c.Remove); len(used) > 0 && !c.Force {
-		return command.Refuse(501, "5.5.4", "%s", used[0])
+		return command.Reject(501, "5.5.4", "%s", used[0])
 	}
 
 	n := len(c.Put)
@@ -258,5 +266,5 @@ func setNextHops(t *tables.Tx, c command.NextHops) command.Answer {
 			n++
 		}
 	}
-	return command.Answer{Count: n}
+	return command.Result{Count: n}
 }

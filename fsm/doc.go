@@ -1,16 +1,20 @@
-// Package fsm is the replicated state machine. All members apply the same log entries in
-// the same order, and therefore reach the same state.
+// Package fsm implements the cluster's replicated state machine. Every member
+// applies the same Raft log entries in the same order, so they all reach the
+// same state.
 //
-// Start with fsm.go, which applies batches of entries, and apply.go, which has the
-// function for each command. This package applies the commands about members, API clients,
-// the directory, parameters and the boundary itself. It also takes and installs snapshots.
+// The main type is [FSM]. Start with fsm.go, which applies batches of entries,
+// and apply.go, which dispatches each command to its handler. This package
+// handles the commands for members, API clients, the directory, parameters and
+// the cluster itself, which the code calls the boundary. It also sends and
+// installs snapshots; see [Snapshots].
 //
-// Its subpackages apply the others: queue processes messages until their last outcome,
-// safetynet keeps and resubmits delivered mail, and failover manages the copies of mailbox
-// databases. Package command defines the log entries, tables the stored rows, and params
-// the parameters.
+// Subpackages handle the remaining commands: queue tracks messages until every
+// recipient is finished, safetynet retains and resubmits delivered mail, and
+// failover manages mailbox database copies. Package command defines the log
+// entries, tables defines the stored rows, and params defines the parameters.
 //
-// The result of applying an entry depends only on the state and the entry, never on a
-// clock, random numbers or the order of a map. The time is in the entry. DESIGN.md has
-// the rules for changing how an entry is applied.
+// Applying an entry must be deterministic. The result can depend only on the
+// state and the entry, never on a clock, random numbers or map iteration order.
+// The current time comes from the entry. Read DESIGN.md before changing how an
+// entry is applied.
 package fsm

@@ -12,7 +12,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// dump shows a part of the state: a message by name, or a table.
+// dump shows part of the state: either a named message or a table.
 func (s *script) dump(a args) string {
 	v := s.f.View()
 	defer v.Close()
@@ -41,7 +41,8 @@ func (s *script) dump(a args) string {
 	return s.line(m) + s.recipients(m)
 }
 
-// clock formats a time as time of day, with the days since the script began.
+// clock formats t as a time of day, prefixed with the number of days since the
+// script started, if any.
 func clock(t mail.Time) string {
 	if t == 0 {
 		return "-"
@@ -88,7 +89,7 @@ func (s *script) line(m *tables.Message) string {
 	return out + "\n"
 }
 
-// overlay shows the fields that are added to the header.
+// overlay shows the header fields added to a message.
 func overlay(m *tables.Message) string {
 	if m.Overlay == nil {
 		return ""
@@ -96,7 +97,7 @@ func overlay(m *tables.Message) string {
 	return strings.TrimSpace(m.Overlay.Added)
 }
 
-// recipients shows up to eight recipients, and the number of the others.
+// recipients shows the first eight recipients and a count of the rest.
 func (s *script) recipients(m *tables.Message) string {
 	var b strings.Builder
 	for i := range m.Recipients[:min(len(m.Recipients), 8)] {
@@ -131,10 +132,10 @@ func (s *script) recipients(m *tables.Message) string {
 		if r.Detail != "" {
 			b.WriteString(" detail=" + r.Detail)
 		}
-		if r.PendingNotices != 0 {
-			b.WriteString(" owes=" + r.PendingNotices.String())
+		if r.PendingDSNs != 0 {
+			b.WriteString(" owes=" + r.PendingDSNs.String())
 		}
-		if a := m.Asked(r); !a.IsZero() {
+		if a := m.RequestedDSN(r); !a.IsZero() {
 			b.WriteString(strings.TrimRight(" asked="+a.Notify.String()+":"+a.Original, ":"))
 		}
 		if r.Reply != nil {
@@ -213,14 +214,14 @@ func (s *script) dumpMembers(v *tables.View, _ args) (out string) {
 }
 
 func (s *script) dumpFormers(v *tables.View, _ args) (out string) {
-	for f := range v.Formers() {
+	for f := range v.FormerMembers() {
 		out += strings.Join(strings.Fields(fmt.Sprintf("%s %s %s at=%s successor=%s %s %s", name(f.ID), f.Name, f.Cause, clock(f.At), name(f.Successor), f.Serial, f.Reason)), " ") + "\n"
 	}
 	return out
 }
 
 func (s *script) dumpGaps(v *tables.View, _ args) (out string) {
-	for f := range v.Gaps() {
+	for f := range v.RecentlyLostMembers() {
 		out += fmt.Sprintf("%s of %s until %s\n", f.Name, name(f.ID), clock(f.At))
 	}
 	return out
@@ -231,7 +232,7 @@ func (s *script) dumpBoundary(v *tables.View, _ args) string {
 	return fmt.Sprintf("%s opened=%v voters=%s learners=%s term=%d leader=%s", b.Boundary, b.Opened, namesOf(b.Voters), namesOf(b.Learners), b.Term, name(b.Leader)) + generation(b)
 }
 
-// generation shows how the boundary was recovered.
+// generation describes how the cluster was recovered or restored.
 func generation(b tables.Boundary) string {
 	if r := b.Restored; r != nil {
 		return fmt.Sprintf(" restored from %s of %s at=%d resumed=%s (%s)", r.PreviousID, clock(r.BackupTime), r.Index, clock(r.Resumed), r.Reason)
@@ -282,13 +283,16 @@ func (s *script) dumpDue(v *tables.View, a args) (out string) {
 }
 
 func (s *script) dumpDiscards(v *tables.View, a args) (out string) {
-	for id := range v.Discards(s.member(a.word(1))) {
+	for id := range v.PendingDiscards(s.member(a.word(1))) {
 		out += s.names[id] + "\n"
 	}
 	return out
 }
 
-// dumpSafetyNet DB1 start=-1h end=0s: times are relative to now.
+// dumpSafetyNet lists a database's deliveries in the Safety Net. Times are
+// relative to now.
+//
+//	dump safetynet DB1 start=-1h end=0s
 func (s *script) dumpSafetyNet(v *tables.View, a args) (out string) {
 	start, end := mail.Time(0), mail.Time(0)
 	if a.has("start") {
@@ -351,8 +355,10 @@ func (s *script) dumpHealth(v *tables.View, a args) (out string) {
 	return out
 }
 
-// dumpSince DB1 b through=-1h: shows what would be sent if copy b were activated
+// dumpSince shows where resubmission would start if the copy were activated
 // now.
+//
+//	dump since DB1 b through=-1h
 func (s *script) dumpSince(v *tables.View, a args) string {
 	d, _ := v.Database(a.word(1))
 	through := mail.Time(0)
@@ -360,10 +366,13 @@ func (s *script) dumpSince(v *tables.View, a args) string {
 		through = s.now.Add(s.span(a.get("through", "")))
 	}
 	x := failover.MissingSince(v.Tables, d, a.word(2), through, s.now)
-	return fmt.Sprintf("%s: %s", clock(x.At), s.clocks(x.Text))
+	return fmt.Sprintf("%s: %s", clock(x.At), s.shortenTimes(x.Text))
 }
 
-// dump resent 1: the recipients of each message that a request has created.
+// dumpResent lists the recipients of each message that a resubmit request has
+// created.
+//
+//	dump resent 1
 func (s *script) dumpResent(v *tables.View, a args) string {
 	var lines []string
 	for m := range tables.Rows[*tables.Message](v.Tables, tables.Tab(tables.TabMessage)) {
@@ -382,7 +391,7 @@ func (s *script) dumpResent(v *tables.View, a args) string {
 
 func (s *script) dumpHeld(v *tables.View, _ args) string {
 	out := "all since " + clock(safetynet.HeldSince(v.Tables, safetynet.AllDatabases, s.now))
-	if h, ok := safetynet.FindPause(v.Tables, s.now); ok {
+	if h, ok := safetynet.PausedByQuorumLoss(v.Tables, s.now); ok {
 		out += fmt.Sprintf("; no quorum from %s to %s: nothing expires before %s, for %s", clock(h.From), clock(h.Since), clock(h.Until), strings.Join(h.Databases, ","))
 	}
 	return out
@@ -392,7 +401,7 @@ func (s *script) dumpHeld(v *tables.View, _ args) string {
 func (s *script) dumpParams(v *tables.View, _ args) (out string) {
 	p := v.Params()
 	for _, d := range params.Parameters {
-		if t := d.Text(p); t != d.Text(params.Standard) {
+		if t := d.Text(p); t != d.Text(params.Defaults) {
 			out += d.Name + " " + t + "\n"
 		}
 	}

@@ -10,27 +10,28 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// recordEvents adds the present entry to the audit trail of the boundary, in which operators see what
-// happened, who did it, and why. It writes all events of the entry into one row.
+// recordEvents writes the current entry's events to the audit log, which tells
+// administrators what happened, who did it and why. All of an entry's events
+// share one row.
 //
-// Most events are found by comparing the settings before and after the entry, so no handler of a command
-// can forget to report them. record has the name, the reason and the changes of an administrator, and is
-// nil if no administrator has ordered the entry.
+// Most events are detected by diffing the settings before and after the entry,
+// so a handler can't forget to report them. record describes an administrator's
+// change, and is nil if the entry didn't come from an administrator.
 func recordEvents(t *tables.Tx, before *tables.Settings, record *command.Record) {
-	events := t.Events // those that the handler has added itself
+	events := t.Events // added explicitly by the handler
 	t.Events = nil
-	if t.CachedSettings == nil { // each change of a setting, such as a member's row, drops this cache
+	if t.CachedSettings == nil { // the entry changed a setting, such as a member's row
 		t.CachedSettings = t.Settings()
-		events = append(events, compareBoundaries(before, t.CachedSettings)...)
-		events = append(events, compareMembers(t, before, t.CachedSettings)...)
+		events = append(events, diffBoundary(before, t.CachedSettings)...)
+		events = append(events, diffMembers(t, before, t.CachedSettings)...)
 	}
 	row := tables.BoundaryEvents{Index: t.At.Index, At: t.Now(), Events: events}
 	if record != nil && record.Nonce != 0 && !isRecorded(t, record.Nonce) {
 		row.Nonce = record.Nonce
-		row.By, row.Reason = tables.Short(record.By), tables.Short(record.Reason)
+		row.By, row.Reason = tables.Sanitize(record.By), tables.Sanitize(record.Reason)
 		row.Omitted = record.Omitted
 		for _, c := range record.Changes {
-			// If the change has caused an event about the same object, that event is more specific.
+			// Prefer an existing event about the same object, since it's more specific.
 			sameObject := func(e tables.BoundaryEvent) bool { return e.Object == c.Object && e.Name == c.Name }
 			if !slices.ContainsFunc(events, sameObject) {
 				row.Events = append(row.Events, c)
@@ -42,24 +43,25 @@ func recordEvents(t *tables.Tx, before *tables.Settings, record *command.Record)
 	}
 }
 
-// isRecorded reports whether an earlier entry had the same nonce, the random number of an administrator's command.
-// The proposer repeats an entry if it does not learn the result, for example because the leader has changed.
+// isRecorded reports whether an administrator's command with this nonce is
+// already in the audit log. Duplicates occur because a proposer retries when it
+// doesn't get a result, for example after a leader change.
 func isRecorded(t *tables.Tx, nonce uint64) bool {
-	const latest = 20 // rows; a repeated entry follows at once
+	const maxRows = 20 // a retry follows soon after the original
 	rows := 0
 	for e := range t.BoundaryEvents(0) {
 		if e.Nonce == nonce {
 			return true
 		}
-		if rows++; rows == latest {
+		if rows++; rows == maxRows {
 			break
 		}
 	}
 	return false
 }
 
-// compareBoundaries returns the events that explain the differences between two states of the boundary.
-func compareBoundaries(before, after *tables.Settings) (events []tables.BoundaryEvent) {
+// diffBoundary returns events describing how the Boundary row changed.
+func diffBoundary(before, after *tables.Settings) (events []tables.BoundaryEvent) {
 	was, b := &before.Boundary, &after.Boundary
 	add := func(changed bool, e tables.BoundaryEvent) {
 		if changed {
@@ -67,24 +69,24 @@ func compareBoundaries(before, after *tables.Settings) (events []tables.Boundary
 		}
 	}
 
-	isFounded := b.Boundary != "" // the first leader is elected earlier, when it has no name yet
+	isFounded := b.Boundary != "" // the first leader is elected before it has a name
 	add(isFounded && b.Leader != was.Leader, tables.BoundaryEvent{
 		Kind:   tables.BoundaryLeader,
 		Object: ops.Member,
-		Name:   nameMembers(after, b.Leader),
-		From:   nameMembers(before, was.Leader),
+		Name:   memberNames(after, b.Leader),
+		From:   memberNames(before, was.Leader),
 	})
 	add(!slices.Equal(b.Voters, was.Voters), tables.BoundaryEvent{
 		Kind: tables.BoundaryVoters,
-		From: nameMembers(before, was.Voters...),
-		To:   nameMembers(after, b.Voters...),
+		From: memberNames(before, was.Voters...),
+		To:   memberNames(after, b.Voters...),
 	})
 
 	if r := b.Recovery; r != nil && b.Generation != was.Generation {
 		add(true, tables.BoundaryEvent{
 			Kind:   tables.BoundaryRecovered,
 			Object: ops.Member,
-			Name:   nameMembers(after, r.Survivor),
+			Name:   memberNames(after, r.Survivor),
 			By:     r.By,
 			Reason: r.Reason,
 		})
@@ -103,7 +105,7 @@ func compareBoundaries(before, after *tables.Settings) (events []tables.Boundary
 
 	step := tables.BoundaryEvent{Kind: tables.BoundaryCA, Object: ops.CA}
 	switch r, old := b.Rotation, was.Rotation; {
-	case b.Boundary != was.Boundary: // a restored boundary has another CA
+	case b.Boundary != was.Boundary: // a restore replaces the CA without a rotation
 	case r != nil && old == nil:
 		step.Name, step.Action = r.Pin, ops.Rotate
 		step.By, step.Reason = r.By, r.Reason
@@ -116,8 +118,8 @@ func compareBoundaries(before, after *tables.Settings) (events []tables.Boundary
 	return events
 }
 
-// compareMembers returns the events that explain the differences between the members of two states.
-func compareMembers(t *tables.Tx, before, after *tables.Settings) (events []tables.BoundaryEvent) {
+// diffMembers returns events describing how the members changed.
+func diffMembers(t *tables.Tx, before, after *tables.Settings) (events []tables.BoundaryEvent) {
 	for i := range after.Members {
 		m, was := &after.Members[i], before.Member(after.Members[i].ID)
 		add := func(happened bool, e tables.BoundaryEvent) {
@@ -140,13 +142,14 @@ func compareMembers(t *tables.Tx, before, after *tables.Settings) (events []tabl
 			To:   m.Addr,
 		})
 
-		// In PhasePrimaries, other members take over the queued messages of a member that is down.
+		// Leaving PhasePrimaries means that other members have finished taking
+		// over this member's queued messages.
 		tookOver := was.Phase == tables.PhasePrimaries && m.Phase != was.Phase
 		add(tookOver && m.TakenOver > 0, tables.BoundaryEvent{Kind: tables.BoundaryTakeover, Count: m.TakenOver})
 
 		add(was.Drained == 0 && m.Drained != 0, tables.BoundaryEvent{Kind: tables.BoundaryMemberDrained})
 		if was.Retired == 0 && m.Retired != 0 {
-			former, _ := t.Former(m.ID)
+			former, _ := t.FormerMember(m.ID)
 			add(true, tables.BoundaryEvent{
 				Kind:   tables.BoundaryMemberLeft,
 				Action: ops.Op(former.Cause),
@@ -159,8 +162,8 @@ func compareMembers(t *tables.Tx, before, after *tables.Settings) (events []tabl
 	return events
 }
 
-// nameMembers returns the sorted names of members, separated by commas.
-func nameMembers(s *tables.Settings, ids ...mail.MemberID) string {
+// memberNames returns the members' names as a sorted, comma-separated list.
+func memberNames(s *tables.Settings, ids ...mail.MemberID) string {
 	var names []string
 	for _, id := range ids {
 		if m := s.Member(id); m != nil {

@@ -12,8 +12,8 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// dumpBoundaryEvents last=2: the events of the boundary, the newest first, and of the last two entries that have
-// caused any.
+// dumpBoundaryEvents lists the cluster's events, newest first. With last=N, it
+// stops after N log entries that produced events.
 func (s *script) dumpBoundaryEvents(v *tables.View, a args) (out string) {
 	rows := 0
 	for row := range v.BoundaryEvents(0) {
@@ -25,7 +25,7 @@ func (s *script) dumpBoundaryEvents(v *tables.View, a args) (out string) {
 			for _, f := range [][2]string{{"", string(e.Kind)}, {"", string(e.Object)}, {"", e.Name}, {"", string(e.Action)}, {"from=", e.From}, {"to=", e.To},
 				{"by=", row.By + e.By}, {"reason=", row.Reason + e.Reason}, {"detail=", e.Detail}, {"count=", strings.TrimPrefix(fmt.Sprint(e.Count), "0")}} {
 				if f[1] != "" {
-					out += " " + f[0] + s.clocks(f[1])
+					out += " " + f[0] + s.shortenTimes(f[1])
 				}
 			}
 			out += "\n"
@@ -37,7 +37,8 @@ func (s *script) dumpBoundaryEvents(v *tables.View, a args) (out string) {
 	return out
 }
 
-// checkEvents checks that the rows are in the order of time, and that there are not too many frequent events.
+// checkEvents checks that events are in chronological order and that frequent
+// events are within their limit.
 func checkEvents(t tables.Tables, bad func(string, ...any)) {
 	const tabFrequent = 'Q' // only package tables reads and writes it
 	at := t.Applied()
@@ -52,12 +53,12 @@ func checkEvents(t tables.Tables, bad func(string, ...any)) {
 	for range t.Scan(tables.Tab(tabFrequent), tables.Tab(tabFrequent).End()) {
 		frequent++
 	}
-	if frequent > tables.FrequentEventsMax {
+	if frequent > tables.MaxFrequentEvents {
 		bad("%d frequent events", frequent)
 	}
 }
 
-// A flapping member must not displace what administrators have done.
+// A flapping member must not push administrators' changes out of the event history.
 func TestFrequentEventsAreLimited(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()
@@ -74,8 +75,8 @@ func TestFrequentEventsAreLimited(t *testing.T) {
 	first := uint64(len(m.log))
 	// Most of the rows are written directly, because tens of thousands of entries would take too long.
 	x := m.f.begin()
-	x.At.Index += tables.FrequentEventsMax
-	for i := range uint64(tables.FrequentEventsMax - 1) {
+	x.At.Index += tables.MaxFrequentEvents
+	for i := range uint64(tables.MaxFrequentEvents - 1) {
 		x.PutBoundaryEvents(tables.BoundaryEvents{Index: first + 1 + i, At: m.now, Events: []tables.BoundaryEvent{{Kind: tables.BoundaryLeader}}})
 	}
 	m.f.commit(x)
@@ -88,8 +89,8 @@ func TestFrequentEventsAreLimited(t *testing.T) {
 		}
 		ordered = ordered || row.By == "ann"
 	}
-	if rows != tables.FrequentEventsMax+1 || !ordered {
-		t.Errorf("%d rows, want %d; the order of ann is there: %t", rows, tables.FrequentEventsMax+1, ordered)
+	if rows != tables.MaxFrequentEvents+1 || !ordered {
+		t.Errorf("%d rows, want %d; the order of ann is there: %t", rows, tables.MaxFrequentEvents+1, ordered)
 	}
 }
 
@@ -99,7 +100,7 @@ func TestEventsExpireAfterAYear(t *testing.T) {
 	for _, leader := range []command.TermStart{{Term: 2, Leader: m2}, {Term: 3, Leader: m3}, {Term: 4, Leader: m1}} {
 		m.must(command.KindTermStart, leader)
 	}
-	m.silent(tables.BoundaryEventLife)
+	m.silent(tables.BoundaryEventRetention)
 	m.must(command.KindTermStart, command.TermStart{Term: 5, Leader: m2})
 	if a := m.must(command.KindExpire, command.Limit{Rows: 2}); a.More {
 		t.Error("events expired before the end of the year")
@@ -125,15 +126,15 @@ func TestEventsExpireAfterAYear(t *testing.T) {
 	}
 }
 
-// A large change keeps its entry below the limit.
+// The audit record is truncated to keep a large entry within the size limit.
 func TestRecordIsShortenedInLargeEntry(t *testing.T) {
-	c := command.ContentLost{Reason: strings.Repeat("x", command.EntrySizeMax-8000)}
+	c := command.ContentLost{Reason: strings.Repeat("x", command.MaxEntrySize-8000)}
 	r := command.Record{Nonce: 1, By: "ann"}
 	for i := range 200 {
 		r.Changes = append(r.Changes, tables.BoundaryEvent{Object: "message", Name: fmt.Sprint(i), To: strings.Repeat("y", 100)})
 	}
 	e, err := command.Encode(command.KindContentLost, command.Recorded{Command: c, Record: r})
-	if err != nil || len(e) > command.EntrySizeMax-1024 {
+	if err != nil || len(e) > command.MaxEntrySize-1024 {
 		t.Fatalf("%d bytes, %v", len(e), err)
 	}
 	got, err := command.DecodeRecord(e)
@@ -142,20 +143,21 @@ func TestRecordIsShortenedInLargeEntry(t *testing.T) {
 	}
 }
 
-// A command of any size is recorded, or refused because it is too large itself.
+// An administrator's command keeps its audit record whatever its size, unless
+// the command itself is too large and is rejected.
 func TestLargestEntryHasARecord(t *testing.T) {
-	const forwardedMax = command.EntrySizeMax - 1024 // of package cluster
+	const maxForwarded = command.MaxEntrySize - 1024 // of package cluster
 	long := strings.Repeat("y", 2000)
 	r := command.Record{Nonce: math.MaxUint64, By: long, Reason: long, Omitted: 1 << 20, Changes: []tables.BoundaryEvent{{Object: "group", Name: long, Action: "set", From: long, To: long}}}
 	largest := 0
-	for size := forwardedMax - 10_000; size < forwardedMax; size += 100 {
+	for size := maxForwarded - 10_000; size < maxForwarded; size += 100 {
 		c := command.ContentLost{Reason: strings.Repeat("x", size)}
 		e, err := command.Encode(command.KindContentLost, command.Recorded{Command: c, Record: r})
-		if errors.Is(err, command.ErrEntry) {
+		if errors.Is(err, command.ErrInvalidEntry) {
 			break
 		}
-		if err != nil || len(e) > forwardedMax {
-			t.Fatalf("the entry has %d bytes, more than %d (%v)", len(e), forwardedMax, err)
+		if err != nil || len(e) > maxForwarded {
+			t.Fatalf("the entry has %d bytes, more than %d (%v)", len(e), maxForwarded, err)
 		}
 		got, err := command.DecodeRecord(e)
 		if err != nil || len(got.Changes) != 1 || got.Changes[0].To == "" || got.By == "" {
@@ -163,7 +165,7 @@ func TestLargestEntryHasARecord(t *testing.T) {
 		}
 		largest = size
 	}
-	if largest < forwardedMax-3000 {
+	if largest < maxForwarded-3000 {
 		t.Errorf("the largest command has %d bytes", largest)
 	}
 }

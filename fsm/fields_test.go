@@ -17,20 +17,22 @@ import (
 	"testing"
 )
 
-// An old member silently drops the fields that it does not know, and then has another state than the new members. So a
-// field that is newer than a release must not be written before the boundary uses a newer format. These tests cannot see
-// whether the code asks Boundary.Uses, but they make the author of each new field name its format.
+// A member running an older release silently drops fields it doesn't recognize,
+// so its state would diverge from the upgraded members'. A field added since a
+// release therefore must not be written until the cluster uses a newer format.
+// These tests can't verify that the code checks Boundary.Uses, but they do
+// require every new field to be tagged with its format.
 
 var freeze = flag.String("freeze", "", "`FILE` that gets the encoded fields of this version; see \"make freeze\"")
 
-// encodedPackages define the types of log entries and of rows.
+// encodedPackages lists the packages that define log entry and row types.
 var encodedPackages = []string{"command", "tables", "../internal/directory", "../internal/mail"}
 
-// renamedTypes has the name under which a release knows a type, by its present name.
+// renamedTypes maps a type's current name to the name it had in a release.
 var renamedTypes = map[string]string{}
 
-// encodedFields has the tags of fields by their type and key, such as "tables.Member 15". The name of a field is not
-// part of it, because only the key is encoded.
+// encodedFields maps a type and CBOR key, such as "tables.Member 15", to the
+// field's tag. Field names are left out because only the key is encoded.
 type encodedFields map[string]reflect.StructTag
 
 func TestNewEncodedFieldsNameTheirFormat(t *testing.T) {
@@ -92,12 +94,14 @@ func TestUnguardedFieldsAreFound(t *testing.T) {
 	}
 }
 
-// formatFieldList returns the text that a release keeps: its format, and then one field on each line.
+// formatFieldList returns the contents of a release's fields.txt: its format,
+// followed by one field per line.
 func formatFieldList(format int, fields encodedFields) string {
 	return fmt.Sprintf("format %d\n%s\n", format, strings.Join(slices.Sorted(maps.Keys(fields)), "\n"))
 }
 
-// findUnguardedFields describes the present fields that the members of a release could get without knowing them.
+// findUnguardedFields describes each current field that could be sent to a
+// member running a release that doesn't recognize it.
 func findUnguardedFields(releaseList string, newestFormat int, present encodedFields) (faults []string) {
 	lines := strings.Split(releaseList, "\n")
 	released, _ := strconv.Atoi(strings.TrimPrefix(lines[0], "format "))
@@ -145,7 +149,8 @@ func parseEncodedPackages(t *testing.T) (files []*ast.File) {
 	return files
 }
 
-// findEncodedFields returns the fields of all structs that have a CBOR tag, and of the types that these structs contain.
+// findEncodedFields returns the fields of every struct with a CBOR tag,
+// including those of the types it contains.
 func findEncodedFields(files []*ast.File) encodedFields {
 	f := fieldFinder{types: map[string]ast.Expr{}, visited: map[string]bool{}, fields: encodedFields{}}
 	for _, file := range files {
@@ -165,7 +170,8 @@ func findEncodedFields(files []*ast.File) encodedFields {
 	return f.fields
 }
 
-// fieldFinder follows the types in the source. Types have names such as "tables.Member".
+// fieldFinder walks type definitions in the source. Type names are qualified by
+// package, as in "tables.Member".
 type fieldFinder struct {
 	types   map[string]ast.Expr
 	visited map[string]bool
@@ -179,7 +185,8 @@ func (f *fieldFinder) visitType(name string) {
 	}
 }
 
-// visitExpression adds the fields in a part of the definition of the type owner.
+// visitExpression records the fields in part, an expression within the
+// definition of the type owner.
 func (f *fieldFinder) visitExpression(owner string, part ast.Expr) {
 	pkg, _, _ := strings.Cut(owner, ".")
 	ast.Inspect(part, func(node ast.Node) (goesDeeper bool) {
@@ -200,8 +207,9 @@ func (f *fieldFinder) visitExpression(owner string, part ast.Expr) {
 	})
 }
 
-// listKeys returns the keys under which the fields of one declaration are encoded. Without a key in the tag, that is
-// the name of an exported field, or the type of an embedded one.
+// listKeys returns the CBOR keys for a field declaration. If the tag doesn't
+// specify a key, exported fields use their name and embedded fields use their
+// type.
 func listKeys(field *ast.Field) (keys []string) {
 	switch key, _, _ := strings.Cut(tagOf(field).Get("cbor"), ","); {
 	case key == "-":

@@ -5,26 +5,30 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// Formats let operators upgrade one member after the other. A format is the set of kinds, versions and
-// fields of log entries that a release knows. Each release that adds any has a new format.
+// Formats make rolling upgrades possible. A format is the set of log entry
+// kinds, versions and fields that a release understands. Any release that adds
+// to that set gets a new format number.
 //
-// During an upgrade, members of two releases run at the same time, and an entry that
-// a member does not know would stop it. So the boundary has a format, too. It
-// changes to the next one (UseFormat) a week after all members, even those that are down,
-// have reported that they know it, or earlier if an operator says so. Until then the leader
-// refuses entries of that format (Admit), so that the upgrade can be undone. The format of a
-// boundary never goes back, and a release that does not know it refuses to start.
+// Two releases run side by side during an upgrade, and a member halts on an
+// entry it doesn't understand, so the cluster also has a current format.
+// UseFormat advances it a week after every member, including any that are down,
+// has reported support for the new one, or sooner at an administrator's
+// request. Until then, the leader rejects entries in the new format (see
+// Admit), so the upgrade can still be rolled back. The cluster's format never
+// decreases, and a release that doesn't support it won't start.
 
-// Format is the newest format that this release knows.
+// Format is the newest format that this release supports.
 const Format = 1
 
-// later has the first format of each kind that was added after format 1. New fields of an
-// old kind, and new behaviour that depends on them, must ask Boundary.Uses instead.
-// Such a field names its format in the tag "format"; see CONTRIBUTING.md.
+// later maps each kind added after format 1 to the format that introduced it.
+//
+// It doesn't cover new fields in existing kinds. Such a field needs a "format"
+// tag, and any code that depends on it must check Boundary.Uses. See
+// CONTRIBUTING.md.
 var later = map[command.Kind]uint64{}
 
-// setFormat applies UseFormat. The format never becomes older.
-func setFormat(t *tables.Tx, c command.UseFormat) (a command.Answer) {
+// setFormat applies UseFormat. It never downgrades the format.
+func setFormat(t *tables.Tx, c command.UseFormat) (res command.Result) {
 	b, _ := t.Boundary()
 	b.NextFormat, b.NextFormatAt = 0, 0
 	switch {
@@ -33,23 +37,23 @@ func setFormat(t *tables.Tx, c command.UseFormat) (a command.Answer) {
 		b.NextFormat, b.NextFormatAt = c.Format, c.At
 	default:
 		b.Format = c.Format
-		a.Count = 1
+		res.Count = 1
 	}
 	t.PutBoundary(b)
-	return a
+	return res
 }
 
-// Admit returns nil if all members know the kind of an entry. Otherwise it returns
-// an encoded answer that refuses the entry. The leader must call it before it
-// appends an entry to the log.
+// Admit checks that every member can apply entry's kind. It returns nil if so,
+// and otherwise an encoded command.Result that rejects the entry. The leader
+// must call it before appending an entry to the log.
 func (f *FSM) Admit(entry []byte) []byte {
-	kind, _, _, err := command.Header(entry)
+	kind, _, _, err := command.ParseHeader(entry)
 	b := &f.Settings().Boundary
 	known := handlers[kind] != nil || kind&command.KindSkippable != 0
 	if err == nil && known && b.Uses(later[kind]) {
 		return nil
 	}
-	a := command.Refuse(451, "4.3.0",
+	res := command.Reject(451, "4.3.0",
 		"entries of kind %d are not allowed yet; upgrade all members, then run \"mailraft boundary finish-upgrade\"", kind)
-	return f.encodeAnswer(a)
+	return f.encodeResult(res)
 }

@@ -9,12 +9,13 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// Entries of the next format are admitted only after all members have reported that
-// they know it. Entries that this release does not know are never admitted.
+// Entries in the next format are only admitted once every member has reported
+// that it supports the format. Entries that this release doesn't recognize are
+// never admitted, unless they're skippable.
 func TestAdmit(t *testing.T) {
 	const next, unknown = command.Kind(126), command.Kind(125)
 	later[next] = Format + 1
-	handlers[next] = handler(func(*tables.Tx, command.Mark) command.Answer { return command.Answer{Count: 1} })
+	handlers[next] = handler(func(*tables.Tx, command.Mark) command.Result { return command.Result{Count: 1} })
 	defer func() { delete(later, next); delete(handlers, next) }()
 	m := newMachine(t)
 	admits := func(kind command.Kind, want bool) {
@@ -30,7 +31,7 @@ func TestAdmit(t *testing.T) {
 		if b == nil {
 			return
 		}
-		if a, err := command.DecodeAnswer(b); err != nil || a.Refused == nil || a.Refused.Permanent() {
+		if a, err := command.DecodeResult(b); err != nil || a.Rejected == nil || a.Rejected.Permanent() {
 			t.Errorf("kind %d: %+v, %v", kind, a, err)
 		}
 	}
@@ -50,7 +51,8 @@ func TestAdmit(t *testing.T) {
 	}
 }
 
-// Without its format, new members would accept a parameter that old members refuse, and their states would differ.
+// If a parameter didn't declare its format, upgraded members would accept it
+// while older ones rejected it, and their states would diverge.
 func TestParametersNameTheirFormat(t *testing.T) {
 	for _, p := range params.Parameters {
 		if p.SinceFormat < 1 || p.SinceFormat > Format {
@@ -59,8 +61,8 @@ func TestParametersNameTheirFormat(t *testing.T) {
 	}
 }
 
-func TestParameterOfNextFormatIsRefusedUntilBoundaryUsesIt(t *testing.T) {
-	next, _ := params.FindParameter("resubmit-rate")
+func TestNewParameterIsRejectedUntilItsFormatIsInUse(t *testing.T) {
+	next, _ := params.Lookup("resubmit-rate")
 	next.Name, next.SinceFormat, next.Exchange = "next-rate", Format+1, "7/s"
 	present := params.Parameters
 	params.Parameters = append(slices.Clone(present), next)
@@ -69,7 +71,7 @@ func TestParameterOfNextFormatIsRefusedUntilBoundaryUsesIt(t *testing.T) {
 	m.boundary()
 	set := command.Configure{Set: map[string]string{next.Name: "7/s"}}
 
-	if a := m.do(command.KindConfigure, set); a.Refused == nil || a.Refused.Permanent() {
+	if a := m.do(command.KindConfigure, set); a.Rejected == nil || a.Rejected.Permanent() {
 		t.Errorf("before the upgrade: got %+v, want a temporary refusal", a)
 	}
 	if _, ok := params.ExchangePreset(m.f.Settings().Boundary.Uses)[next.Name]; ok {

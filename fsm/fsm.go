@@ -15,40 +15,43 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// FSM is the replicated state of one member. Raft hands it the committed log entries, and it applies them
-// to the rows on disk. The rest of the member reads the rows through View, and waits for news with
-// Changed.
+// FSM is one member's copy of the replicated state. Raft passes it committed
+// log entries, which it applies to the rows on disk. Other components read
+// those rows through View and wait for updates with Changed, both of which are
+// safe for concurrent use.
 //
-// FSM implements raft.BatchingFSM. The result of each entry is an encoded command.Answer.
+// FSM implements raft.BatchingFSM. Each entry's response is an encoded
+// command.Result.
 type FSM struct {
 	db     *state.DB
 	fatal  func(error)
 	log    hclog.Logger
 	hashes hashes
 
-	coverage *coverage.Sums // how much delivered mail is kept for each database
+	coverage *coverage.Sums // Safety Net statistics
 
-	install func(index, term uint64) error // set by OnInstall
-	streams sync.WaitGroup                 // snapshots that are being sent to other members
+	onInstall func(index, term uint64) error // set by OnInstall
+	streams   sync.WaitGroup                 // snapshots being sent to other members
 
-	// settings are those of the committed state, or nil while they are changing.
-	settings atomic.Pointer[tables.Settings]
-	freed    atomic.Int64  // returned by Freed
-	routes   atomic.Int64  // returned by DirectoryChanges
-	lastWork atomic.Uint64 // returned by LastWork
+	// settings caches the committed settings. It's nil while they're being changed.
+	settings         atomic.Pointer[tables.Settings]
+	freed            atomic.Int64  // see Freed
+	directoryChanges atomic.Int64  // see DirectoryChanges
+	lastWork         atomic.Uint64 // see LastWork
 
-	starts tables.Starts // cache of the transactions: up to when the time indexes are empty
+	starts tables.ScanStarts // where scans of time-ordered indexes can start; shared across transactions
 
 	mu      sync.Mutex
-	applied tables.Applied // guarded by mu; position of the committed state
-	due     dueNews        // guarded by mu
-	changed chan struct{}  // guarded by mu; closed and replaced after each batch
+	applied tables.Applied    // guarded by mu; last committed entry
+	due     scheduledAttempts // guarded by mu
+	changed chan struct{}     // guarded by mu; closed and replaced after each commit
 }
 
-// New returns the state machine for the state in db. It calls fatal when it cannot
-// continue, for example because a row is damaged or an entry has an unknown kind.
+// New returns a state machine backed by db. The state machine calls fatal if it
+// can't continue, for example because a row is corrupt or an entry has an
+// unknown kind.
 func New(db *state.DB, fatal func(error), log hclog.Logger) *FSM {
-	f := &FSM{db: db, fatal: fatal, log: log, starts: tables.Starts{}, changed: make(chan struct{})}
+	f := &FSM{db: db, fatal: fatal, log: log, starts: tables.ScanStarts{}, changed: make(chan struct{})}
 	v := f.View()
 	defer v.Close()
 	f.applied = v.Applied()
@@ -57,14 +60,14 @@ func New(db *state.DB, fatal func(error), log hclog.Logger) *FSM {
 	return f
 }
 
-// Coverage returns statistics of the Safety Net. Unless the state was empty when New was called, they are incomplete
-// until Sums.Count has run.
+// Coverage returns the Safety Net statistics. Unless the state was empty when
+// New was called, they're incomplete until Sums.Rebuild has run.
 func (f *FSM) Coverage() *coverage.Sums { return f.coverage }
 
-// View opens a view of the present state. The caller must close it.
+// View opens a read-only, point-in-time view of the state. The caller must close it.
 func (f *FSM) View() *tables.View {
-	// A commit may change the settings at any moment. The cached settings belong to the view only if they are
-	// the same before and after it is opened.
+	// A concurrent commit may change the settings. The cached ones only match
+	// the view if the pointer is the same before and after opening it.
 	s := f.settings.Load()
 	v := f.db.View()
 	if s != f.settings.Load() {
@@ -73,43 +76,50 @@ func (f *FSM) View() *tables.View {
 	return &tables.View{Tables: tables.Tables{Reader: v, Fatal: f.fatal, CachedSettings: s}, V: v}
 }
 
-// dueNews has, for each destination of one member, the earliest attempt that was scheduled since the last TakeScheduled.
-type dueNews struct {
-	primary mail.MemberID
-	first   map[mail.QueueKey]mail.Time // nil: unknown
+// scheduledAttempts tracks the earliest delivery attempt scheduled in each of
+// one member's queues since the last call to TakeScheduled.
+type scheduledAttempts struct {
+	primary  mail.MemberID
+	earliest map[mail.QueueKey]mail.Time // nil if unknown
 }
 
-// TakeScheduled spares a member from reading all its delivery queues after each change. It returns the destinations for
-// which attempts were scheduled since the last call, each with the earliest time. It returns nil if they are unknown, as
-// in the first call and after a snapshot. It serves one caller, which must open its view afterwards.
+// TakeScheduled returns the queues in which primary has had delivery attempts
+// scheduled since the previous call, with the earliest attempt time for each.
+// This saves the member from rescanning all its queues after every change. A
+// nil result means that it has to rescan anyway, as on the first call or after
+// a snapshot is installed.
+//
+// TakeScheduled supports only one caller, which must open its view after the
+// call.
 func (f *FSM) TakeScheduled(primary mail.MemberID) map[mail.QueueKey]mail.Time {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	news := f.due.first
-	f.due = dueNews{primary: primary, first: map[mail.QueueKey]mail.Time{}}
-	return news
+	scheduled := f.due.earliest
+	f.due = scheduledAttempts{primary: primary, earliest: map[mail.QueueKey]mail.Time{}}
+	return scheduled
 }
 
-// noteScheduled records new keys of the delivery queues for TakeScheduled.
-func (f *FSM) noteScheduled(keys []tables.Key) {
+// recordScheduled records newly written delivery queue keys for TakeScheduled.
+func (f *FSM) recordScheduled(keys []tables.Key) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, k := range keys {
 		primary, queue, at := tables.SplitDueKey(k)
-		if f.due.first == nil || primary != f.due.primary {
+		if f.due.earliest == nil || primary != f.due.primary {
 			continue
 		}
-		if earliest, ok := f.due.first[queue]; !ok || at < earliest {
-			f.due.first[queue] = at
+		if earliest, ok := f.due.earliest[queue]; !ok || at < earliest {
+			f.due.earliest[queue] = at
 		}
 	}
 }
 
-// DirectoryChanges returns a number that changes after domains, mailboxes or groups have
-// changed, so that queued mail may have another destination.
-func (f *FSM) DirectoryChanges() int64 { return f.routes.Load() }
+// DirectoryChanges returns a counter that increases when domains, mailboxes or
+// groups change, meaning that queued mail may need to be rerouted.
+func (f *FSM) DirectoryChanges() int64 { return f.directoryChanges.Load() }
 
-// Settings returns the present settings. Usually this does not open a view.
+// Settings returns the current settings, usually from a cache. The caller must
+// not modify them.
 func (f *FSM) Settings() *tables.Settings {
 	if s := f.settings.Load(); s != nil {
 		return s
@@ -119,7 +129,7 @@ func (f *FSM) Settings() *tables.Settings {
 	return v.Settings()
 }
 
-// Applied returns the log index and the time of the last applied entry.
+// Applied returns the log index and timestamp of the last applied entry.
 func (f *FSM) Applied() (uint64, mail.Time) {
 	at := f.position()
 	return at.Index, at.Time
@@ -131,7 +141,7 @@ func (f *FSM) position() tables.Applied {
 	return f.applied
 }
 
-// Changed returns a channel that is closed when more entries are applied.
+// Changed returns a channel that will be closed when more entries have been applied.
 func (f *FSM) Changed() <-chan struct{} {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -141,39 +151,40 @@ func (f *FSM) Changed() <-chan struct{} {
 // Apply implements raft.FSM.
 func (f *FSM) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
 
-// ApplyBatch implements raft.BatchingFSM. All entries and the new position become
-// visible in one commit, and a crash keeps or loses them together. The exception is the command Mark, which asks all
-// members for a hash of their state. It ends the commit, so that the hash is that of the state at exactly that entry.
+// ApplyBatch implements raft.BatchingFSM. It commits the entries atomically
+// with the new log position, so a crash keeps or loses them together. The
+// exception is Mark, which splits the batch into two commits so that we can
+// hash the state at exactly that entry.
 func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
-	answers := make([]any, len(logs))
+	results := make([]any, len(logs))
 	t := f.begin()
 	for i, l := range logs {
 		if l.Index <= t.At.Index {
-			continue // after a restart Raft applies entries again that the state includes already
+			continue // after a restart, Raft replays entries that we've already applied
 		}
 		t.At.Index, t.At.Term = l.Index, l.Term
 		kind := command.KindOf(l)
 		if !isRoutine(kind) {
 			f.lastWork.Store(l.Index)
 		}
-		a := applyLog(t, l)
-		a.Index = l.Index
-		answers[i] = f.encodeAnswer(a)
+		res := applyLog(t, l)
+		res.Index = l.Index
+		results[i] = f.encodeResult(res)
 		if kind == command.KindMark {
 			f.commit(t)
-			_, at, _, _ := command.Header(l.Data) // KindOf has checked the header
+			_, at, _, _ := command.ParseHeader(l.Data) // KindOf already validated the header
 			f.startHash(l.Index, at)
 			t = f.begin()
 		}
 	}
 	f.commit(t)
-	return answers
+	return results
 }
 
-func (f *FSM) encodeAnswer(a command.Answer) []byte {
-	b, err := tables.Enc.Marshal(a)
+func (f *FSM) encodeResult(res command.Result) []byte {
+	b, err := tables.Enc.Marshal(res)
 	if err != nil {
-		f.fatal(fmt.Errorf("encode result of entry %d: %w", a.Index, err))
+		f.fatal(fmt.Errorf("encode result of entry %d: %w", res.Index, err))
 	}
 	return b
 }
@@ -182,36 +193,36 @@ func (f *FSM) encodeAnswer(a command.Answer) []byte {
 func (f *FSM) begin() *tables.Tx {
 	b := f.db.NewBatch()
 	return &tables.Tx{
-		Tables: tables.Tables{Reader: b, Fatal: f.fatal, CachedSettings: f.settings.Load(), Edited: map[uint64]*tables.RequestEdit{}},
-		Batch:  b,
-		Log:    f.log,
-		Starts: f.starts,
-		At:     f.position(),
+		Tables:     tables.Tables{Reader: b, Fatal: f.fatal, CachedSettings: f.settings.Load(), Edited: map[uint64]*tables.RequestEdit{}},
+		Batch:      b,
+		Log:        f.log,
+		ScanStarts: f.starts,
+		At:         f.position(),
 	}
 }
 
-// commit makes the changes of a transaction visible, and then updates what the state
-// machine remembers about the state.
+// commit makes t's changes visible, updates the in-memory state derived from
+// the rows, and wakes anyone waiting on Changed.
 func (f *FSM) commit(t *tables.Tx) {
 	defer f.freed.Add(t.Freed)
 	t.Put(tables.AppliedKey, t.At)
 	if s := t.Settings(); s != f.settings.Load() {
-		f.settings.Store(nil) // so that no view combines new rows with old settings
+		f.settings.Store(nil) // don't let a view pair new rows with old settings
 		defer f.settings.Store(s)
 	}
 	t.Batch.Commit()
-	f.coverage.Follow(t.At.Index, t.Held)
+	f.coverage.Update(t.At.Index, t.SafetyNetChanges)
 	if t.DirectoryChanged {
-		f.routes.Add(1)
+		f.directoryChanges.Add(1)
 	}
-	if t.Starts == nil { // the transaction has written a key with a past time
+	if t.ScanStarts == nil { // t wrote an index key in the past, which invalidates the cache
 		clear(f.starts)
 	}
-	f.noteScheduled(t.Scheduled) // after the commit, but before Changed wakes the readers
+	f.recordScheduled(t.Scheduled) // must follow the commit and precede waking the readers
 	f.setPosition(t.At)
 }
 
-// setPosition records the position of the committed state, and wakes the goroutines that wait for Changed.
+// setPosition records the committed log position and wakes anyone waiting on Changed.
 func (f *FSM) setPosition(at tables.Applied) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -220,34 +231,37 @@ func (f *FSM) setPosition(at tables.Applied) {
 	f.changed = make(chan struct{})
 }
 
-// Sync makes everything that was applied durable.
+// Sync flushes everything applied so far to stable storage.
 func (f *FSM) Sync() { f.db.Sync() }
 
-// Freed returns how many contents have lost their last message since the process started. If the number has changed,
-// the content store may have something to delete.
+// Freed returns the number of content blobs that have lost their last reference
+// since the process started. When it changes, the content store may have
+// something to delete.
 func (f *FSM) Freed() int64 { return f.freed.Load() }
 
-// ownPrefix begins the keys of the rows that are local to this member.
-const ownPrefix = "l"
+// localPrefix is the key prefix for rows that aren't replicated.
+const localPrefix = "l"
 
-// Own returns one of this member's own rows, such as the progress of its repair work. Own rows are not
-// replicated, and are kept when a snapshot is installed.
-func (f *FSM) Own(name string) ([]byte, bool) {
+// LocalRow returns the named local row and whether it exists. Local rows hold
+// data specific to this member, such as its repair progress. They aren't
+// replicated, and they survive the installation of a snapshot.
+func (f *FSM) LocalRow(name string) ([]byte, bool) {
 	v := f.View()
 	defer v.Close()
-	return v.Get([]byte(ownPrefix + name))
+	return v.Get([]byte(localPrefix + name))
 }
 
-// SetOwn writes one of this member's own rows. Like every row it is durable after
-// the next Sync.
-func (f *FSM) SetOwn(name string, value []byte) {
+// SetLocalRow writes the named local row. Like any other row, it isn't
+// guaranteed to be durable until the next Sync.
+func (f *FSM) SetLocalRow(name string, value []byte) {
 	b := f.db.NewBatch()
-	b.Set([]byte(ownPrefix+name), value)
+	b.Set([]byte(localPrefix+name), value)
 	b.Commit()
 }
 
-// Close ends the computation of hashes, and waits until no snapshot is being sent. After
-// that the state can be closed.
+// Close cancels any running hash computations, and waits for them and for
+// outgoing snapshots to finish. The underlying database can be closed once it
+// returns.
 func (f *FSM) Close() {
 	f.StopHashing()
 	f.hashes.wg.Wait()

@@ -18,14 +18,14 @@ import (
 )
 
 // apply appends raw bytes to the log and applies them.
-func (m *machine) apply(entry []byte) command.Answer {
+func (m *machine) apply(entry []byte) command.Result {
 	m.t.Helper()
 	return m.add(&raft.Log{Type: raft.LogCommand, Data: entry})
 }
 
-// FuzzApply applies any body of any known kind to a state with all kinds of mail.
-// This must not panic, stop the process or break an invariant, and a second machine
-// must reach the same state.
+// FuzzApply applies an arbitrary body of any known kind to a state that
+// contains many kinds of mail. This must not panic, stop the process or break
+// an invariant, and a second machine must reach the same state.
 func FuzzApply(f *testing.F) {
 	if testing.Short() {
 		f.Skip("repeats one thing for seconds")
@@ -56,12 +56,12 @@ func FuzzApply(f *testing.F) {
 	base := populated(f)
 	base.db.Sync()
 	f.Fuzz(func(t *testing.T, kind byte, body []byte) {
-		if _, ok := handlers[command.Kind(kind)]; !ok || len(body) > command.EntrySizeMax {
+		if _, ok := handlers[command.Kind(kind)]; !ok || len(body) > command.MaxEntrySize {
 			t.Skip()
 		}
 		m := base.clone(t)
 		e := append([]byte{kind, command.Version, 0, 0, 0, 0, 0, 0, 0, 0}, body...)
-		command.Stamp(e, m.now)
+		command.SetTimestamp(e, m.now)
 		m.apply(e)
 		m.apply(e)
 		m.check()
@@ -73,8 +73,8 @@ func FuzzApply(f *testing.F) {
 	})
 }
 
-// clone returns a machine with a copy of the log and of the synced data. This is faster than
-// applying the log again.
+// clone returns a machine with a copy of m's log and synced data. This is
+// faster than replaying the log.
 func (m *machine) clone(t testing.TB) *machine {
 	t.Helper()
 	c := &machine{t: t, log: slices.Clone(m.log), now: m.now, heard: m.heard, term: m.term, statuses: map[mail.ID]tables.Status{}}
@@ -86,8 +86,8 @@ func (m *machine) clone(t testing.TB) *machine {
 	return c
 }
 
-// populated returns a machine with an active, a held, a finished and a waiting
-// message, a member that is down, and resubmit requests.
+// populated returns a machine with a member that is down, several resubmit
+// requests, and messages that are active, held, finished and waiting.
 func populated(t testing.TB) *machine {
 	m := newMachine(t)
 	m.boundary()
@@ -112,7 +112,7 @@ func populated(t testing.TB) *machine {
 	m.must(command.KindMemberDown, command.MemberChange{Member: m1})
 	m.must(command.KindTakeover, command.MemberChange{Member: m1, Rows: 1})
 	for id := range uint64(3) {
-		m.must(command.KindRequestAdd, command.RequestAdd{Database: "DB1", Again: true})
+		m.must(command.KindRequestAdd, command.RequestAdd{Database: "DB1", AllowDuplicates: true})
 		for range 2 * id { // not begun, waiting, and all sent
 			m.now = m.now.Add(2 * time.Minute)
 			m.must(command.KindAdvance, command.Advance{Request: id + 1, Rows: 64})
@@ -121,8 +121,8 @@ func populated(t testing.TB) *machine {
 	return m
 }
 
-// FuzzSnapshotStream installs any bytes. Unless they are a complete stream, they are
-// refused and change nothing.
+// FuzzSnapshotStream installs arbitrary bytes as a snapshot. Anything but a
+// complete stream must be rejected and leave the state unchanged.
 func FuzzSnapshotStream(f *testing.F) {
 	m := newMachine(f)
 	m.boundary()
@@ -157,7 +157,7 @@ func FuzzSnapshotStream(f *testing.F) {
 		case err == nil && !bytes.HasPrefix(stream, []byte(streamMagic)):
 			t.Error("installed what is no stream")
 		case err == nil:
-		case !errors.Is(err, ErrSnapshot):
+		case !errors.Is(err, ErrCorruptSnapshot):
 			t.Errorf("refused with %v", err)
 		case to.hash() != before:
 			t.Error("refused, and changed all the same")
@@ -165,8 +165,8 @@ func FuzzSnapshotStream(f *testing.F) {
 	})
 }
 
-// A snapshot stream is refused if any byte is changed, or if it is cut anywhere.
-func TestDamagedSnapshotIsRefused(t *testing.T) {
+// A snapshot stream must be rejected if it's truncated or any byte is changed.
+func TestCorruptSnapshotIsRejected(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()
 	v := m.f.View()
@@ -182,7 +182,7 @@ func TestDamagedSnapshotIsRefused(t *testing.T) {
 			s := &streamReader{r: bytes.NewReader(stream)}
 			for range s.rows() {
 			}
-			if s.fault() == nil {
+			if s.readErr() == nil {
 				t.Fatalf("byte %d of %d", at, whole.Len())
 			}
 		}

@@ -30,14 +30,14 @@ var (
 	}
 	goldenFiltered = func() mail.Submission {
 		s := goldenSub
-		s.Overlay = &mail.Overlay{Grown: 12, Added: "Subject: \xfc\r\n"}
+		s.Overlay = &mail.Overlay{SizeDelta: 12, Added: "Subject: \xfc\r\n"}
 		s.Quarantine, s.Filtered = "virus", []string{"rspamd: 3 header changes", "clamav: quarantine"}
 		return s
 	}()
 	goldenMember = tables.Member{ID: m2, Name: "m2", Site: "west", Addr: "192.0.2.2:8025", SMTP: "192.0.2.2:25", Host: "m2.example", Serial: "1f"}
 )
 
-// golden has a body of every kind with all its fields set.
+// golden has a sample body for every command kind, with all its fields set.
 var golden = map[command.Kind]struct {
 	name string
 	body any
@@ -46,7 +46,7 @@ var golden = map[command.Kind]struct {
 	command.KindTick:      {"tick", command.Tick{Complete: []command.Complete{{Member: m1, Index: 9}, {Member: m2, Index: 8}}}},
 	command.KindAccept:    {"accept", command.Accept{Submission: goldenSub}},
 	command.KindWithdraw:  {"withdraw", command.Withdraw{Content: goldenSub.Content.ID}},
-	command.KindReport: {"report", command.Report{Member: m1, Reports: []mail.AttemptResult{{ID: goldenID, DSN: &goldenSub, Outcomes: []mail.Outcome{
+	command.KindReport: {"report", command.Report{Member: m1, Reports: []mail.AttemptResult{{ID: goldenID, Bounce: &goldenSub, Outcomes: []mail.Outcome{
 		{Recipient: 1, Result: mail.Deferred, Reply: mail.Reply{Code: 451, Enhanced: "4.2.0", Text: "later"}, Remote: "host", Copy: "a",
 			Activation: 3, Next: begin.Add(time.Hour), Duplicate: true, Took: 12},
 		{Recipient: 2, Result: mail.Failed, Reply: mail.Reply{Code: 550}}}}}}},
@@ -86,7 +86,7 @@ var golden = map[command.Kind]struct {
 		Comparison: &tables.Comparison{At: begin, Count: 2, First: []string{"user a"}}}}},
 	command.KindRequestAdd: {"request-add", command.RequestAdd{Database: "DB1", Recipients: []string{"a@example.test"},
 		Sender: "<>", MessageID: "<1@example.org>", Start: begin, End: begin.Add(time.Hour), ResubmitTo: "b@example.test",
-		Unresponsive: "m2", Correlation: "ticket 7", Rate: 50, Again: true, Reason: "restored", By: "op"}},
+		Unresponsive: "m2", Correlation: "ticket 7", Rate: 50, AllowDuplicates: true, Reason: "restored", By: "op"}},
 	command.KindAdvance:       {"advance", command.Advance{Request: 7, Rows: 64}},
 	command.KindRequestChange: {"request-change", command.RequestChange{Op: "suspend", Request: 7, ByBackPressure: true, Reason: "disk", By: "op"}},
 	command.KindRecover:       {"recover", command.Recover{Generation: 2, Survivor: m3, CertainIndex: 4700, By: "op", Reason: "fire"}},
@@ -98,7 +98,7 @@ var golden = map[command.Kind]struct {
 	command.KindUseFormat:     {"use-format", command.UseFormat{Format: 2}},
 	command.KindReroute:       {"reroute", command.Reroute{IDs: []mail.ID{goldenID}}},
 	command.KindRecipients: {"recipients", command.RecipientAnswers{Answers: []command.RecipientAnswer{{Address: "a@example.test"},
-		{Address: "b@example.test", Refusal: "550 5.1.1 unknown"}}, Forget: []string{"c@example.test"}, By: "op", Reason: "moved"}},
+		{Address: "b@example.test", Rejection: "550 5.1.1 unknown"}}, Flush: []string{"c@example.test"}, By: "op", Reason: "moved"}},
 	command.KindRollback: {"rollback", command.Rollback{From: begin, By: "op", Reason: "images"}},
 	command.KindMailCounts: {"mail-counts", command.MailCounts{Counts: []tables.MailCount{
 		{Minute: begin, Nonce: 7, Accepted: 1, Rejected: 2, Delivered: 3, Deferred: 4, Queue: 5, HasQueue: true}}}},
@@ -110,22 +110,23 @@ var golden = map[command.Kind]struct {
 		Set: map[string]string{"min-voters": "1", "failover-after": "3s"}}},
 }
 
-// grown has bodies of kinds that got fields later. golden has their first encoding.
-var grown = []struct {
+// extended has sample bodies for kinds that gained fields later. Their original
+// encodings are in golden.
+var extended = []struct {
 	kind command.Kind
 	name string
 	body any
 }{
 	{command.KindAccept, "accept-filtered", command.Accept{Submission: goldenFiltered}},
 	{command.KindAccept, "accept-omit", command.Accept{Submission: mail.Submission{Content: goldenSub.Content, Primary: m1, Holders: goldenSub.Holders,
-		Overlay: &mail.Overlay{Grown: -24, Omit: []string{"Return-Path", "Bcc"}}}}},
+		Overlay: &mail.Overlay{SizeDelta: -24, Omit: []string{"Return-Path", "Bcc"}}}}},
 	{command.KindDatabase, "database-verify", command.DatabaseChange{Op: "put", Name: "DB1", Verify: new(true), TestMailbox: new(""), RemoveCopies: []string{"c"}}},
 	{command.KindDirectory, "directory-verify", command.Directory{Domains: []directory.Domain{{Name: "example.test", Kind: directory.Accepted, Database: "DB1", Verify: true}}}},
 	{command.KindDatabase, "database-report", command.DatabaseChange{Op: "report", Name: "DB1", Copies: []tables.Copy{{Name: "b", DataThrough: begin}}, By: "op", Reason: "backup"}},
 	{command.KindAccept, "accept-relay", command.Accept{Submission: mail.Submission{Content: goldenSub.Content, Primary: m1, Holders: goldenSub.Holders,
 		Envelope: mail.Envelope{ReversePath: "s@example.org", Recipients: []string{"a@elsewhere.example"}, Relay: true},
 		Trace:    mail.Trace{Address: "192.0.2.1", By: "m1.example", Protocol: "ESMTPSA", User: "s@example.org"}}}},
-	{command.KindReport, "report-told", command.Report{Member: m1, Reports: []mail.AttemptResult{{ID: goldenID, Notice: &goldenSub, Notified: []mail.NoticeEvent{{Recipient: 3, Event: mail.NotifyDelay}, {Recipient: 1}},
+	{command.KindReport, "report-told", command.Report{Member: m1, Reports: []mail.AttemptResult{{ID: goldenID, StatusDSN: &goldenSub, Notified: []mail.DSNEvent{{Recipient: 3, Event: mail.NotifyDelay}, {Recipient: 1}},
 		Outcomes: []mail.Outcome{{Recipient: 1, Result: mail.Relayed, NotifiesSender: true}}}}}},
 	{command.KindReport, "report-tls", command.Report{Member: m1, Reports: []mail.AttemptResult{{ID: goldenID,
 		Outcomes: []mail.Outcome{{Recipient: 1, Result: mail.Relayed, TLS: "TLSv1.3 TLS_AES_128_GCM_SHA256"}}}}}},
@@ -136,21 +137,21 @@ var grown = []struct {
 	{command.KindMessage, "message-retry-queue", command.MessageChange{Op: "retry", IDs: []mail.ID{goldenID}, Queue: "db/DB1"}},
 	{command.KindReport, "report-fault", command.Report{Member: m1, Reports: []mail.AttemptResult{{ID: goldenID, Fault: &mail.Fault{Count: 1, Text: "internal error"}}}}},
 	{command.KindAccept, "accept-salvaged", command.Accept{Submission: goldenSub, Salvages: &command.StrandedID{Term: tables.Term{Term: 7, Begin: 790, Nonce: 5}, ID: goldenID}}},
-	{command.KindAccept, "accept-dsn", command.Accept{Submission: goldenAsks()}},
+	{command.KindAccept, "accept-dsn", command.Accept{Submission: goldenWithDSN()}},
 	{command.KindToken, "token-reason", command.TokenAdd{Hash: [32]byte{9}, Role: "member", Until: begin, Uses: 3, By: "op", Reason: "new host"}},
 }
 
-// goldenAsks is goldenSub with DSN parameters.
-func goldenAsks() mail.Submission {
+// goldenWithDSN returns goldenSub with DSN parameters added.
+func goldenWithDSN() mail.Submission {
 	s := goldenSub
 	s.Envelope.EnvelopeID, s.Envelope.Return = "QQ314159", mail.ReturnHeaders
 	s.Envelope.DSNParams = []mail.DSNParams{{}, {Notify: mail.NotifySuccess | mail.NotifyDelay, Original: "rfc822;bob@example.org"}}
 	return s
 }
 
-// These bytes are in logs and on disks. They must always be decoded to the same
-// value, and be what is written today. A new version of a body adds a file and keeps
-// the old one.
+// These encodings exist in logs and on disks, so they must always decode to the
+// same values and match what we write today. For a new version of a body, add a
+// file and keep the old one.
 func TestGoldenEncodings(t *testing.T) {
 	for kind := range handlers {
 		g, ok := golden[kind]
@@ -160,12 +161,13 @@ func TestGoldenEncodings(t *testing.T) {
 		}
 		checkGolden(t, kind, g.name, g.body)
 	}
-	for _, g := range grown {
+	for _, g := range extended {
 		checkGolden(t, g.kind, g.name, g.body)
 	}
 }
 
-// The record of an administrator's command is next to its body, which is encoded as without a record.
+// An administrator's audit record is stored alongside the command's body and
+// doesn't change how the body is encoded.
 func TestGoldenRecord(t *testing.T) {
 	r := command.Record{Nonce: 1<<64 - 1, By: "op", Reason: "test", Omitted: 3, Changes: []tables.BoundaryEvent{
 		{Object: "parameter", Name: "min-voters", Action: "set", From: "3", To: "1", Kind: tables.BoundaryTakeover, Count: 7, By: "ann", Reason: "tests"}}}
@@ -176,7 +178,7 @@ func TestGoldenRecord(t *testing.T) {
 	if err != nil || !reflect.DeepEqual(*got, r) {
 		t.Errorf("decoded as\n%+v, not\n%+v (%v)", got, r, err)
 	}
-	k, at, b, err := command.Header(e)
+	k, at, b, err := command.ParseHeader(e)
 	var c command.Limit
 	if err != nil || k != command.KindExpire || at != begin || tables.Dec.Unmarshal(b, &c) != nil || c != body {
 		t.Errorf("kind %d at %v, %+v: %v", k, at, c, err)
@@ -186,7 +188,7 @@ func TestGoldenRecord(t *testing.T) {
 func checkGolden(t *testing.T, kind command.Kind, name string, body any) {
 	t.Helper()
 	want := encodeGolden(t, kind, name, body)
-	k, at, b, err := command.Header(want)
+	k, at, b, err := command.ParseHeader(want)
 	if err != nil || k != kind || at != begin {
 		t.Errorf("%s: header of kind %d at %v: %v", name, k, at, err)
 	}
@@ -196,14 +198,15 @@ func checkGolden(t *testing.T, kind command.Kind, name string, body any) {
 	}
 }
 
-// encodeGolden encodes a command, and compares it with the entry on disk, which it returns.
+// encodeGolden checks a command's encoding against its golden file and returns
+// the entry from that file.
 func encodeGolden(t *testing.T, kind command.Kind, name string, body any) []byte {
 	t.Helper()
 	e, err := command.Encode(kind, body)
 	if err != nil {
 		t.Fatal(err)
 	}
-	command.Stamp(e, begin)
+	command.SetTimestamp(e, begin)
 	file := filepath.Join("../testdata/entries", name+"-v1.hex")
 	if _, err := os.Stat(file); *rewrite && os.IsNotExist(err) {
 		if err := os.WriteFile(file, []byte(hex.EncodeToString(e)+"\n"), 0o644); err != nil {
@@ -217,7 +220,7 @@ func encodeGolden(t *testing.T, kind command.Kind, name string, body any) []byte
 	return want
 }
 
-// Old entries can be applied to any state.
+// It must be safe to apply an old entry to any state.
 func TestGoldenEntriesApply(t *testing.T) {
 	files, _ := filepath.Glob("../testdata/entries/*.hex")
 	if len(files) < len(handlers) {

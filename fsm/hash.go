@@ -12,52 +12,55 @@ import (
 	"mailraft/internal/mail"
 )
 
-// All members must have the same state, but they apply entries at different moments, so their present states cannot be
-// compared. Instead a Mark command is put into the log, and each member hashes its state at exactly that entry. The hash
-// is computed in the background from a view, so further entries are applied meanwhile.
+// State hashes detect members that have diverged. Members apply entries at
+// different times, so we can't simply compare their current states. Instead, a
+// Mark command goes into the log, and each member hashes its state as of that
+// entry. The hash is computed from a view in the background, so it doesn't hold
+// up later entries.
 
-// StateHash is the computation of the hash at one Mark.
+// StateHash is a hash computation for one Mark, which may still be running.
 type StateHash struct {
-	Done       chan struct{} // closed when the other fields are set
-	IsComplete bool          // false if StopHashing has ended the computation
+	Done       chan struct{} // closed once Sum and IsComplete are set
+	IsComplete bool          // false if canceled by StopHashing
 	MarkHash
 }
 
 // MarkHash is the hash of the state at a Mark.
 type MarkHash struct {
-	Index uint64            `cbor:"Index"` // the Mark has this log index
-	At    mail.Time         `cbor:"At"`    // the leader has written this time into the Mark
+	Index uint64            `cbor:"Index"` // the Mark's log index
+	At    mail.Time         `cbor:"At"`    // the Mark's timestamp
 	Sum   [sha256.Size]byte `cbor:"Sum"`   // SHA-256 of all replicated rows
 }
 
-// hashes has the computations for the latest Mark commands.
+// hashes tracks the computations for recent Marks.
 type hashes struct {
 	isStopped atomic.Bool
-	running   atomic.Int32   // number of computations that have not ended
-	wg        sync.WaitGroup // it waits for the running computations
+	running   atomic.Int32   // number of computations in progress
+	wg        sync.WaitGroup // waits for those computations
 
-	mu        sync.Mutex
-	recent    []*StateHash // guarded by mu; oldest first
-	forgotten uint64       // guarded by mu; hashes up to this log index are of a state that was replaced
+	mu           sync.Mutex
+	recent       []*StateHash // guarded by mu; oldest first
+	staleThrough uint64       // guarded by mu; hashes up to this log index predate an installed snapshot
 }
 
 const (
-	hashesKept = 64 // computations that HashAt remembers
+	maxRecentHashes = 64 // computations available to HashAt
 
-	// hashesStored is how many hashes outlast a restart. Members finish a hash at different times, so a comparison
-	// may need an older one.
-	hashesStored = 4
-	rowHashes    = "hashes" // own row with these hashes
+	// maxStoredHashes is the number of hashes that survive a restart. Members
+	// finish hashing at different times, so a comparison may need an older one.
+	maxStoredHashes = 4
+	rowHashes       = "hashes" // local row that stores them
 )
 
-// startHash starts to compute the hash of the present state, which ends with a Mark.
+// startHash starts hashing the state in the background. The Mark at index must
+// be the last committed entry.
 func (f *FSM) startHash(index uint64, at mail.Time) {
 	h := &f.hashes
 	s := &StateHash{Done: make(chan struct{}), MarkHash: MarkHash{Index: index, At: at}}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.recent = append(h.recent, s)
-	if len(h.recent) > hashesKept {
+	if len(h.recent) > maxRecentHashes {
 		h.recent = h.recent[1:]
 	}
 
@@ -74,33 +77,35 @@ func (f *FSM) startHash(index uint64, at mail.Time) {
 	})
 }
 
-// storeHash adds a hash to those that StoredHashes returns.
+// storeHash saves hash for StoredHashes, discarding the oldest one if necessary.
 func (f *FSM) storeHash(hash MarkHash) {
 	f.hashes.mu.Lock()
 	defer f.hashes.mu.Unlock()
-	if hash.Index <= f.hashes.forgotten {
+	if hash.Index <= f.hashes.staleThrough {
 		return
 	}
 
 	stored := append(f.readHashes(), hash)
 	slices.SortFunc(stored, func(a, b MarkHash) int { return cmp.Compare(b.Index, a.Index) })
-	row, err := tables.Enc.Marshal(stored[:min(len(stored), hashesStored)])
+	row, err := tables.Enc.Marshal(stored[:min(len(stored), maxStoredHashes)])
 	if err != nil {
 		f.fatal(fmt.Errorf("encode hash at entry %d: %w", hash.Index, err))
 	}
-	f.SetOwn(rowHashes, row)
+	f.SetLocalRow(rowHashes, row)
 }
 
-// forgetHashes deletes the stored hashes before a snapshot replaces the state, because they say nothing about the new rows.
-func (f *FSM) forgetHashes() {
+// clearHashes deletes the stored hashes before a snapshot replaces the rows
+// they were computed from.
+func (f *FSM) clearHashes() {
 	f.hashes.mu.Lock()
 	defer f.hashes.mu.Unlock()
-	f.hashes.forgotten, _ = f.Applied()
-	f.SetOwn(rowHashes, nil)
+	f.hashes.staleThrough, _ = f.Applied()
+	f.SetLocalRow(rowHashes, nil)
 }
 
-// StoredHashes returns the latest complete hashes of this member's state, the newest first. It returns none after
-// StopHashing, because a comparison at their old marks would hide a newer difference among the other members.
+// StoredHashes returns this member's most recent completed hashes, newest
+// first. It returns nil after StopHashing, because comparing at this member's
+// outdated Marks would hide a more recent divergence among the others.
 func (f *FSM) StoredHashes() []MarkHash {
 	if f.hashes.isStopped.Load() {
 		return nil
@@ -109,16 +114,16 @@ func (f *FSM) StoredHashes() []MarkHash {
 }
 
 func (f *FSM) readHashes() (stored []MarkHash) {
-	row, _ := f.Own(rowHashes)
+	row, _ := f.LocalRow(rowHashes)
 	if tables.Dec.Unmarshal(row, &stored) != nil {
-		return nil // the row is missing or empty
+		return nil // missing or empty row
 	}
 	return stored
 }
 
-// HashAt returns the hash of the state at the Mark with this log index. It returns nil if there
-// is none, because the Mark was applied before the process started, was skipped by a snapshot,
-// or is older than the latest hashesKept.
+// HashAt returns the hash computation for the Mark at the given log index. It
+// returns nil if that Mark was applied before the process started, was skipped
+// by a snapshot, or is no longer among the last maxRecentHashes.
 func (f *FSM) HashAt(index uint64) *StateHash {
 	f.hashes.mu.Lock()
 	defer f.hashes.mu.Unlock()
@@ -130,8 +135,9 @@ func (f *FSM) HashAt(index uint64) *StateHash {
 	return nil
 }
 
-// IsReadyToHash reports whether hashing is allowed, and no hash is being computed.
+// IsReadyToHash reports whether hashing is enabled and no computation is running.
 func (f *FSM) IsReadyToHash() bool { return !f.hashes.isStopped.Load() && f.hashes.running.Load() == 0 }
 
-// StopHashing ends the running computations, and keeps later ones from reading the state.
+// StopHashing cancels any running computations and prevents future ones from
+// reading the state. It doesn't wait for them to exit.
 func (f *FSM) StopHashing() { f.hashes.isStopped.Store(true) }

@@ -6,18 +6,18 @@ import (
 	"mailraft/fsm/command"
 )
 
-// awaitMark applies a Mark, and returns when the computation of its hash has ended.
+// awaitMark applies a Mark and waits for its hash computation to end.
 func (m *machine) awaitMark() *StateHash {
 	hash := m.f.HashAt(m.must(command.KindMark, command.Mark{}).Index)
 	<-hash.Done
 	return hash
 }
 
-func TestLatestHashesOutlastARestart(t *testing.T) {
+func TestLatestHashesSurviveARestart(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()
 	var last *StateHash
-	for range hashesStored + 1 {
+	for range maxStoredHashes + 1 {
 		last = m.awaitMark()
 	}
 
@@ -26,15 +26,15 @@ func TestLatestHashesOutlastARestart(t *testing.T) {
 	m.open(m.fs)
 
 	stored := m.f.StoredHashes()
-	if len(stored) != hashesStored {
-		t.Fatalf("%d hashes are stored, want %d", len(stored), hashesStored)
+	if len(stored) != maxStoredHashes {
+		t.Fatalf("%d hashes are stored, want %d", len(stored), maxStoredHashes)
 	}
 	if stored[0] != last.MarkHash {
 		t.Errorf("the first hash is %v, want the newest, %v", stored[0], last.MarkHash)
 	}
 }
 
-func TestSnapshotEndsTheHashesOfTheOldState(t *testing.T) {
+func TestSnapshotInvalidatesOldHashes(t *testing.T) {
 	from, to := newMachine(t), newMachine(t)
 	from.boundary()
 	old := to.awaitMark()

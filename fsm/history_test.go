@@ -7,8 +7,8 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// Two copies of a boundary that were started separately have entries with the same index and
-// term. Their histories differ all the same.
+// Two clones of a cluster that were started separately can have entries with
+// the same index and term, even though their histories have diverged.
 func TestFindFork(t *testing.T) {
 	m := newMachineWithTerms(t)
 	v := m.f.View()
@@ -37,8 +37,8 @@ func TestFindFork(t *testing.T) {
 	}
 }
 
-// Two histories are the same up to the first term that only one of them has.
-func TestFindCommon(t *testing.T) {
+// Two histories match up to the first term that appears in only one of them.
+func TestLastCommonIndex(t *testing.T) {
 	m := newMachineWithTerms(t)
 	v := m.f.View()
 	defer v.Close()
@@ -61,14 +61,14 @@ func TestFindCommon(t *testing.T) {
 		{"another leader in the same term", []tables.Term{five, {Term: 7, Begin: seven.Begin - 2, Nonce: 9}}, end, seven.Begin - 3, true},
 		{"another boundary", []tables.Term{{Term: 5, Begin: five.Begin, Nonce: 9}}, end, 0, false},
 	} {
-		if common, ok := v.FindCommon(c.other, c.end); common != c.common || ok != c.ok {
+		if common, ok := v.LastCommonIndex(c.other, c.end); common != c.common || ok != c.ok {
 			t.Errorf("%s: %d, %v; want %d, %v", c.name, common, ok, c.common, c.ok)
 		}
 	}
 }
 
-// newMachineWithTerms returns a machine whose history has the terms 5 and 7, with ten entries
-// each.
+// newMachineWithTerms returns a machine whose history includes terms 5 and 7,
+// with ten entries each.
 func newMachineWithTerms(t *testing.T) *machine {
 	t.Helper()
 	m := newMachine(t)

@@ -8,86 +8,96 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// A member that lacks more entries than the leader's log has gets a snapshot of the whole state instead.
-// This file installs such a snapshot. The state and the Raft log are stored separately and cannot be
-// replaced in one step, so rowInstalling marks the time in which they may not fit together.
+// A member that has fallen behind the start of the leader's log receives a
+// snapshot of the whole state, which this file installs. The state and the Raft
+// log are stored separately and can't be replaced together atomically, so
+// rowInstalling marks the period in which they may be inconsistent.
 
-// Restore implements raft.FSM. It replaces all replicated rows with those of a
-// received snapshot, or none. The state never goes back to an earlier index. The leader's permission to deliver (a
-// lease) may rely on this member having applied an entry, such as one that gave its messages to another member.
+// Restore implements raft.FSM. It atomically replaces all replicated rows with
+// those in the snapshot r. It returns ErrCorruptSnapshot if r is invalid, and
+// ErrStaleSnapshot if r is older than the current state.
+//
+// The state must never move backward. This member's delivery lease may depend
+// on its having applied a certain entry, such as one that reassigned its
+// messages.
 func (f *FSM) Restore(r io.ReadCloser) error {
 	defer r.Close()
 
-	f.forgetHashes()
-	f.SetOwn(rowInstalling, nil)
+	f.clearHashes()
+	f.SetLocalRow(rowInstalling, nil)
 	f.db.Sync()
 
-	s := &streamReader{r: r, position: f.checkNotOlder}
-	f.settings.Store(nil) // so that no view combines new rows with old settings
-	err := f.db.Replace(tables.ReplicatedLow, tables.ReplicatedHigh, s.rows(), s.fault)
+	s := &streamReader{r: r, checkPosition: f.checkNotOlder}
+	f.settings.Store(nil) // don't let a view pair new rows with old settings
+	err := f.db.Replace(tables.ReplicatedLow, tables.ReplicatedHigh, s.rows(), s.readErr)
 	v := f.View()
 	at := v.Applied()
 	f.settings.Store(v.Settings())
 	v.Close()
 	if err != nil {
-		f.Settled() // the old state was kept
+		f.FinishInstall() // the old state is intact
 		return err
 	}
 
-	// Everything that was derived from the old rows is invalid now.
+	// Invalidate everything derived from the old rows.
 	clear(f.starts)
 	f.mu.Lock()
-	f.due.first = nil
+	f.due.earliest = nil
 	f.mu.Unlock()
 	f.coverage.Reset()
-	f.routes.Add(1)
+	f.directoryChanges.Add(1)
 	f.setPosition(at)
 
-	if f.install != nil {
-		if err := f.install(at.Index, at.Term); err != nil {
+	if f.onInstall != nil {
+		if err := f.onInstall(at.Index, at.Term); err != nil {
 			return err
 		}
 	}
-	f.Settled()
+	f.FinishInstall()
 	return nil
 }
 
-// checkNotOlder refuses a snapshot that is older than the state. v is the row with
-// its position.
+// checkNotOlder returns an error if a snapshot is older than the current state.
+// v is the snapshot's tables.AppliedKey row.
 func (f *FSM) checkNotOlder(v []byte) error {
 	var a tables.Applied
 	if tables.Dec.Unmarshal(v, &a) != nil {
-		return fmt.Errorf("%w: cannot read log position", ErrSnapshot)
+		return fmt.Errorf("%w: cannot read log position", ErrCorruptSnapshot)
 	}
 	if at, _ := f.Applied(); a.Index < at {
-		return fmt.Errorf("%w: snapshot is at entry %d, state is at entry %d", ErrOlder, a.Index, at)
+		return fmt.Errorf("%w: snapshot is at entry %d, state is at entry %d", ErrStaleSnapshot, a.Index, at)
 	}
 	return nil
 }
 
-// ErrOlder is returned for a snapshot that is older than the state. This happens if
-// the leader did not get an answer and sends it again.
-var ErrOlder = errors.New("snapshot is older than the current state")
+// ErrStaleSnapshot is returned for a snapshot that's older than the current
+// state. This can happen when the leader misses our response and resends a
+// snapshot.
+var ErrStaleSnapshot = errors.New("snapshot is older than the current state")
 
-// rowInstalling is a row that is not replicated. It exists from before a snapshot is installed until the
-// log fits to the new state. If the process stops in between, the log lacks the last entry of the state.
-// The row tells the next start that this is no damage.
+// rowInstalling names a local row that exists from just before a snapshot is
+// installed until the log matches the new state. If the process dies in
+// between, the log won't contain the state's last entry. This row tells the
+// next startup that the mismatch isn't corruption.
 const rowInstalling = "installing"
 
-// OnInstall sets the function that makes the log fit to a newly installed snapshot,
-// raftlog.MatchState. It must be called before Raft is started.
-func (f *FSM) OnInstall(settle func(index, term uint64) error) { f.install = settle }
+// OnInstall registers the function that reconciles the Raft log with a newly
+// installed snapshot (see raftlog.Store.MatchState). It must be called before
+// Raft starts.
+func (f *FSM) OnInstall(reconcile func(index, term uint64) error) { f.onInstall = reconcile }
 
-// Installing reports whether the last process stopped while it installed a snapshot.
+// Installing reports whether a snapshot installation is unfinished. At startup,
+// this means that the previous process died during one.
 func (f *FSM) Installing() bool {
-	_, ok := f.Own(rowInstalling)
+	_, ok := f.LocalRow(rowInstalling)
 	return ok
 }
 
-// Settled records that the log fits to the state again, so that no installation is in progress.
-func (f *FSM) Settled() {
+// FinishInstall durably records that the log matches the state again, ending
+// any snapshot installation.
+func (f *FSM) FinishInstall() {
 	b := f.db.NewBatch()
-	b.Delete([]byte(ownPrefix + rowInstalling))
+	b.Delete([]byte(localPrefix + rowInstalling))
 	b.Commit()
 	f.db.Sync()
 }

@@ -11,14 +11,17 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// A host becomes a member in two steps. An administrator creates a token, a secret invitation of which the
-// state has only the hash (TokenAdd). Then the host presents the token (MemberAdd). A token may also let a
-// host replace a member that has lost its disk: the host may keep the name but gets a new ID, because it has
-// none of the old member's data.
+// Joining the cluster takes two steps. An administrator creates a secret join
+// token (TokenAdd), of which the state stores only a hash. The new host then
+// presents that token (MemberAdd).
+//
+// A token can also authorize a host to replace a member that lost its disk. The
+// replacement may reuse the old name, but gets a new ID because it has none of
+// the old member's data.
 
-// addToken applies TokenAdd. It also removes expired tokens.
-func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
-	row := tables.Token{Hash: c.Hash, Role: c.Role, Until: c.Until, Uses: max(c.Uses, 1), By: c.By}
+// addToken applies TokenAdd. It also deletes expired tokens.
+func addToken(t *tables.Tx, c command.TokenAdd) command.Result {
+	row := tables.Token{Hash: c.Hash, Role: c.Role, Expires: c.Until, UsesLeft: max(c.Uses, 1), By: c.By}
 	row.Shard, row.Witness = c.Shard, c.Witness
 	if c.Revoke {
 		t.DeleteToken(row)
@@ -26,18 +29,18 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
 	}
 
 	if name, byClient := strings.CutPrefix(c.By, tables.ClientPrefix); byClient {
-		// A member has the key of the CA, so a client must not be able to become one.
+		// Members hold the CA's key, so don't let an API client escalate to one.
 		if c.Role == tables.RoleMember {
-			return command.Refuse(550, "5.7.1", "a client cannot create a token for a member; run this command on a member")
+			return command.Reject(550, "5.7.1", "a client cannot create a token for a member; run this command on a member")
 		}
-		if _, known := t.Peer(name); !known { // removed while its request was under way
-			return command.Refuse(550, "5.7.1", "%s is not an enrolled client", name)
+		if _, known := t.Peer(name); !known { // removed while its request was in flight
+			return command.Reject(550, "5.7.1", "%s is not an enrolled client", name)
 		}
 	}
 
 	if c.Replace != "" {
 		if c.Role != tables.RoleMember {
-			return command.Refuse(501, "5.5.4", "a %s token cannot be used to replace a member", c.Role)
+			return command.Reject(501, "5.5.4", "a %s token cannot be used to replace a member", c.Role)
 		}
 		old, ok := t.MemberNamed(c.Replace)
 		switch lost := findLostNamed(t, c.Replace); {
@@ -46,14 +49,14 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
 		case len(lost) > 0:
 			row.Shard, row.Witness = lost[0].Shard, lost[0].Witness
 		default:
-			return command.Refuse(550, "5.1.0", "cannot replace member %s: not found", c.Replace)
+			return command.Reject(550, "5.1.0", "cannot replace member %s: not found", c.Replace)
 		}
-		row.Replace = old.ID // zero if the member was lost before a recovery, which makes its name free
-		row.Uses = 1
+		row.Replace = old.ID // zero if a recovery already retired the member and freed its name
+		row.UsesLeft = 1
 	}
 
 	for _, k := range slices.Collect(t.Tokens()) {
-		if k.Until <= t.Now() {
+		if k.Expires <= t.Now() {
 			t.DeleteToken(k)
 		}
 	}
@@ -64,20 +67,20 @@ func addToken(t *tables.Tx, c command.TokenAdd) command.Answer {
 			Object: ops.Token,
 			Name:   string(c.Role),
 			To:     describeToken(c),
-			By:     tables.Short(c.By),
-			Reason: tables.Short(c.Reason),
+			By:     tables.Sanitize(c.By),
+			Reason: tables.Sanitize(c.Reason),
 		})
 	}
 	t.PutToken(row)
-	return command.Answer{}
+	return command.Result{}
 }
 
-// describeToken returns what a token allows, for the events of the boundary.
+// describeToken summarizes what a token allows, for the audit log.
 func describeToken(c command.TokenAdd) string {
 	text := "valid until " + c.Until.String()
 	switch {
 	case c.Replace != "":
-		return text + ", replaces " + tables.Short(c.Replace)
+		return text + ", replaces " + tables.Sanitize(c.Replace)
 	case c.Witness:
 		text += ", as a witness"
 	case c.Shard != tables.FirstShard:
@@ -89,63 +92,68 @@ func describeToken(c command.TokenAdd) string {
 	return text
 }
 
-// addMember applies MemberAdd. A host that did not get the answer repeats the command, so its row may exist already.
-// Such a repetition is accepted until the member has started for the first time. It still needs a token that has not
-// expired, because otherwise anybody could get a certificate of this member, whose ID and name are not secret. With
-// the same token and key as before, the repetition does not count as another use.
-func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
+// addMember applies MemberAdd.
+//
+// A host retries if it doesn't get a response, so its row may already exist. We
+// allow retries until the member first starts. A retry still needs an unexpired
+// token: member IDs and names aren't secret, so anyone could otherwise obtain a
+// certificate for that member. A retry with the same token and key doesn't
+// count as another use of the token.
+func addMember(t *tables.Tx, c command.MemberAdd) command.Result {
 	if c.Member.ID == 0 || c.Member.Name == "" {
-		return command.Refuse(501, "5.5.4", "member ID and name are required")
+		return command.Reject(501, "5.5.4", "member ID and name are required")
 	}
-	if a := checkTexts(c.Member); a.Refused != nil {
-		return a
+	if res := checkMemberStrings(c.Member); res.Rejected != nil {
+		return res
 	}
 
-	// Check the token.
 	k, ok := t.Token(c.Token)
 	old, known := t.Member(c.Member.ID)
 	notStarted := old.Starts == 0 && old.Retired == 0
-	isRepeated := known && old.Name == c.Member.Name && notStarted
-	sameToken := isRepeated && old.Token != nil && *old.Token == c.Token && old.Key == c.Member.Key
-	isUsable := ok && (k.Uses >= 1 || sameToken)
+	isRetry := known && old.Name == c.Member.Name && notStarted
+	sameToken := isRetry && old.Token != nil && *old.Token == c.Token && old.Key == c.Member.Key
+	isUsable := ok && (k.UsesLeft >= 1 || sameToken)
 	switch {
 	case !isUsable:
-		return command.Refuse(535, "5.7.8", "the token is unknown or has already been used; create another with: mailraft boundary token")
-	case k.Until <= t.Now():
-		return command.Refuse(535, "5.7.8", "the token has expired; create another with: mailraft boundary token")
+		return command.Reject(535, "5.7.8", "the token is unknown or has already been used; create another with: mailraft boundary token")
+	case k.Expires <= t.Now():
+		return command.Reject(535, "5.7.8", "the token has expired; create another with: mailraft boundary token")
 	case k.Role != tables.RoleMember:
-		return command.Refuse(535, "5.7.8", "the token is for a %s, not for a member", k.Role)
+		return command.Reject(535, "5.7.8", "the token is for a %s, not for a member", k.Role)
 	case t.Settings().Boundary.Rotation != nil && len(c.Member.NewSecret) == 0:
-		return command.Refuse(450, "4.3.2", "the contacted member has not received the new CA yet; try again")
+		return command.Reject(450, "4.3.2", "the contacted member has not received the new CA yet; try again")
 	}
 
-	// A repetition keeps the row of the member.
-	replacesOther := k.Replace != 0 && k.Replace != old.ID // the token is for replacing a different member
-	samePlace := k.Shard == old.Shard && k.Witness == old.Witness
-	if sameToken || isRepeated && samePlace && !replacesOther {
-		if a := checkAddr(t, c.Member, 0); a.Refused != nil {
-			return a
+	// A retry updates the existing row.
+	replacesOther := k.Replace != 0 && k.Replace != old.ID // the token replaces some other member
+	samePlacement := k.Shard == old.Shard && k.Witness == old.Witness
+	if sameToken || isRetry && samePlacement && !replacesOther {
+		if res := checkAddr(t, c.Member, 0); res.Rejected != nil {
+			return res
 		}
-		putJoiner(t, c, old, k, sameToken)
-		return command.Answer{}
+		putJoiningMember(t, c, old, k, sameToken)
+		return command.Result{}
 	}
 
-	// A new member needs a name, an address and room in the boundary.
-	if a := checkName(t, c.Member, k); a.Refused != nil {
-		return a
+	// This is a new member. It needs a unique name and address, and a free slot
+	// in the cluster.
+	if res := checkName(t, c.Member, k); res.Rejected != nil {
+		return res
 	}
-	if a := checkAddr(t, c.Member, k.Replace); a.Refused != nil {
-		return a
+	if res := checkAddr(t, c.Member, k.Replace); res.Rejected != nil {
+		return res
 	}
 	if k.Replace != 0 {
-		if a := retireReplaced(t, c.Member, k); a.Refused != nil {
-			return a
+		if res := retireReplaced(t, c.Member, k); res.Rejected != nil {
+			return res
 		}
-	} else if len(t.Settings().Members) >= tables.MembersMax {
-		return command.Refuse(550, "5.5.0", "a cluster can have at most %d members; remove one first", tables.MembersMax)
+	} else if len(t.Settings().Members) >= tables.MaxMembers {
+		return command.Reject(550, "5.5.0", "a cluster can have at most %d members; remove one first", tables.MaxMembers)
 	}
 
-	// Only these fields and those in putJoiner come from the command, because the host must not set those of the state machine.
+	// Copy only these fields and those in putJoiningMember from the command.
+	// The rest belong to the state machine, and the host must not be able to
+	// set them.
 	m := tables.Member{
 		ID:         c.Member.ID,
 		Name:       c.Member.Name,
@@ -156,16 +164,17 @@ func addMember(t *tables.Tx, c command.MemberAdd) command.Answer {
 		Shard:      k.Shard,
 		Witness:    k.Witness,
 	}
-	putJoiner(t, c, m, k, sameToken)
+	putJoiningMember(t, c, m, k, sameToken)
 	inheritLostName(t, m)
-	return command.Answer{}
+	return command.Result{}
 }
 
-// putJoiner writes the row of a member that has not started yet, with the addresses and keys from the command. That
-// counts as a use of the token, unless the member has joined with the same token before.
-func putJoiner(t *tables.Tx, c command.MemberAdd, m tables.Member, k tables.Token, sameToken bool) {
+// putJoiningMember writes the row for a member that hasn't started yet, taking
+// its addresses and keys from c. It consumes one use of token k unless
+// sameToken is set, meaning that the member already joined with it.
+func putJoiningMember(t *tables.Tx, c command.MemberAdd, m tables.Member, k tables.Token, sameToken bool) {
 	if !sameToken {
-		k.Uses--
+		k.UsesLeft--
 		t.PutToken(k)
 		m.Token = &c.Token
 	}
@@ -175,68 +184,71 @@ func putJoiner(t *tables.Tx, c command.MemberAdd, m tables.Member, k tables.Toke
 	t.PutMember(m)
 }
 
-// checkTexts refuses a member whose own texts could deceive an operator who reads the list of members after a theft.
-func checkTexts(m tables.Member) command.Answer {
+// checkMemberStrings rejects names and addresses containing unsafe characters.
+// A malicious member could use them to mislead an administrator who is
+// reviewing the member list after a compromise.
+func checkMemberStrings(m tables.Member) command.Result {
 	if !mail.IsSafeName(m.Name + m.Site) {
-		return command.Refuse(501, "5.5.4", "member and site names may contain only letters, digits, dots, hyphens and underscores")
+		return command.Reject(501, "5.5.4", "member and site names may contain only letters, digits, dots, hyphens and underscores")
 	}
 	isUnsafe := func(r rune) bool { return r == ' ' || mail.IsControl(r) }
 	if strings.ContainsFunc(m.Addr+m.SMTP+m.Host, isUnsafe) {
-		return command.Refuse(501, "5.5.4", "member addresses and hostnames must not contain spaces or control characters")
+		return command.Reject(501, "5.5.4", "member addresses and hostnames must not contain spaces or control characters")
 	}
-	return command.Answer{}
+	return command.Result{}
 }
 
-// checkName refuses a new member if its ID was ever used, or if its name belongs to a
-// member that it does not replace.
-func checkName(t *tables.Tx, m tables.Member, k tables.Token) command.Answer {
-	if _, was := t.Former(m.ID); was {
-		return command.Refuse(550, "5.5.0", "%s is a former member; join with an empty data directory", m.ID)
+// checkName rejects a new member if its ID has ever been used, or if its name
+// belongs to a member other than the one it's replacing.
+func checkName(t *tables.Tx, m tables.Member, k tables.Token) command.Result {
+	if _, was := t.FormerMember(m.ID); was {
+		return command.Reject(550, "5.5.0", "%s is a former member; join with an empty data directory", m.ID)
 	}
 	if old, ok := t.Member(m.ID); ok {
-		return command.Refuse(550, "5.5.0", "member %s already exists; choose another name", old.Name)
+		return command.Reject(550, "5.5.0", "member %s already exists; choose another name", old.Name)
 	}
 	if old, ok := t.MemberNamed(m.Name); ok && old.ID != k.Replace {
-		return command.Refuse(550, "5.5.0",
+		return command.Reject(550, "5.5.0",
 			"member %s already exists; set a different name in the configuration file "+
 				"or, if that member has lost its disk, create a token with --replace %s",
 			old.Name, old.Name)
 	}
-	return command.Answer{}
+	return command.Result{}
 }
 
-// checkAddr refuses a new member if its address belongs to a member that it does not
-// replace, because only one of them could be reached there.
-func checkAddr(t *tables.Tx, m tables.Member, replaces mail.MemberID) command.Answer {
+// checkAddr rejects a new member if its address belongs to a member other than
+// the one it's replacing, since only one of them would be reachable.
+func checkAddr(t *tables.Tx, m tables.Member, replaces mail.MemberID) command.Result {
 	for other := range t.Members() {
 		stays := other.ID != replaces && other.Retired == 0 && !other.Leaving
 		hasAddr := m.Addr != "" && other.Addr == m.Addr
 		if stays && hasAddr && other.ID != m.ID {
-			return command.Refuse(550, "5.5.0",
+			return command.Reject(550, "5.5.0",
 				"address %s is already used by member %s; advertise a different one, remove %s first, or create a token with --replace %s",
 				other.Addr, other.Name, other.Name, other.Name)
 		}
 	}
-	return command.Answer{}
+	return command.Result{}
 }
 
-// retireReplaced retires the member that the token of a new member replaces. A retired member is shut out for good,
-// and its messages move to other members.
-func retireReplaced(t *tables.Tx, m tables.Member, k tables.Token) command.Answer {
+// retireReplaced retires the member that token k replaces, making m its
+// successor. The old member is locked out permanently, and its messages will be
+// reassigned.
+func retireReplaced(t *tables.Tx, m tables.Member, k tables.Token) command.Result {
 	old, ok := t.Member(k.Replace)
 	if !ok || old.Retired != 0 {
-		return command.Refuse(535, "5.7.8",
+		return command.Reject(535, "5.7.8",
 			"this token is for a member that has already been replaced or removed; create another with: %s",
 			mail.ShellCommand("mailraft boundary token --replace", m.Name))
 	}
 	retireMember(t, old, tables.FormerMember{Cause: tables.CauseReplaced, Successor: m.ID})
-	return command.Answer{}
+	return command.Result{}
 }
 
-// findLostNamed returns the members with this name that were lost before the boundary was recovered or
-// restored, and that have no successor yet.
+// findLostNamed returns the former members with the given name that were
+// retired by a recovery or restore and don't have a successor yet.
 func findLostNamed(t *tables.Tx, name string) (lost []tables.FormerMember) {
-	for f := range t.Formers() {
+	for f := range t.FormerMembers() {
 		if f.Cause == tables.CauseLost && f.Successor == 0 && tables.SameName(f.Name, name) {
 			lost = append(lost, f)
 		}
@@ -244,11 +256,11 @@ func findLostNamed(t *tables.Tx, name string) (lost []tables.FormerMember) {
 	return lost
 }
 
-// inheritLostName makes a new member the successor of the lost members with its name. The status then shows under this
-// name that their Primary Safety Net is missing.
+// inheritLostName makes m the successor of any lost members that had its name.
+// The status then reports their missing Primary Safety Net under that name.
 func inheritLostName(t *tables.Tx, m tables.Member) {
 	for _, f := range findLostNamed(t, m.Name) {
 		f.Successor = m.ID
-		t.PutFormer(f)
+		t.PutFormerMember(f)
 	}
 }

@@ -9,7 +9,8 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// A host that joins sends its own row. Only what it knows itself may become part of the state.
+// A joining host supplies its own member row. Only the fields that describe the
+// host itself may be copied into the state.
 func TestNewMemberSetsOnlyItsOwnProperties(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()

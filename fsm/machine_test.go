@@ -20,20 +20,20 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// machine is a state machine on a disk in memory. The test writes its log and keeps
-// it.
+// machine is a state machine on an in-memory disk. The test takes Raft's place
+// by writing and retaining the log.
 type machine struct {
 	t     testing.TB
 	fs    *vfs.MemFS
 	db    *state.DB
 	f     *FSM
 	log   []*raft.Log
-	now   mail.Time // stamped into the next entry
-	heard mail.Time // the last entry's time, or the end of a silence
-	fatal error     // what the process would have stopped for
-	term  uint64    // of the log; 1 at first
+	now   mail.Time // timestamp for the next entry
+	heard mail.Time // time of the last entry, or the end of a quorum loss
+	fatal error     // error that would have stopped the process
+	term  uint64    // current Raft term, starting at 1
 
-	statuses map[mail.ID]tables.Status // when checkTransitions saw the message last
+	statuses map[mail.ID]tables.Status // as last seen by checkTransitions
 	decoded  map[mail.ID]decodedMessage
 }
 
@@ -73,24 +73,24 @@ func (m *machine) close() {
 }
 
 // add appends an entry to the log and applies it.
-func (m *machine) add(l *raft.Log) command.Answer {
+func (m *machine) add(l *raft.Log) command.Result {
 	m.t.Helper()
 	l.Index, l.Term = uint64(len(m.log))+1, m.term
 	m.log = append(m.log, l)
-	a, err := command.DecodeAnswer(m.f.ApplyBatch([]*raft.Log{l})[0].([]byte))
+	a, err := command.DecodeResult(m.f.ApplyBatch([]*raft.Log{l})[0].([]byte))
 	if err != nil {
 		m.t.Fatal(err)
 	}
 	return a
 }
 
-// do proposes a command as a leader would. Time passes in the log while there is a
-// quorum, TermStart begins a new term, and MemberDown gets the present term if it
-// has none.
-func (m *machine) do(k command.Kind, body any) command.Answer {
+// do proposes a command as a leader would. It first adds enough ticks to keep
+// the elapsed time from looking like a quorum loss. TermStart begins a new
+// term, and MemberDown defaults to the current one.
+func (m *machine) do(k command.Kind, body any) command.Result {
 	m.t.Helper()
-	for m.heard != 0 && m.now > m.heard.Add(silenceMax) {
-		m.heard = m.heard.Add(silenceMax)
+	for m.heard != 0 && m.now > m.heard.Add(maxSilence) {
+		m.heard = m.heard.Add(maxSilence)
 		m.stamped(command.KindTick, command.Tick{}, m.heard)
 	}
 	m.heard = m.now
@@ -106,32 +106,32 @@ func (m *machine) do(k command.Kind, body any) command.Answer {
 	return m.stamped(k, body, m.now)
 }
 
-func (m *machine) stamped(k command.Kind, body any, at mail.Time) command.Answer {
+func (m *machine) stamped(k command.Kind, body any, at mail.Time) command.Result {
 	m.t.Helper()
 	e, err := command.Encode(k, body)
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	command.Stamp(e, at)
+	command.SetTimestamp(e, at)
 	return m.add(&raft.Log{Type: raft.LogCommand, Data: e})
 }
 
-// silent lets time pass without a quorum.
+// silent advances the clock as if the cluster had no quorum.
 func (m *machine) silent(d time.Duration) {
 	m.now = m.now.Add(d)
 	m.heard = m.now
 }
 
-func (m *machine) must(k command.Kind, body any) command.Answer {
+func (m *machine) must(k command.Kind, body any) command.Result {
 	m.t.Helper()
 	a := m.do(k, body)
-	if a.Refused != nil {
-		m.t.Fatalf("kind %d: refused: %v", k, a.Refused)
+	if a.Rejected != nil {
+		m.t.Fatalf("kind %d: refused: %v", k, a.Rejected)
 	}
 	return a
 }
 
-func (m *machine) voters(voters, learners []mail.MemberID) command.Answer {
+func (m *machine) voters(voters, learners []mail.MemberID) command.Result {
 	m.t.Helper()
 	var c raft.Configuration
 	for _, id := range voters {
@@ -143,17 +143,17 @@ func (m *machine) voters(voters, learners []mail.MemberID) command.Answer {
 	return m.add(&raft.Log{Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(c)})
 }
 
-// replay applies the rest of a log in batches of up to sizeMax entries.
-func (m *machine) replay(log []*raft.Log, sizeMax int, rng *rand.Rand) {
+// replay applies log in randomly sized batches of up to maxSize entries.
+func (m *machine) replay(log []*raft.Log, maxSize int, rng *rand.Rand) {
 	for len(log) > 0 {
-		n := min(1+rng.IntN(sizeMax), len(log))
+		n := min(1+rng.IntN(maxSize), len(log))
 		m.f.ApplyBatch(log[:n])
 		log = log[n:]
 	}
 }
 
-// crash loses some or all data that was not synced, and opens the disk again. It
-// returns the index of the state after that.
+// crash drops none, some or all of the unsynced data and reopens the disk. It
+// returns the state's applied index afterwards.
 func (m *machine) crash(rng *rand.Rand) uint64 {
 	m.t.Helper()
 	fs := m.fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: []int{0, 50, 100}[rng.IntN(3)], RNG: rng})
@@ -203,8 +203,7 @@ func (m *machine) row(id mail.ID) *tables.Message {
 	return r
 }
 
-// boundary creates a boundary with three members that are up, a domain, and the
-// database DB1.
+// boundary creates a cluster with three running members, a domain and the database DB1.
 func (m *machine) boundary() {
 	m.t.Helper()
 	m.must(command.KindFound, command.Found{Boundary: "b", Name: "test", First: tables.Member{ID: m1, Name: "m1", Addr: "a1"}})

@@ -8,8 +8,10 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// mailCounts records counts of mail: mail-counts AT nonce=N accepted=N rows=N. AT is the time since
-// the script began. Further rows get the following nonces.
+// mailCounts records mail counts. AT is the time since the script started.
+// Additional rows get consecutive nonces.
+//
+//	mail-counts AT nonce=N accepted=N rows=N
 func (s *script) mailCounts(a args) string {
 	var c command.MailCounts
 	for i := range s.int(a.get("rows", "1")) {

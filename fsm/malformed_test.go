@@ -9,8 +9,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Replies, subjects and HELO names from other servers may have any encoding. They
-// must be stored and read unchanged.
+// Replies, subjects and HELO names from other servers can be in any encoding.
+// They must be stored and read back unchanged.
 func TestTextNeedNotBeUTF8(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()
@@ -30,7 +30,7 @@ func TestTextNeedNotBeUTF8(t *testing.T) {
 	}
 }
 
-// Only an entry that this release does not know may stop the process.
+// Only an entry that this release doesn't recognize may stop the process.
 func TestOnlyUnknownEntriesAreFatal(t *testing.T) {
 	for _, c := range []struct {
 		name  string

@@ -9,19 +9,22 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// This file changes and removes existing members; join.go adds them. A removal must lose neither mail nor
-// the quorum. So a running member is drained first, which moves its mail to other members. Then it is
-// retired: it is shut out, but its row stays until no message refers to it.
+// This file updates and removes existing members. New ones are added in
+// join.go.
+//
+// Removing a member must not lose mail or quorum, so a running member is first
+// drained, which moves its mail to the others. It's then retired: it's locked
+// out, but its row remains until no message refers to it.
 
-// updateMember applies MemberSet. It accepts the address of another member, because two members that swap
-// their addresses record them one after the other.
-func updateMember(t *tables.Tx, c command.MemberSet) command.Answer {
+// updateMember applies MemberSet. It doesn't require the address to be unique,
+// because two members that swap addresses report the change one at a time.
+func updateMember(t *tables.Tx, c command.MemberSet) command.Result {
 	m, ok := t.Member(c.Member)
 	switch {
 	case !ok || m.Retired != 0:
-		return command.NoMember(c.Member)
+		return command.MemberNotFound(c.Member)
 	case c.Addr == "" && c.Settings == nil:
-		return command.Refuse(501, "5.5.4", "member address is required")
+		return command.Reject(501, "5.5.4", "member address is required")
 	}
 	was := m
 	m.Addr = cmp.Or(c.Addr, m.Addr)
@@ -29,52 +32,59 @@ func updateMember(t *tables.Tx, c command.MemberSet) command.Answer {
 		m.SMTP, m.Host, m.Site = s.SMTP, s.Host, s.Site
 	}
 	if m.Addr == was.Addr && m.Settings() == was.Settings() {
-		return command.Answer{}
+		return command.Result{}
 	}
-	if a := checkTexts(m); a.Refused != nil {
-		return a
+	if res := checkMemberStrings(m); res.Rejected != nil {
+		return res
 	}
 	t.PutMember(m)
 	return command.Changed
 }
 
-// recordCertificate applies MemberCert. An exchange of the CA waits for these reports; see changeCA.
-func recordCertificate(t *tables.Tx, c command.MemberCert) command.Answer {
+// recordCertificate applies MemberCert. CA rotation waits for these reports;
+// see changeCA.
+func recordCertificate(t *tables.Tx, c command.MemberCert) command.Result {
 	m, ok := t.Member(c.Member)
 	if !ok || m.Retired != 0 {
-		return command.NoMember(c.Member)
+		return command.MemberNotFound(c.Member)
 	}
 	signing, trusted := cmp.Or(c.SigningCA, m.SigningCA), cmp.Or(c.TrustedCA, m.TrustedCA)
 	if m.Serial == c.Serial && m.SigningCA == signing && m.TrustedCA == trusted {
-		return command.Answer{}
+		return command.Result{}
 	}
 	m.Serial, m.SigningCA, m.TrustedCA = c.Serial, signing, trusted
 	t.PutMember(m)
 	return command.Changed
 }
 
-// removeMember applies MemberRemove. Without c.Now, the member is only marked as Leaving and drained, and the leader retires
-// it when the others have its mail. That also holds if it is down, because it may have failed after the operator's checks.
-// Removing a removed member is no error. If a recovery has shut the member out, c.Now gives up the mail that only its disk has.
-func removeMember(t *tables.Tx, c command.MemberRemove) command.Answer {
+// removeMember applies MemberRemove.
+//
+// Unless c.Now is set, it only marks the member as Leaving and starts a drain.
+// The leader retires the member once the others have its mail. This applies
+// even if the member is down, since it may have failed after the
+// administrator's checks.
+//
+// Removing a former member isn't an error. If it was retired by a recovery,
+// c.Now gives up on any mail that exists only on its disk.
+func removeMember(t *tables.Tx, c command.MemberRemove) command.Result {
 	m, ok := t.Member(c.Member)
-	former, isFormer := t.Former(c.Member)
+	former, isFormer := t.FormerMember(c.Member)
 	switch {
-	case isFormer && c.Stolen: // the theft was noticed after the removal, or the thief has removed the member
+	case isFormer && c.Compromised: // the theft was noticed later, or the attacker removed the member
 		recordTheft(t, former.Name)
 		return command.Changed
 	case isFormer && former.IsAwaited() && c.Now:
 		former.GivenUp = true
-		t.PutFormer(former)
+		t.PutFormerMember(former)
 		return command.Changed
 	case isFormer:
-		return command.Answer{}
+		return command.Result{}
 	case !ok:
-		return command.NoMember(c.Member)
+		return command.MemberNotFound(c.Member)
 	}
 
-	if a := checkRemaining(t, m, c.Now); a.Refused != nil {
-		return a
+	if res := checkQuorumWithout(t, m, c.Now); res.Rejected != nil {
+		return res
 	}
 
 	if !c.Now {
@@ -90,13 +100,14 @@ func removeMember(t *tables.Tx, c command.MemberRemove) command.Answer {
 		By:     cmp.Or(c.By, m.By),
 		Reason: cmp.Or(c.Reason, m.Reason),
 	})
-	if c.Stolen {
+	if c.Compromised {
 		recordTheft(t, m.Name)
 	}
 	return command.Changed
 }
 
-// recordTheft notes that a thief has the disk of a member, and keeps the thief from inviting further hosts.
+// recordTheft records that an attacker has the named member's disk, and
+// prevents them from enrolling more hosts.
 func recordTheft(t *tables.Tx, name string) {
 	b, _ := t.Boundary()
 	b.Theft = &tables.Theft{Member: name}
@@ -104,16 +115,16 @@ func recordTheft(t *tables.Tx, name string) {
 		b.Theft.KnownPin = b.Rotation.Pin
 	}
 	t.PutBoundary(b)
-	stopInvitations(t)
+	revokeEnrollment(t)
 }
 
-// checkRemaining refuses to remove a voter if the running voters would not be a
-// majority, either until it is removed or afterwards. Nothing could be committed
-// then.
-func checkRemaining(t *tables.Tx, m tables.Member, now bool) command.Answer {
+// checkQuorumWithout rejects the removal of a voter if the cluster would be
+// without a quorum either during or after the removal, since nothing could then
+// be committed. now is set if m is being removed without a drain.
+func checkQuorumWithout(t *tables.Tx, m tables.Member, now bool) command.Result {
 	b, _ := t.Boundary()
 	if !slices.Contains(b.Voters, m.ID) {
-		return command.Answer{}
+		return command.Result{}
 	}
 	up, rest := 0, len(b.Voters)-1
 	for _, id := range b.Voters {
@@ -121,36 +132,38 @@ func checkRemaining(t *tables.Tx, m tables.Member, now bool) command.Answer {
 			up++
 		}
 	}
-	upBefore := up // running voters until the member is removed
+	upBefore := up // running voters while the removal is in progress
 	if m.Up && !now {
-		upBefore++ // the member votes until it is drained
+		upBefore++ // m keeps voting until it's drained
 	}
 	switch {
 	case rest == 0:
-		return command.Refuse(550, "5.5.0", "%s is the only voter", m.Name)
+		return command.Reject(550, "5.5.0", "%s is the only voter", m.Name)
 	case up <= rest/2, upBefore <= len(b.Voters)/2:
-		return command.Refuse(450, "4.3.2", "without %s, only %d of %d voters would be up, which is not a quorum",
+		return command.Reject(450, "4.3.2", "without %s, only %d of %d voters would be up, which is not a quorum",
 			m.Name, up, len(b.Voters))
 	}
-	return command.Answer{}
+	return command.Result{}
 }
 
-// retireMember makes a member a former one. From now on its certificates are refused, and it gets no
-// messages and no lease, the leader's permission to deliver for a few seconds. Its messages are taken over
-// when MemberDown confirms that its last lease has expired. The caller sets the cause in former.
+// retireMember turns m into a former member. From now on, its certificates are
+// rejected and it gets no messages or delivery leases. Its messages are taken
+// over once MemberDown confirms that its last lease has expired. The caller
+// must set former.Cause.
 func retireMember(t *tables.Tx, m tables.Member, former tables.FormerMember) {
 	former.ID, former.Name, former.Serial = m.ID, m.Name, m.Serial
 	former.Joined, former.At = m.Joined, t.Now()
 	former.Shard, former.Witness = m.Shard, m.Witness
-	// Unless it was emptied, the member has not handed over the mail that it has delivered. A witness delivers none.
+	// A member that wasn't fully drained takes its Primary Safety Net with it.
+	// Witnesses never deliver mail, so they don't have one.
 	former.SafetyNetLost = !m.IsEmptied() && !m.Witness
-	t.PutFormer(former)
+	t.PutFormerMember(former)
 	m.Retired = t.Now()
-	if m.MaintenanceIndex != 0 { // its delivered mail has yet to move
+	if m.MaintenanceIndex != 0 { // a maintenance drain doesn't move delivered mail
 		m.MaintenanceIndex, m.Drained = 0, 0
 	}
-	m.Remaining, m.RemainingInPass, m.DrainCursor = 0, 0, nil // the search for its messages begins anew
-	// MemberDown was applied before, so the takeover of its messages begins now.
+	m.Remaining, m.RemainingInPass, m.DrainCursor = 0, 0, nil // restart the scan for its messages
+	// If MemberDown has already been applied, start the takeover now.
 	if !m.Up {
 		m.Phase, m.TakeoverCursor = tables.PhasePrimaries, nil
 	}

@@ -15,58 +15,59 @@ import (
 	"mailraft/internal/mail"
 )
 
-// setParameters applies Configure, with which an administrator changes the parameters of the whole
-// cluster. It sets all of the parameters, or none. Package params checks each value by itself. This file
-// adds the checks that need the state, so that no value makes failovers or the acceptance of mail
-// impossible.
-func setParameters(t *tables.Tx, c command.Configure) command.Answer {
+// setParameters applies Configure, which changes cluster-wide parameters
+// atomically. Package params validates each value in isolation. The checks in
+// this file depend on the state, and reject values that would prevent the
+// cluster from failing over or accepting mail.
+func setParameters(t *tables.Tx, c command.Configure) command.Result {
 	p := t.Params()
 	b, _ := t.Boundary()
 
 	names := slices.Sorted(maps.Keys(c.Set))
 	for _, name := range names {
-		param, ok := params.FindParameter(name)
+		param, ok := params.Lookup(name)
 		if !ok {
-			return command.Refuse(501, "5.5.4", "unknown parameter %q", name)
+			return command.Reject(501, "5.5.4", "unknown parameter %q", name)
 		}
-		if !b.Uses(param.SinceFormat) { // during an upgrade, older members could not apply a new parameter
-			return command.Refuse(451, "4.3.0",
+		if !b.Uses(param.SinceFormat) { // members that haven't been upgraded couldn't apply it
+			return command.Reject(451, "4.3.0",
 				"%s: parameter is not available yet; upgrade all members, then run \"mailraft boundary finish-upgrade\"", name)
 		}
 		if err := param.Set(&p, cmp.Or(c.Set[name], param.Default)); err != nil {
-			return command.Refuse(501, "5.5.4", "%v", err)
+			return command.Reject(501, "5.5.4", "%v", err)
 		}
 	}
 
-	err := checkParams(t, p)
+	err := checkHoldTime(t, p)
 	if err == nil && slices.Contains(names, "shadow-message-preference") {
 		err = checkPreference(t, p.ShadowMessagePreference)
 	}
 	if err != nil {
-		return command.Refuse(501, "5.5.4", "%v", err)
+		return command.Reject(501, "5.5.4", "%v", err)
 	}
 
 	was := t.Params()
-	rememberOldParams(t, was, p)
+	recordOldParams(t, was, p)
 	if was.NoticeNextHop != p.NoticeNextHop {
-		t.DirectoryChanged = true // so that queued notices follow
+		t.DirectoryChanged = true // reroute queued DSNs
 	}
 	for _, name := range names {
-		if c.Set[name] == "" { // back to the default
+		if c.Set[name] == "" { // reset to the default
 			t.DeleteParam(name)
 			continue
 		}
-		param, _ := params.FindParameter(name)
+		param, _ := params.Lookup(name)
 		t.PutParam(name, param.Text(p))
 	}
 
-	openBoundary(t) // a lower min-voters may let the cluster begin to accept mail
-	return command.Answer{Count: len(names), Text: strings.Join(holdWarnings(t, was, p), "\n")}
+	openIfEnoughVoters(t) // min-voters may have been lowered
+	return command.Result{Count: len(names), Text: strings.Join(holdWarnings(t, was, p), "\n")}
 }
 
-// checkParams refuses a hold time that is shorter than the replay lag of a copy of a mailbox database. Such a copy is
-// kept behind on purpose, and the mail that it lacks could expire before a failover to it.
-func checkParams(t *tables.Tx, p params.Params) error {
+// checkHoldTime returns an error if the hold time is shorter than any database
+// copy's replay lag. A lagged copy is deliberately kept behind, so the mail
+// it's missing could expire before a failover to it.
+func checkHoldTime(t *tables.Tx, p params.Params) error {
 	for d := range t.Databases() {
 		for _, c := range d.Copies {
 			if c.Lag.Std() > p.SafetyNetHoldTime {
@@ -78,8 +79,9 @@ func checkParams(t *tables.Tx, p params.Params) error {
 	return nil
 }
 
-// checkPreference refuses a shadow-message-preference with which no member could have a shadow server. A boundary with
-// a single member accepts every value, because the sites of future members are not known yet.
+// checkPreference returns an error if no member could have a shadow server
+// under the given shadow-message-preference. A single-member cluster accepts
+// any value, because we don't know which sites future members will be in.
 func checkPreference(t *tables.Tx, preference string) error {
 	sites := map[string]int{}
 	members := 0
@@ -99,18 +101,20 @@ func checkPreference(t *tables.Tx, preference string) error {
 	return nil
 }
 
-// rememberOldParams records what still depends on the old values of two parameters:
+// recordOldParams saves the history needed after a change to either of these
+// parameters:
 //
-//  1. shadow-resubmit-time-span is how long a member must be unreachable before others take over its mail. Its
-//     permission to deliver (lease) ends within that time. Leases from before the change stay valid, so a takeover
-//     must respect the old value for a while.
-//  2. A longer hold time does not bring back mail that has expired under the old one. HeldFrom records how far back
-//     the kept mail really reaches.
-func rememberOldParams(t *tables.Tx, was, p params.Params) {
+//   - shadow-resubmit-time-span is how long a member must be unreachable before
+//     others take over its mail, and its delivery lease expires within that
+//     time. Leases granted before the change remain valid, so takeovers have to
+//     honor the old value for a while.
+//   - Raising safety-net-hold-time doesn't bring back mail that has already
+//     expired. HeldFrom records how far back the Safety Net really goes.
+func recordOldParams(t *tables.Tx, was, p params.Params) {
 	b, _ := t.Boundary()
 	if was.ShadowResubmitTimeSpan != p.ShadowResubmitTimeSpan {
 		span := was.ShadowResubmitTimeSpan
-		if t.Now() < b.SpanChanged.Add(tables.SpanMemory) { // it was changed before, and even older leases may be valid
+		if t.Now() < b.SpanChanged.Add(tables.PreviousSpanTTL) { // leases from before an earlier change may still be valid
 			span = max(span, b.PreviousSpan.Std())
 		}
 		b.PreviousSpan, b.SpanChanged = mail.DurationOf(span), t.Now()
@@ -122,8 +126,9 @@ func rememberOldParams(t *tables.Tx, was, p params.Params) {
 	t.PutBoundary(b)
 }
 
-// holdWarnings returns warnings about databases for which the hold time may be too short for a failover. It returns
-// none if neither the hold time nor one of the delays that it must cover has changed.
+// holdWarnings returns warnings for databases whose hold time may be too short
+// for a failover. It returns nil unless the hold time or one of the delays it
+// has to cover has changed.
 func holdWarnings(t *tables.Tx, was, p params.Params) (warnings []string) {
 	sameHoldTime := was.SafetyNetHoldTime == p.SafetyNetHoldTime
 	sameMargins := was.ReplicationSlack == p.ReplicationSlack &&

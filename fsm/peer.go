@@ -10,44 +10,48 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Clients of the admin API connect to the members without being members, and are called peers. The state has the serial
-// numbers of the valid certificates of each peer, so that all members admit the same peers, and shut out a removed peer at once.
+// A peer is an admin API client, which connects to members without being one
+// itself. The state stores the serial numbers of each peer's valid
+// certificates, so all members admit the same peers and a removal takes effect
+// immediately.
 
-// changePeer applies PeerChange: a peer joins, renews its certificate, or is removed.
-func changePeer(t *tables.Tx, c command.PeerChange) command.Answer {
+// changePeer applies PeerChange, which enrolls a peer, renews its certificate
+// or removes it.
+func changePeer(t *tables.Tx, c command.PeerChange) command.Result {
 	peer, known := t.Peer(c.Name)
 	switch c.Op {
 	case ops.Join:
 		return joinPeer(t, c, peer, known)
-	case ops.Renew, ops.Remove: // continues below
+	case ops.Renew, ops.Remove: // handled below
 	default:
-		return command.Refuse(501, "5.5.4", "unknown operation %q", c.Op)
+		return command.Reject(501, "5.5.4", "unknown operation %q", c.Op)
 	}
 
 	switch {
-	case !known && c.Stolen: // the thief may have enrolled another client, and removed this one
-		stopInvitations(t)
+	case !known && c.Compromised: // the attacker may have enrolled another client and removed this one
+		revokeEnrollment(t)
 		return command.Changed
 	case !known:
-		return command.Refuse(550, "5.1.0", "client %q not found", c.Name)
+		return command.Reject(550, "5.1.0", "client %q not found", c.Name)
 	case c.Op == ops.Remove:
 		removePeer(t, peer)
-		if c.Stolen && peer.Role == tables.RoleClient { // the other roles cannot create tokens
-			stopInvitations(t)
+		if c.Compromised && peer.Role == tables.RoleClient { // other roles can't create tokens
+			revokeEnrollment(t)
 		}
 		return command.Changed
-	case c.Serial == "", !peer.HasSerial(c.PreviousSerial): // the certificate that the peer has presented
-		return command.Refuse(535, "5.7.8", "this certificate for client %s is no longer valid", peer.Name)
+	case c.Serial == "", !peer.HasSerial(c.PreviousSerial): // PreviousSerial is the certificate it presented
+		return command.Reject(535, "5.7.8", "this certificate for client %s is no longer valid", peer.Name)
 	}
 
-	// The presented certificate stays valid, because the answer with the new one may get lost.
+	// Keep the presented certificate valid in case the response carrying the
+	// new one is lost.
 	peer.Serial, peer.PreviousSerial = c.Serial, c.PreviousSerial
 	peer.Renewed = t.Now()
 	t.PutPeer(peer)
 	return command.Changed
 }
 
-// removePeer deletes a peer, and the tokens that it has created.
+// removePeer deletes a peer and any tokens it created.
 func removePeer(t *tables.Tx, peer tables.Peer) {
 	t.DeletePeer(peer)
 	for _, k := range slices.Collect(t.Tokens()) {
@@ -57,9 +61,10 @@ func removePeer(t *tables.Tx, peer tables.Peer) {
 	}
 }
 
-// stopInvitations deletes all tokens, and all API clients that can create tokens. A thief may have enrolled further clients
-// under any name, and would enroll new ones faster than an operator can remove them one by one.
-func stopInvitations(t *tables.Tx) {
+// revokeEnrollment deletes all tokens, and all API clients that can create
+// tokens. An attacker may have enrolled more clients under any name, and could
+// add new ones faster than an administrator could remove them individually.
+func revokeEnrollment(t *tables.Tx) {
 	t.DeleteTokens()
 	for _, peer := range slices.Collect(t.Peers()) {
 		if peer.Role == tables.RoleClient {
@@ -68,38 +73,41 @@ func stopInvitations(t *tables.Tx) {
 	}
 }
 
-// joinPeer adds a peer that shows a token, the secret invitation of an administrator. A peer that did
-// not get the answer can repeat the command with the same key without using up the token, until it has renewed its
-// certificate or the token has expired. If known is true, peer is the existing row with this name.
-func joinPeer(t *tables.Tx, c command.PeerChange, peer tables.Peer, known bool) command.Answer {
+// joinPeer enrolls a peer that presents a valid join token. If known is set,
+// peer is the existing row with the same name.
+//
+// A peer that didn't get a response can retry with the same key, without
+// consuming another use of the token, until it renews its certificate or the
+// token expires.
+func joinPeer(t *tables.Tx, c command.PeerChange, peer tables.Peer, known bool) command.Result {
 	token, ok := t.Token(c.Token)
 	joinedWithToken := known && peer.Token == c.Token && peer.Key == c.Key && peer.Renewed == 0
-	isRepeated := joinedWithToken && ok && t.Now() < token.Until
+	isRetry := joinedWithToken && ok && t.Now() < token.Expires
 	switch {
 	case c.Name == "" || c.Serial == "":
-		return command.Refuse(501, "5.5.4", "client name and certificate are required")
-	case strings.Contains(strings.ToLower(c.Name), tables.ForUser):
-		return command.Refuse(501, "5.5.4",
-			"client names must not contain %q, which is reserved for identifying users in event records", tables.ForUser)
-	case isRepeated: // accepted even if the token has no uses left
-	case !ok || token.Uses < 1:
-		return command.Refuse(535, "5.7.8",
+		return command.Reject(501, "5.5.4", "client name and certificate are required")
+	case strings.Contains(strings.ToLower(c.Name), tables.UserSeparator):
+		return command.Reject(501, "5.5.4",
+			"client names must not contain %q, which is reserved for identifying users in event records", tables.UserSeparator)
+	case isRetry: // allowed even if the token has no uses left
+	case !ok || token.UsesLeft < 1:
+		return command.Reject(535, "5.7.8",
 			"the token is unknown or has already been used; create another with: mailraft boundary token --role client")
-	case token.Until <= t.Now():
-		return command.Refuse(535, "5.7.8",
+	case token.Expires <= t.Now():
+		return command.Reject(535, "5.7.8",
 			"the token has expired; create another with: mailraft boundary token --role client")
 	case !token.Role.IsClient():
-		return command.Refuse(535, "5.7.8", "the token is for a %s, not for a client", token.Role)
+		return command.Reject(535, "5.7.8", "the token is for a %s, not for a client", token.Role)
 	case known:
-		return command.Refuse(550, "5.5.0",
+		return command.Reject(550, "5.5.0",
 			"%s already exists; choose another name, or remove it first: %s",
 			peer.Name, mail.ShellCommand("mailraft boundary client remove", peer.Name))
-	case len(slices.Collect(t.Peers())) >= peersMax:
-		return command.Refuse(452, "4.3.1", "the limit of %d clients has been reached", peersMax)
+	case len(slices.Collect(t.Peers())) >= maxPeers:
+		return command.Reject(452, "4.3.1", "the limit of %d clients has been reached", maxPeers)
 	}
 
-	if !isRepeated {
-		token.Uses--
+	if !isRetry {
+		token.UsesLeft--
 		t.PutToken(token)
 		peer = tables.Peer{Joined: t.Now(), Key: c.Key, InvitedBy: token.By, Role: token.Role}
 		t.AddEvent(tables.BoundaryEvent{
@@ -119,5 +127,5 @@ func joinPeer(t *tables.Tx, c command.PeerChange, peer tables.Peer, known bool) 
 	return command.Changed
 }
 
-// peersMax limits the number of API clients.
-const peersMax = 1000
+// maxPeers limits the number of API clients.
+const maxPeers = 1000

@@ -10,17 +10,19 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The functions here apply entries to a transaction that is never committed. Offline tools use Preview to
-// see what the log of a stopped member contains, without changing its disk. The admin API uses Try to find
-// out whether the commands of a change would be refused, before it proposes any of them.
+// The functions in this file apply entries to a transaction that's never
+// committed. Offline tools use Preview to inspect a stopped member's log
+// without modifying its disk. The admin API uses Try to check whether any of a
+// request's commands would be rejected before it proposes them.
 
-// Preview returns the state as it would be after more entries, which must be in the order of their
-// indexes. The caller must call end.
-func (f *FSM) Preview(logs iter.Seq[*raft.Log]) (t tables.Tables, end func()) {
+// Preview returns the state as it would be after applying logs, which must be
+// in index order. The caller must call release when it's done with t.
+func (f *FSM) Preview(logs iter.Seq[*raft.Log]) (t tables.Tables, release func()) {
 	tx := f.begin()
-	// Starts is a cache, shared with the real state, of the parts of indexes that are empty. It must not learn of
-	// keys that are only removed in this transaction.
-	tx.Starts = nil
+	// ScanStarts caches which parts of the indexes are empty, and is shared
+	// with the real state. Disable it so that it isn't affected by deletions
+	// that we never commit.
+	tx.ScanStarts = nil
 	for l := range logs {
 		replayEntry(tx, l)
 	}
@@ -29,16 +31,19 @@ func (f *FSM) Preview(logs iter.Seq[*raft.Log]) (t tables.Tables, end func()) {
 	return tx.Tables, tx.Batch.Discard
 }
 
-// Try returns how commands would be answered now if they were applied in this order. That is no guarantee,
-// because Raft may apply other entries meanwhile. If such an entry makes the rows that Try reads
-// contradict each other, Try stops and returns fewer answers than commands.
-func (f *FSM) Try(entries [][]byte) (answers []command.Answer) {
+// Try returns the results that the encoded commands would have if they were
+// applied now, in order. It overwrites their timestamps.
+//
+// The results are only a prediction, because Raft may apply other entries
+// concurrently. If that causes Try to read inconsistent rows, it stops early
+// and returns fewer results than entries.
+func (f *FSM) Try(entries [][]byte) (results []command.Result) {
 	type inconsistentRead struct{ error }
 	t := f.begin()
 	defer t.Batch.Discard()
 	t.Log = hclog.NewNullLogger()
-	t.Starts = nil // as in Preview
-	// Contradicting rows are no damage here, so they must not stop the process.
+	t.ScanStarts = nil // see Preview
+	// Inconsistent rows don't indicate corruption here, so don't halt the process.
 	t.Fatal = func(err error) { panic(inconsistentRead{err}) }
 	defer func() {
 		if r := recover(); r != nil {
@@ -48,10 +53,10 @@ func (f *FSM) Try(entries [][]byte) (answers []command.Answer) {
 		}
 	}()
 	for _, e := range entries {
-		command.Stamp(e, t.At.Time)
+		command.SetTimestamp(e, t.At.Time)
 		t.At.Index++
-		a := applyLog(t, &raft.Log{Index: t.At.Index, Term: t.At.Term, Type: raft.LogCommand, Data: e})
-		answers = append(answers, a)
+		res := applyLog(t, &raft.Log{Index: t.At.Index, Term: t.At.Term, Type: raft.LogCommand, Data: e})
+		results = append(results, res)
 	}
-	return answers
+	return results
 }

@@ -21,19 +21,19 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// world creates random commands, including absurd ones, and remembers what was
-// promised. It simulates the members, operators and clocks of a boundary with three
-// members.
+// world simulates the members, administrators and clocks of a three-member
+// cluster. It generates random commands, including nonsensical ones, and tracks
+// what the state machine has promised.
 type world struct {
 	*machine
 	rng     *rand.Rand
 	subs    []mail.Submission
 	ids     []mail.ID
-	joined  int                   // ids given so far
-	big     int                   // messages to the large group: they make the checks slow
-	kept    map[mail.ID]mail.Time // when it was seen finished; zero while active, negative when rightly gone
+	joined  int                   // member IDs assigned so far
+	big     int                   // messages to the large group, which slow down the checks
+	kept    map[mail.ID]mail.Time // finish time; zero while active, negative once correctly removed
 	seen    map[mail.ID]*tables.Message
-	settled map[string]string // message and recipient: what it was finished by
+	settled map[string]string // last state seen, by message and recipient
 	active  map[string]uint64 // activation numbers by database
 }
 
@@ -52,8 +52,8 @@ func newWorld(t testing.TB, seed uint64) *world {
 	return w
 }
 
-// member returns a member. Usually it is one that can be given messages, otherwise
-// any that has ever existed.
+// member picks a random member. It's usually one in service, but can be any
+// that has ever existed.
 func (w *world) member() mail.MemberID {
 	id := mail.MemberID(1 + w.rng.IntN(w.joined))
 	if w.chance(4) {
@@ -147,39 +147,39 @@ func (w *world) report() command.Report {
 			if !w.chance(4) {
 				s.Envelope.ReversePath = ""
 			}
-			one.DSN = &s
+			one.Bounce = &s
 		}
 		if w.chance(3) {
-			one.Notified = w.told(one.ID)
+			one.Notified = w.dsnEvents(one.ID)
 		}
 		if w.chance(3) {
 			s := w.submission()
 			s.Primary, s.Envelope.ReversePath = r.Member, ""
-			one.Notice = &s
+			one.StatusDSN = &s
 		}
 		r.Reports = append(r.Reports, one)
 	}
 	return r
 }
 
-// told returns the events of a DSN. Usually they are due.
-func (w *world) told(id mail.ID) (told []mail.NoticeEvent) {
+// dsnEvents picks events to report in a DSN. Most of them are actually due.
+func (w *world) dsnEvents(id mail.ID) (told []mail.DSNEvent) {
 	m := w.row(id)
 	if m == nil {
 		return nil
 	}
 	for i := range m.Recipients {
-		if owes := m.Recipients[i].PendingNotices; owes != 0 || w.chance(9) {
-			told = append(told, mail.NoticeEvent{Recipient: i, Event: owes})
+		if owes := m.Recipients[i].PendingDSNs; owes != 0 || w.chance(9) {
+			told = append(told, mail.DSNEvent{Recipient: i, Event: owes})
 		}
 	}
 	for _, i := range m.Expanded {
-		told = append(told, mail.NoticeEvent{Recipient: i})
+		told = append(told, mail.DSNEvent{Recipient: i})
 	}
 	return told
 }
 
-// step applies one command, or lets time pass.
+// step applies one command or advances the clock.
 func (w *world) step() {
 	w.now = w.now.Add(time.Duration(w.rng.IntN(1500)) * time.Millisecond)
 	if w.chance(6) {
@@ -230,7 +230,7 @@ func (w *world) step() {
 	}
 }
 
-// requests creates and changes resubmit requests. Most often it advances one.
+// requests creates, changes or, most often, advances a resubmit request.
 func (w *world) requests() {
 	pick := func(texts ...string) string { return texts[w.rng.IntN(len(texts))] }
 	number := uint64(1 + w.rng.IntN(8))
@@ -248,8 +248,8 @@ func (w *world) requests() {
 			Recipients: strings.Fields(pick("", "", "", "a@example.test", "small1@example.test a@example.test")),
 			Sender:     pick("", "", "<>", "s@example.org"),
 			MessageID:  pick("", "", "", "<1@x>"),
-			ResubmitTo: pick("", "", "", "", "heir@example.test", "x@elsewhere.example"), Again: w.chance(3), Returned: w.chance(4)}
-		if c.Again && c.Database == "" {
+			ResubmitTo: pick("", "", "", "", "heir@example.test", "x@elsewhere.example"), AllowDuplicates: w.chance(3), Bounced: w.chance(4)}
+		if c.AllowDuplicates && c.Database == "" {
 			c = command.RequestAdd{Unrestored: number}
 		}
 		if w.chance(6) {
@@ -294,7 +294,8 @@ func (w *world) requests() {
 	}
 }
 
-// reroute reroutes recent messages. Afterwards none of them needs that any more.
+// reroute reroutes some recent messages and checks that none of them still
+// needs rerouting.
 func (w *world) reroute() {
 	ids := []mail.ID{w.id(), w.id(), w.id()}
 	w.do(command.KindReroute, command.Reroute{IDs: ids})
@@ -310,17 +311,17 @@ func (w *world) reroute() {
 	}
 }
 
-// request creates a request. Sometimes it also completes it at once, and compares
-// the result with a plan.
+// request creates a resubmit request. It sometimes also runs the request to
+// completion and compares the result with a dry run.
 func (w *world) request(c command.RequestAdd) {
 	v := w.f.View()
 	p, refusal := safetynet.PlanRequest(v.Tables, c, w.now, func() bool { return false })
 	v.Close()
 	a := w.do(command.KindRequestAdd, c)
-	if (a.Refused == nil) != (refusal == nil) {
-		w.t.Fatalf("entry %d: planned: %v, made: %v", len(w.log), refusal, a.Refused)
+	if (a.Rejected == nil) != (refusal == nil) {
+		w.t.Fatalf("entry %d: planned: %v, made: %v", len(w.log), refusal, a.Rejected)
 	}
-	if a.Refused != nil || w.chance(2) {
+	if a.Rejected != nil || w.chance(2) {
 		return
 	}
 	id, _ := strconv.ParseUint(a.Text, 10, 64)
@@ -340,7 +341,7 @@ func (w *world) request(c command.RequestAdd) {
 	}
 }
 
-// planOf describes an existing request like a plan.
+// planOf expresses an existing request as a Plan.
 func planOf(t tables.Tables, id uint64) (p safetynet.Plan) {
 	p.Request, _ = t.Request(id)
 	for _, c := range p.Request.Children {
@@ -350,8 +351,8 @@ func planOf(t tables.Tables, id uint64) (p safetynet.Plan) {
 	return p
 }
 
-// summary returns the parts of a plan that must be the same after the real request.
-// The number of messages may differ, because an entry can end in the middle of a
+// summary returns the parts of a plan that must match the real request. It
+// leaves out the message count, because a batch can end partway through a
 // message.
 func summary(p safetynet.Plan) (out string) {
 	for _, r := range append([]tables.Request{p.Request}, p.Shadows...) {
@@ -363,7 +364,7 @@ func summary(p safetynet.Plan) (out string) {
 	return out
 }
 
-// expandSome continues the expansion of a message.
+// expandSome continues expanding a message's recipients.
 func (w *world) expandSome() {
 	v := w.f.View()
 	id := w.id()
@@ -404,7 +405,7 @@ func (w *world) rare() {
 	}
 }
 
-// databases changes databases and reports about their copies.
+// databases changes databases and reports on their copies.
 func (w *world) databases() {
 	c := tables.Copy{Name: []string{"a", "b", "c"}[w.rng.IntN(3)], Addr: []string{"maildir:/x", "maildir:/c"}[w.rng.IntN(2)]}
 	if w.chance(2) {
@@ -456,7 +457,7 @@ func (w *world) membership() {
 		if name == "" {
 			name = fmt.Sprint("n", w.joined)
 		}
-		if a := w.do(command.KindMemberAdd, command.MemberAdd{Member: tables.Member{ID: mail.MemberID(w.joined + 1), Name: name}, Token: [32]byte{9}}); a.Refused == nil {
+		if a := w.do(command.KindMemberAdd, command.MemberAdd{Member: tables.Member{ID: mail.MemberID(w.joined + 1), Name: name}, Token: [32]byte{9}}); a.Rejected == nil {
 			w.joined++
 			w.do(command.KindMemberUp, command.MemberChange{Member: mail.MemberID(w.joined), Addr: "a"})
 			w.do(command.KindTick, command.Tick{Complete: []command.Complete{{Member: mail.MemberID(w.joined), Index: uint64(len(w.log))}}})
@@ -482,7 +483,7 @@ func (w *world) membership() {
 	}
 }
 
-// generation tries to recover or restore the boundary, and exchanges its CA.
+// generation tries to recover or restore the cluster and to rotate its CA.
 func (w *world) generation() {
 	if w.chance(3) {
 		self := w.member()
@@ -518,7 +519,8 @@ func (w *world) memberRow(id mail.MemberID) (tables.Member, bool) {
 	return v.Member(id)
 }
 
-// settleVoters writes a configuration with the present members. It returns the number of voters.
+// settleVoters writes a Raft configuration with the current members and returns
+// the number of voters.
 func (w *world) settleVoters() int {
 	v := w.f.View()
 	var voters, learners []mail.MemberID
@@ -545,9 +547,10 @@ func (w *world) promise(id mail.ID) {
 	}
 }
 
-// promises fails the test if a message was removed before the end of its hold time
-// or is active again, or if a delivered recipient is not delivered any more.
-func (w *world) promises() {
+// checkPromises fails the test if a message was removed before its hold time
+// ended, a finished message became active again, or a delivered recipient
+// changed state.
+func (w *world) checkPromises() {
 	w.t.Helper()
 	v := w.f.View()
 	defer v.Close()
@@ -605,7 +608,7 @@ func TestRandomCommands(t *testing.T) {
 			w := newWorld(t, seed)
 			for n := range 1000 {
 				w.step()
-				w.promises()
+				w.checkPromises()
 				w.checkTransitions()
 				if n%4 == 0 { // they read everything, and damage does not go away
 					w.check()
@@ -622,7 +625,7 @@ func TestRandomCommands(t *testing.T) {
 				t.Errorf("only %d messages: the commands try too little", len(w.ids))
 			}
 			w.check()
-			(&script{machine: w.machine}).again()
+			(&script{machine: w.machine}).checkReplay()
 		})
 	}
 }

@@ -9,45 +9,51 @@ import (
 	"mailraft/internal/mail"
 )
 
-// For some domains, members ask the mailbox server whether a recipient exists before they accept mail.
-// This file remembers the accepted recipients for all members. Mail for them is then accepted without
-// asking, even while the mailbox server is down or wrongly refuses everybody.
+// For a verified domain, members check with the mailbox server that a recipient
+// exists before accepting mail. This file maintains a cluster-wide cache of the
+// recipients that servers have accepted. Mail for them is accepted without
+// another check, even if the mailbox server is down or is wrongly rejecting
+// everyone.
 //
-//  1. An acceptance is remembered, and ends any period of refusals.
-//  2. A refusal is recorded only for a remembered recipient. Refused is the first refusal of the present period, and
-//     Repeated is the latest. When the period has lasted for refusedFor, the row is deleted.
-//  3. An operator can order the answers for an address to be forgotten. Members also have answers in their own
-//     memory, so the row then keeps the time of that order (Forgotten), which tells them to discard these.
-//  4. A row that was not used for unusedFor is deleted.
+//   - An acceptance caches the recipient and ends any streak of rejections.
+//   - Rejections are only recorded for cached recipients. The row holds the
+//     times of the first and latest rejection in the streak, and is deleted
+//     once the streak has lasted for rejectionGracePeriod.
+//   - An administrator can flush an address. Members also cache replies in
+//     memory, so the row remains as a tombstone whose timestamp tells them to
+//     discard those too.
+//   - A row is deleted after going unused for recipientTTL.
 
 const (
-	// refusedFor is how long a mailbox server must refuse a recipient that it has accepted before,
-	// until mail for it is rejected. While the user database of a mailbox server is down, the server
-	// refuses all recipients.
-	refusedFor = time.Hour
-	// refusalGap is the longest time between two refusals of the same period. After a longer one,
-	// no member knows whether the server has refused the recipient all the time.
-	refusalGap = 30 * time.Minute
+	// rejectionGracePeriod is how long a mailbox server must keep rejecting a
+	// previously accepted recipient before we reject its mail too. A server
+	// whose user database is down may reject every recipient.
+	rejectionGracePeriod = time.Hour
+	// maxRejectionGap is the longest interval between two rejections in the
+	// same streak. After a longer gap, we can't tell whether the server was
+	// rejecting the recipient the whole time.
+	maxRejectionGap = 30 * time.Minute
 
-	unusedFor = 90 * 24 * time.Hour // after which the row of a recipient without mail is deleted
+	recipientTTL = 90 * 24 * time.Hour // how long an unused row is kept
 
-	recipientsCleaned = 100 // recipients checked for their last use with each entry
+	recipientSweepSize = 100 // rows checked for expiry per log entry
 )
 
-// maxKnownRecipients limits the number of recipients that are remembered. Only tests change it.
+// maxKnownRecipients limits the size of the cache. It's a variable so that
+// tests can change it.
 var maxKnownRecipients = 250_000
 
-// recordRecipients applies RecipientAnswers. Answer.Count is the number of recipients whose answers were
-// recorded or discarded. If too many recipients are remembered, new ones are not recorded, and each
-// member continues to ask for them.
-func recordRecipients(t *tables.Tx, c command.RecipientAnswers) command.Answer {
+// recordRecipients applies RecipientAnswers. The result's Count is the number
+// of recipients recorded or flushed. When the cache is full, new recipients
+// aren't added, and each member keeps checking them with the mailbox server.
+func recordRecipients(t *tables.Tx, c command.RecipientAnswers) command.Result {
 	totals, n := t.RecipientTotals(), 0
 	for _, a := range c.Answers[:min(len(c.Answers), command.RecipientsPerRow)] {
 		if key, ok := recipientKey(a.Address); ok && recordRecipient(t, &totals, key, a) {
 			n++
 		}
 	}
-	for _, text := range c.Forget[:min(len(c.Forget), command.RecipientsPerRow)] {
+	for _, text := range c.Flush[:min(len(c.Flush), command.RecipientsPerRow)] {
 		key, ok := recipientKey(text)
 		if !ok {
 			continue
@@ -55,16 +61,17 @@ func recordRecipients(t *tables.Tx, c command.RecipientAnswers) command.Answer {
 		if _, known := t.KnownRecipient(key); !known {
 			totals.Count++
 		}
-		// The row stays for a while, so that all members discard the answers that only they have.
+		// Leave a tombstone so that every member clears its in-memory cache.
 		t.PutKnownRecipient(key, directory.Recipient{Address: text, Forgotten: t.Now()})
 		n++
 	}
 	removeUnused(t, &totals)
 	t.PutRecipientTotals(totals)
-	return command.Answer{Count: n}
+	return command.Result{Count: n}
 }
 
-// recipientKey returns the key of a recipient's row, or false if the address is invalid or has no domain.
+// recipientKey returns the row key for address. It returns false if the address
+// is invalid or has no domain.
 func recipientKey(address string) (string, bool) {
 	a, err := mail.ParseAddress(address)
 	if err != nil || a.Domain == "" {
@@ -73,11 +80,12 @@ func recipientKey(address string) (string, bool) {
 	return directory.RecipientKey(a), true
 }
 
-// recordRecipient records one answer. It returns false if the answer changes nothing.
+// recordRecipient records a mailbox server's reply for one recipient, and
+// reports whether it changed the cache.
 func recordRecipient(t *tables.Tx, totals *tables.RecipientTotals, key string, a command.RecipientAnswer) bool {
 	r, found := t.KnownRecipient(key)
 	switch {
-	case a.Refusal == "": // the server has accepted the recipient
+	case a.Rejection == "": // accepted
 		if !found {
 			if totals.Count >= maxKnownRecipients {
 				return false
@@ -94,28 +102,29 @@ func recordRecipient(t *tables.Tx, totals *tables.RecipientTotals, key string, a
 			Forgotten: r.Forgotten,
 		})
 		return true
-	case r.Since == 0: // a refusal matters only for a recipient that was accepted before
+	case r.Since == 0: // ignore rejections unless the recipient was previously accepted
 		return false
-	case r.Refused == 0 || t.Now().Sub(r.Repeated) > refusalGap:
-		r.Refused = t.Now() // a new period of refusals begins
+	case r.RejectedSince == 0 || t.Now().Sub(r.LastRejected) > maxRejectionGap:
+		r.RejectedSince = t.Now() // start a new streak
 	}
 
-	if t.Now().Sub(r.Refused) >= refusedFor {
+	if t.Now().Sub(r.RejectedSince) >= rejectionGracePeriod {
 		t.DeleteKnownRecipient(key)
 		totals.Count--
 		return true
 	}
-	r.Repeated, r.Reply = t.Now(), tables.Short(a.Refusal)
+	r.LastRejected, r.Reply = t.Now(), tables.Sanitize(a.Rejection)
 	t.PutKnownRecipient(key, r)
 	return true
 }
 
-// removeUnused removes recipients that have had no mail for a long time. Each entry checks the next few
-// of them, so that no entry has much work.
+// removeUnused evicts recipients that haven't been used for recipientTTL. To
+// limit the work per entry, it checks one batch at a time, continuing from
+// totals.Next.
 func removeUnused(t *tables.Tx, totals *tables.RecipientTotals) {
-	list, next := t.NextRecipients(totals.Next, recipientsCleaned)
+	list, next := t.NextRecipients(totals.Next, recipientSweepSize)
 	for _, r := range list {
-		if key, ok := recipientKey(r.Address); ok && max(r.Accepted, r.Forgotten) < t.Ago(unusedFor) {
+		if key, ok := recipientKey(r.Address); ok && max(r.Accepted, r.Forgotten) < t.Ago(recipientTTL) {
 			t.DeleteKnownRecipient(key)
 			totals.Count--
 		}

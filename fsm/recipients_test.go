@@ -11,18 +11,21 @@ import (
 	"mailraft/internal/directory"
 )
 
-// recipientAnswers records answers: recipients accept ADDRESS…; recipients refuse ADDRESS…;
-// recipients forget ADDRESS….
-func (s *script) recipientAnswers(a args) string {
+// recipientResults records the results of recipient verification.
+//
+//	recipients accept ADDRESS…
+//	recipients refuse ADDRESS…
+//	recipients forget ADDRESS…
+func (s *script) recipientResults(a args) string {
 	var c command.RecipientAnswers
 	for _, address := range a.words[1:] {
 		switch a.word(0) {
 		case "accept":
 			c.Answers = append(c.Answers, command.RecipientAnswer{Address: address})
 		case "refuse":
-			c.Answers = append(c.Answers, command.RecipientAnswer{Address: address, Refusal: "550 5.1.1 unknown"})
+			c.Answers = append(c.Answers, command.RecipientAnswer{Address: address, Rejection: "550 5.1.1 unknown"})
 		case "forget":
-			c.Forget = append(c.Forget, address)
+			c.Flush = append(c.Flush, address)
 		default:
 			s.fail("recipients knows no %q", a.word(0))
 		}
@@ -33,8 +36,8 @@ func (s *script) recipientAnswers(a args) string {
 func (s *script) dumpKnownRecipients(v *tables.View, a args) (out string) {
 	for r := range v.KnownRecipients(a.word(1), "") {
 		out += fmt.Sprintf("%s since=%s accepted=%s", r.Address, clock(r.Since), clock(r.Accepted))
-		if r.Refused != 0 {
-			out += fmt.Sprintf(" refused=%s repeated=%s (%s)", clock(r.Refused), clock(r.Repeated), r.Reply)
+		if r.RejectedSince != 0 {
+			out += fmt.Sprintf(" refused=%s repeated=%s (%s)", clock(r.RejectedSince), clock(r.LastRejected), r.Reply)
 		}
 		if r.Forgotten != 0 {
 			out += " forgotten=" + clock(r.Forgotten)
@@ -44,7 +47,7 @@ func (s *script) dumpKnownRecipients(v *tables.View, a args) (out string) {
 	return out
 }
 
-// tabRecipient is the table of package tables for remembered recipients.
+// tabRecipient is the table of known recipients, which is private to package tables.
 const tabRecipient = 'K'
 
 func checkKnownRecipients(t tables.Tables, bad func(string, ...any)) {
@@ -66,12 +69,12 @@ func (w *world) recordRecipients() {
 	for range w.rng.IntN(4) {
 		a := command.RecipientAnswer{Address: fmt.Sprintf("r%d@example.test", w.rng.IntN(5))}
 		if w.chance(2) {
-			a.Refusal = "550 5.1.1 unknown"
+			a.Rejection = "550 5.1.1 unknown"
 		}
 		c.Answers = append(c.Answers, a)
 	}
 	if w.chance(4) {
-		c.Forget = []string{"r1@example.test"}
+		c.Flush = []string{"r1@example.test"}
 	}
 	w.do(command.KindRecipients, c)
 }
@@ -92,7 +95,7 @@ func TestNumberOfKnownRecipientsIsLimited(t *testing.T) {
 	}
 }
 
-func TestUnusedRecipientsAreForgotten(t *testing.T) {
+func TestUnusedRecipientsExpire(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()
 	answers := func(addresses ...string) (c command.RecipientAnswers) {
@@ -102,11 +105,11 @@ func TestUnusedRecipientsAreForgotten(t *testing.T) {
 		return c
 	}
 	var many []string
-	for i := range 2*recipientsCleaned + 10 {
+	for i := range 2*recipientSweepSize + 10 {
 		many = append(many, fmt.Sprintf("r%03d@example.test", i))
 	}
 	m.must(command.KindRecipients, answers(many...))
-	m.now = m.now.Add(unusedFor + time.Hour)
+	m.now = m.now.Add(recipientTTL + time.Hour)
 	m.heard = m.now
 	for range 4 {
 		m.must(command.KindRecipients, answers("used@example.test"))

@@ -12,20 +12,20 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// recoverBoundary applies Recover, with which an operator continues with one surviving member after the
-// majority was lost for good. The cluster gets the next generation number, which counts such recoveries.
-// All other members are retired, so they are shut out if they return. Their messages are taken over when
-// their last leases (permissions to deliver) have expired.
-func recoverBoundary(t *tables.Tx, c command.Recover) command.Answer {
+// recoverBoundary applies Recover, which continues the cluster from a single
+// survivor after the permanent loss of a majority. It advances the cluster's
+// generation and retires every other member, locking them out if they return.
+// Their messages are taken over once their delivery leases have expired.
+func recoverBoundary(t *tables.Tx, c command.Recover) command.Result {
 	b, _ := t.Boundary()
 	self, ok := t.Member(c.Survivor)
 	switch {
 	case !ok || self.Retired != 0:
-		return command.NoMember(c.Survivor)
+		return command.MemberNotFound(c.Survivor)
 	case c.Generation != b.Generation+1:
-		return command.Refuse(550, "5.5.0", "generation %d does not follow %d", c.Generation, b.Generation)
+		return command.Reject(550, "5.5.0", "generation %d does not follow %d", c.Generation, b.Generation)
 	case !slices.Equal(b.Voters, []mail.MemberID{c.Survivor}):
-		return command.Refuse(550, "5.5.0", "%s is not the only voter", self.Name)
+		return command.Reject(550, "5.5.0", "%s is not the only voter", self.Name)
 	}
 
 	b.Generation = c.Generation
@@ -41,8 +41,8 @@ func recoverBoundary(t *tables.Tx, c command.Recover) command.Answer {
 	}
 	t.PutBoundary(b)
 
-	beginHistory(t, c.LastIndex+1, c.Nonce) // from here on, the log may differ from those of the lost members
-	if self.Draining {                      // its mail was being moved to other members, but none is left
+	beginHistory(t, c.LastIndex+1, c.Nonce) // the log may diverge from the lost members' here
+	if self.Draining {                      // there's no one left to take its mail
 		queue.StopDrain(&self)
 		t.PutMember(self)
 	}
@@ -50,7 +50,7 @@ func recoverBoundary(t *tables.Tx, c command.Recover) command.Answer {
 	return command.Changed
 }
 
-// retireLost retires all members except the one with which the boundary continues.
+// retireLost retires every member except survivor, marking them as lost.
 func retireLost(t *tables.Tx, survivor mail.MemberID, by, reason string) {
 	for _, m := range slices.Collect(t.Members()) {
 		if m.ID != survivor && m.Retired == 0 {
@@ -59,8 +59,8 @@ func retireLost(t *tables.Tx, survivor mail.MemberID, by, reason string) {
 	}
 }
 
-// Replay applies entries of a log that Raft does not apply, because it belongs to a
-// stopped member whose boundary is being recovered or restored.
+// Replay applies log entries directly, without Raft, and syncs the result. It's
+// used on a stopped member while its cluster is being recovered or restored.
 func (f *FSM) Replay(logs iter.Seq[*raft.Log]) {
 	const entriesPerCommit = 1000
 	t, n := f.begin(), 0
@@ -76,7 +76,7 @@ func (f *FSM) Replay(logs iter.Seq[*raft.Log]) {
 	f.Sync()
 }
 
-// replayEntry applies an entry as Raft would, unless the state includes it already.
+// replayEntry applies l as Raft would, unless it has already been applied.
 func replayEntry(t *tables.Tx, l *raft.Log) {
 	if l.Index > t.At.Index && (l.Type == raft.LogCommand || l.Type == raft.LogConfiguration) {
 		t.At.Index, t.At.Term = l.Index, l.Term

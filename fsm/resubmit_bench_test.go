@@ -18,18 +18,18 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// BenchmarkResubmit resubmits a Safety Net of b.N messages, 64 at a time. For each
-// message it reports the rows read, and the bytes written by the state store and by
-// Raft's log. Nothing is delivered.
+// BenchmarkResubmit resubmits b.N messages from the Safety Net in batches of
+// 64, without delivering them. It reports the rows read and the bytes written
+// to the state store and Raft log, per message.
 func BenchmarkResubmit(b *testing.B) {
 	fs := &countingFS{FS: vfs.NewMem()}
 	m := &machine{t: b, now: begin, term: 1}
 	m.openDir(fs, "state")
 	defer m.close()
-	m.delivered(b.N, 1)
+	m.fillSafetyNet(b.N, 1)
 	m.must(command.KindRequestAdd, command.RequestAdd{Database: "DB1"})
 	m.db.Sync()
-	fs.rest()
+	fs.waitIdle()
 	wrote, log, longest := fs.bytes.Load(), 0, time.Duration(0)
 	var reads atomic.Int64
 	b.ResetTimer()
@@ -38,7 +38,7 @@ func BenchmarkResubmit(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		command.Stamp(e, m.now)
+		command.SetTimestamp(e, m.now)
 		m.log = append(m.log, nil)
 		began := time.Now()
 		x := m.f.begin()
@@ -52,7 +52,7 @@ func BenchmarkResubmit(b *testing.B) {
 	}
 	m.db.Sync()
 	b.StopTimer()
-	fs.rest()
+	fs.waitIdle()
 	v := m.f.View()
 	defer v.Close()
 	if r, _ := v.Request(1); r.Counts.Sent != b.N || r.Counts.Matched != b.N {
@@ -66,17 +66,17 @@ func BenchmarkResubmit(b *testing.B) {
 	b.ReportMetric(float64(longest.Microseconds())/1000, "longest-ms")
 }
 
-// BenchmarkPlan does a dry run for one of ten databases: 20,000 of 200,000
-// deliveries, in more blocks than the cache holds. For each matching delivery it
-// reports the rows read and the processor time.
+// BenchmarkPlan does a dry run for one of ten databases, matching 20,000 of
+// 200,000 deliveries spread over more blocks than fit in the cache. It reports
+// the rows read and CPU time per match.
 func BenchmarkPlan(b *testing.B) {
 	m := &machine{t: b, now: begin, term: 1}
 	m.openDir(vfs.NewMem(), "state")
 	defer m.close()
 	const all, databases = 200_000, 10
-	m.delivered(all, databases)
+	m.fillSafetyNet(all, databases)
 	var reads atomic.Int64
-	cpu := processorTime()
+	cpu := cpuTime()
 	for b.Loop() {
 		v := m.f.View()
 		v.Tables.Reader = countingReader{v.Tables.Reader, &reads}
@@ -88,25 +88,25 @@ func BenchmarkPlan(b *testing.B) {
 	}
 	n := float64(b.N) * all / databases
 	b.ReportMetric(float64(reads.Load())/n, "rows/match")
-	b.ReportMetric(float64((processorTime()-cpu).Nanoseconds())/1000/n, "cpu-us/match")
+	b.ReportMetric(float64((cpuTime()-cpu).Nanoseconds())/1000/n, "cpu-us/match")
 }
 
-// processorTime returns the processor time that this process has used.
-func processorTime() time.Duration {
+// cpuTime returns the CPU time used by this process.
+func cpuTime() time.Duration {
 	var u syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// delivered fills the Safety Net with n messages for alternating databases, a
-// thousand each second.
-func (m *machine) delivered(n, databases int) {
+// fillSafetyNet adds n delivered messages at a rate of 1,000 per second,
+// distributed round-robin over the databases.
+func (m *machine) fillSafetyNet(n, databases int) {
 	m.boundary()
 	x := m.f.begin()
 	for i := range n {
 		m.log = append(m.log, nil)
 		x.At.Index, x.At.Time, x.MessagesCreated = uint64(len(m.log)), m.now, 0
-		s := m.outside(i)
+		s := m.realisticSubmission(i)
 		e := x.Create(s.Content)
 		e.Envelope, e.Trace, e.Fields, e.Primary, e.Shadow, e.Holders, e.Status = s.Envelope, s.Trace, s.Fields, s.Primary, 1+s.Primary%3, s.Holders, tables.StatusAcknowledged
 		e.Recipients = []tables.Recipient{{Address: s.Envelope.Recipients[0], Database: fmt.Sprintf("DB%d", 1+i%databases), State: tables.Delivered, Done: m.now, Attempts: 1, Copy: "a", Activation: 1, Remote: "192.0.2.9:24", Reply: mail.Replyf(250, "2.1.5", "delivered")}}
@@ -123,9 +123,9 @@ func (m *machine) delivered(n, databases int) {
 	m.now = m.now.Add(time.Minute)
 }
 
-// outside returns the i-th submission. Its size and texts are like those of real
-// mail.
-func (m *machine) outside(i int) mail.Submission {
+// realisticSubmission returns the ith submission, with a size and header fields
+// typical of real mail.
+func (m *machine) realisticSubmission(i int) mail.Submission {
 	s := m.submission(0, mail.MemberID(1+i%3), m1, m2, m3)
 	s.Content.ID = mail.ContentID{0: 1, 10: byte(i >> 24), 11: byte(i >> 16), 12: byte(i >> 8), 13: byte(i), 15: byte(i)}
 	s.Content.Size, s.Content.Sum = 75_000, 0x0123456789abcdef+uint64(i)
@@ -135,9 +135,9 @@ func (m *machine) outside(i int) mail.Submission {
 	return s
 }
 
-// BenchmarkAccept accepts and delivers b.N messages and discards their shadows, 16
-// in a batch. It reports what a message costs the state store of a member, and what
-// it costs to expire the answer and the message later.
+// BenchmarkAccept accepts and delivers b.N messages and discards their shadows,
+// in batches of 16. It reports each message's cost to a member's state store,
+// and the later cost of expiring the submission result and the message.
 func BenchmarkAccept(b *testing.B) {
 	const batch = 16
 	fs := &countingFS{FS: vfs.NewMem()}
@@ -145,32 +145,32 @@ func BenchmarkAccept(b *testing.B) {
 	m.openDir(fs, "state")
 	defer m.close()
 	m.boundary()
-	apply := func(kind command.Kind, bodies ...any) (answers []command.Answer) {
+	apply := func(kind command.Kind, bodies ...any) (answers []command.Result) {
 		var logs []*raft.Log
 		for _, body := range bodies {
 			e, err := command.Encode(kind, body)
 			if err != nil {
 				b.Fatal(err)
 			}
-			command.Stamp(e, m.now)
+			command.SetTimestamp(e, m.now)
 			m.log = append(m.log, nil)
 			logs = append(logs, &raft.Log{Type: raft.LogCommand, Data: e, Index: uint64(len(m.log)), Term: m.term})
 		}
 		for _, answer := range m.f.ApplyBatch(logs) {
-			a, err := command.DecodeAnswer(answer.([]byte))
-			if err != nil || a.Refused != nil {
-				b.Fatal(a.Refused, err)
+			a, err := command.DecodeResult(answer.([]byte))
+			if err != nil || a.Rejected != nil {
+				b.Fatal(a.Rejected, err)
 			}
 			answers = append(answers, a)
 		}
 		return answers
 	}
-	cpu := processorTime()
+	cpu := cpuTime()
 	b.ResetTimer()
 	for i := 0; i < b.N; i += batch {
 		var accepts, reports, discards []any
 		for n := range batch {
-			accepts = append(accepts, command.Accept{Submission: m.outside(i + n)})
+			accepts = append(accepts, command.Accept{Submission: m.realisticSubmission(i + n)})
 		}
 		for n, a := range apply(command.KindAccept, accepts...) {
 			id := a.ID
@@ -185,23 +185,23 @@ func BenchmarkAccept(b *testing.B) {
 	m.db.Sync()
 	b.StopTimer()
 	n := float64(b.N)
-	b.ReportMetric(float64((processorTime()-cpu).Nanoseconds())/1000/n, "cpu-us/msg")
-	fs.rest()
+	b.ReportMetric(float64((cpuTime()-cpu).Nanoseconds())/1000/n, "cpu-us/msg")
+	fs.waitIdle()
 	b.ReportMetric(float64(fs.bytes.Load())/n, "table-B/msg")
 	for _, later := range []struct {
 		time time.Duration
 		unit string
 	}{{2 * time.Hour, "forget-us/msg"}, {72 * time.Hour, "drop-us/msg"}} {
-		cpu := processorTime()
-		for end := m.now.Add(later.time); m.now < end; m.now = m.now.Add(silenceMax / 2) {
+		cpu := cpuTime()
+		for end := m.now.Add(later.time); m.now < end; m.now = m.now.Add(maxSilence / 2) {
 			for apply(command.KindExpire, command.Limit{Rows: 150})[0].More {
 			}
 		}
-		b.ReportMetric(float64((processorTime()-cpu).Nanoseconds())/1000/n, later.unit)
+		b.ReportMetric(float64((cpuTime()-cpu).Nanoseconds())/1000/n, later.unit)
 	}
 }
 
-// countingReader counts the message rows that are read.
+// countingReader counts reads of message rows.
 type countingReader struct {
 	state.Reader
 	rows *atomic.Int64
@@ -232,14 +232,14 @@ func (r countingReader) Scan(lower, upper []byte) iter.Seq2[[]byte, []byte] {
 	}
 }
 
-// countingFS counts the bytes that are written to files.
+// countingFS counts the bytes written to files.
 type countingFS struct {
 	vfs.FS
 	bytes atomic.Int64
 }
 
-// rest waits until the state store has finished its compactions.
-func (fs *countingFS) rest() {
+// waitIdle waits for the state store to finish compacting.
+func (fs *countingFS) waitIdle() {
 	for was := int64(-1); was != fs.bytes.Load(); time.Sleep(300 * time.Millisecond) {
 		was = fs.bytes.Load()
 	}

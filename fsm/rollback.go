@@ -6,27 +6,29 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// recordRollback applies Rollback. If a majority of the members was rolled back to older disks, for example
-// to snapshots of virtual machines, the mail since then may be missing. The state keeps this interval as a
-// warning until an operator confirms it.
+// recordRollback applies Rollback. If a majority of members are rolled back to
+// older disks, such as VM snapshots, mail accepted since then may be missing.
+// The state keeps that interval as a warning until an administrator confirms
+// it.
 //
-// Several members report the same rollback. c.From is the time of the newest of the old disks. If that is before
-// the end of the recorded interval, the report is about the recorded rollback, and is ignored.
-func recordRollback(t *tables.Tx, c command.Rollback) command.Answer {
+// Several members will report the same rollback. c.From is the time of the
+// newest of the old disks, so a report is a duplicate if that falls before the
+// end of the recorded interval.
+func recordRollback(t *tables.Tx, c command.Rollback) command.Result {
 	if c.Member != 0 {
 		return failover.RecordRevert(t, c)
 	}
 
 	b, _ := t.Boundary()
 	was := b.Rollback
-	isReport := c.From != 0 // otherwise the command is the confirmation
+	isReport := c.From != 0 // otherwise it's a confirmation
 	switch {
 	case isReport && was != nil && c.From < was.Until:
-		return command.Answer{}
+		return command.Result{}
 	case isReport:
 		b.Rollback = &tables.Rollback{From: c.From, Until: t.Now()}
-	case was == nil || was.Confirmed != 0: // there is nothing to confirm
-		return command.Answer{}
+	case was == nil || was.Confirmed != 0: // nothing to confirm
+		return command.Result{}
 	default:
 		b.Rollback.Confirmed = t.Now()
 		b.Rollback.By, b.Rollback.Reason = c.By, c.Reason

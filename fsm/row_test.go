@@ -10,9 +10,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Values that a row omits are restored when it is read, and rows that omit nothing
-// are read unchanged.
-func TestRowIsReadAsItWas(t *testing.T) {
+// Values omitted from a compacted row are restored when it's read. Uncompacted
+// rows are read back unchanged.
+func TestRowRoundTrip(t *testing.T) {
 	id := mail.NewID(begin, 4711, 2)
 	group, nested := []string{"all@x.test"}, []string{"all@x.test", "some@x.test"}
 	members := []tables.Recipient{ // each differs from the one before it in at most one of the common fields
@@ -36,14 +36,14 @@ func TestRowIsReadAsItWas(t *testing.T) {
 			row.Events = slices.Clone(m.Events)
 			row.Recipients = slices.Clone(m.Recipients)
 			if !whole {
-				row.Reduce()
+				row.Compact()
 			}
 			b, err := tables.Enc.Marshal(row)
 			if err != nil {
 				t.Fatal(err)
 			}
 			var all tables.Tables
-			if got := all.MessageOf(tables.Tab(tables.TabMessage).Id(id), b); !reflect.DeepEqual(*got, m) {
+			if got := all.DecodeMessage(tables.Tab(tables.TabMessage).ID(id), b); !reflect.DeepEqual(*got, m) {
 				t.Errorf("%s, whole %v: read as %+v", name, whole, *got)
 			}
 			if has := bytes.Contains(b, id[:]); has != whole {

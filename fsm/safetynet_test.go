@@ -11,18 +11,18 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// TestSafetyNet follows Microsoft's page "Safety Net" about Exchange Server 2013,
-// sentence by sentence and in its order. With the preset for Exchange, each
-// described behaviour must be the same here. Package deliver tests the sentences
-// about delivery and mailboxes.
+// TestSafetyNet works through Microsoft's "Safety Net" page for Exchange Server
+// 2013 sentence by sentence. With the Exchange preset, mailraft must behave as
+// the page describes. The sentences about delivery and mailboxes are tested in
+// package deliver.
 func TestSafetyNet(t *testing.T) {
 	for i, s := range sentences {
 		t.Run(fmt.Sprintf("%02d %s", i+1, s.says), func(t *testing.T) {
-			n := newNet(t)
+			n := newSafetyNetFixture(t)
 			s.test(n)
 			n.check()
 			if !testing.Short() {
-				n.again()
+				n.checkReplay()
 			}
 		})
 	}
@@ -30,17 +30,17 @@ func TestSafetyNet(t *testing.T) {
 
 var sentences = []struct {
 	says string
-	test func(*net)
+	test func(*safetyNetFixture)
 }{
 
 	// How it is like the transport dumpster.
 
-	{"stores what was successfully processed", func(n *net) {
+	{"stores what was successfully processed", func(n *safetyNetFixture) {
 		n.delivered("A", "10:00", "m1", "m2", "anna@example.test")
 		n.run("accept B holders=m1,m2 to=bob@example.test,carol@example.test", "report m1 B 0=failed 1=delivered")
 		n.want("dump safetynet DB1", "10:00:00 A recipient 0\n10:00:00 B recipient 1")
 	}},
-	{"how long can be specified; then deleted automatically; 2 days", func(n *net) {
+	{"how long can be specified; then deleted automatically; 2 days", func(n *safetyNetFixture) {
 		n.delivered("A", "10:00", "m1", "m2", "anna@example.test")
 		n.run("advance 2d", "expire")
 		n.want("dump safetynet DB1", "10:00:00 A recipient 0")
@@ -53,14 +53,14 @@ var sentences = []struct {
 
 	// How it differs from it.
 
-	{"doesn't require a DAG; other servers of the site", func(n *net) {
+	{"doesn't require a DAG; other servers of the site", func(n *safetyNetFixture) {
 		n.delivered("A", "10:00", "m1", "m2", "anna@two.example") // DB2 has one copy
 		n.want("dump all", "A: finished=10:00:00 primary=m1 shadow=m2 acked")
 		n.run("member-up m2 addr=a site=there", "configure shadow-message-preference=local-only")
 		n.delivered("B", "11:00", "m1", "m3", "anna@two.example")
 		n.want("dump B", "B: finished=11:00:00 primary=m1 shadow=m3 acked\n  0 anna@two.example db/DB2 delivered at=11:00:00 attempts=1 copy=a/1 (250 )")
 	}},
-	{"is now redundant, no single point of failure", func(n *net) {
+	{"is now redundant, no single point of failure", func(n *safetyNetFixture) {
 		n.delivered("A", "10:00", "m1", "m2", "anna@example.test")
 		n.delivered("B", "10:00", "m2", "m1", "bob@example.test")
 		n.wipe("m1", "m4")
@@ -70,7 +70,7 @@ var sentences = []struct {
 		n.wantResent("A to anna@example.test by m2 for m1 at 11:00:00", "B to bob@example.test by m2 at 11:00:00")
 		n.wantState(id, tables.RequestCompleted)
 	}},
-	{"unavailable for 12 hours: shadow resubmit requests", func(n *net) {
+	{"unavailable for 12 hours: shadow resubmit requests", func(n *safetyNetFixture) {
 		n.delivered("A", "10:00", "m1", "m2", "anna@example.test")
 		n.at("11:00")
 		n.crash("m1")
@@ -82,7 +82,7 @@ var sentences = []struct {
 		n.wantResent("A to anna@example.test by m2 for m1 at 23:00:00")
 		n.wantState(id, tables.RequestCompleted)
 	}},
-	{"no other copy in a shadow queue until it has replicated", func(n *net) {
+	{"no other copy in a shadow queue until it has replicated", func(n *safetyNetFixture) {
 		n.at("10:00")
 		n.run("accept A holders=m1,m2", "report m1 A 0=delivered")
 		n.want("dump discards m2", "A")
@@ -94,14 +94,14 @@ var sentences = []struct {
 			n.t.Error("a shadow message is queued")
 		}
 	}},
-	{"already stored: can be resubmitted if necessary", func(n *net) {
+	{"already stored: can be resubmitted if necessary", func(n *safetyNetFixture) {
 		n.delivered("A", "10:00", "m1", "m2", "anna@example.test")
 		n.at("10:01")
 		n.activate("b", "10:00")
 		n.drive(0)
 		n.wantResent("A to anna@example.test by m1 at 10:01:00")
 	}},
-	{"no maximum size, only how long", func(n *net) {
+	{"no maximum size, only how long", func(n *safetyNetFixture) {
 		for _, p := range params.Parameters {
 			if _, size := p.Value(params.Params{}).(int64); size && p.Name != "message-size-max" {
 				n.t.Errorf("parameter %s", p.Name)
@@ -125,7 +125,7 @@ var sentences = []struct {
 
 	// How Safety Net works.
 
-	{"begins where shadow redundancy ends", func(n *net) {
+	{"begins where shadow redundancy ends", func(n *safetyNetFixture) {
 		n.at("10:00")
 		n.run("accept A holders=m1,m2")
 		n.want("dump safetynet DB1", "none")
@@ -134,7 +134,7 @@ var sentences = []struct {
 		n.want("dump safetynet DB1", "10:00:00 A recipient 0")
 		n.want("dump all", "A: finished=10:00:00 primary=m1 shadow=m2 acked")
 	}},
-	{"Primary Safety Net: where the primary message was before it was processed", func(n *net) {
+	{"Primary Safety Net: where the primary message was before it was processed", func(n *safetyNetFixture) {
 		n.delivered("A", "10:00", "m1", "m2", "anna@example.test")
 		n.run("accept B holders=m1,m2 to=bob@example.test")
 		n.crash("m1")
@@ -147,7 +147,7 @@ var sentences = []struct {
 		n.drive(0)
 		n.wantResent("A to anna@example.test by m1 at 11:00:00", "B to bob@example.test by m2 at 11:00:00")
 	}},
-	{"could have been relayed on the way to another site", func(n *net) {
+	{"could have been relayed on the way to another site", func(n *safetyNetFixture) {
 		// It is in the Safety Net of the boundary that delivers it; here it is
 		// kept, and never sent again.
 		n.run("directory domain * next-hop=smtp://elsewhere.example:25")
@@ -159,7 +159,7 @@ var sentences = []struct {
 		n.drive(time.Minute)
 		n.wantResent("A to anna@example.test by m1 at 11:00:00")
 	}},
-	{"moved from the active queue into it, on the same server", func(n *net) {
+	{"moved from the active queue into it, on the same server", func(n *safetyNetFixture) {
 		n.at("10:00")
 		n.run("accept A primary=m3 holders=m3,m2")
 		n.want("dump due m3", "db/DB1: A at 10:00:00")
@@ -167,7 +167,7 @@ var sentences = []struct {
 		n.want("dump due m3", "none")
 		n.want("dump all", "A: finished=10:00:00 primary=m3 shadow=m2")
 	}},
-	{"Shadow Safety Net: where the shadow message was, once it is known to be processed", func(n *net) {
+	{"Shadow Safety Net: where the shadow message was, once it is known to be processed", func(n *safetyNetFixture) {
 		n.at("10:00")
 		n.run("accept A holders=m1,m3")
 		n.want("dump all", "A: active primary=m1 shadow=m3")
@@ -176,8 +176,8 @@ var sentences = []struct {
 		n.run("discard m3 A")
 		n.want("dump all", "A: finished=10:00:00 primary=m1 shadow=m3 acked")
 	}},
-	{"requires shadow redundancy, enabled by default", func(n *net) {
-		if !params.Standard.ShadowRedundancyEnabled || !n.params().ShadowRedundancyEnabled {
+	{"requires shadow redundancy, enabled by default", func(n *safetyNetFixture) {
+		if !params.Defaults.ShadowRedundancyEnabled || !n.params().ShadowRedundancyEnabled {
 			n.t.Error("it is not enabled")
 		}
 		n.run("configure shadow-redundancy-enabled=false", "accept A holders=m1", "report m1 A 0=delivered")
@@ -189,7 +189,7 @@ var sentences = []struct {
 
 	// The parameters.
 
-	{"hold time: of primary messages and of acknowledged shadows, 2 days", func(n *net) {
+	{"hold time: of primary messages and of acknowledged shadows, 2 days", func(n *safetyNetFixture) {
 		if n.params().SafetyNetHoldTime != 48*time.Hour {
 			n.t.Error(n.params().SafetyNetHoldTime)
 		}
@@ -199,7 +199,7 @@ var sentences = []struct {
 		n.run("advance 1ms", "expire")
 		n.want("dump all", "none")
 	}},
-	{"unacknowledged shadows: the sum of hold time and expiration timeout", func(n *net) {
+	{"unacknowledged shadows: the sum of hold time and expiration timeout", func(n *safetyNetFixture) {
 		n.at("10:00")
 		n.run("accept A holders=m1,m2", "report m1 A 0=delivered", "advance 2d1ms", "expire")
 		n.want("dump all", "A: finished=10:00:00 primary=m1 shadow=m2 primary-end=2d+10:00:00")
@@ -208,29 +208,29 @@ var sentences = []struct {
 		n.run("advance 1ms", "expire")
 		n.want("dump all", "none")
 	}},
-	{"hold time must not be below the replay lag", func(n *net) {
+	{"hold time must not be below the replay lag", func(n *safetyNetFixture) {
 		n.run("database put DB1 c=maildir:/c lag=1d")
-		n.refuses("configure safety-net-hold-time=23h", "safety-net-hold-time 23h", "1d replay lag", "copy c of DB1")
+		n.wantRejected("configure safety-net-hold-time=23h", "safety-net-hold-time 23h", "1d replay lag", "copy c of DB1")
 		n.run("configure safety-net-hold-time=1d")
 	}},
-	{"replay lag: not configured by default", func(n *net) {
+	{"replay lag: not configured by default", func(n *safetyNetFixture) {
 		n.run("database put DB1 c=maildir:/c")
 		if d := n.database1(); d.Copy("c").Lag != 0 {
 			n.t.Error("a lag")
 		}
 	}},
-	{"above 0 makes a lagged copy; at most 14 days", func(n *net) {
+	{"above 0 makes a lagged copy; at most 14 days", func(n *safetyNetFixture) {
 		n.run("configure safety-net-hold-time=20d", "database put DB1 c=maildir:/c lag=14d data-through=0s")
-		n.refuses("database put DB1 d=maildir:/d lag=14d1ms", "exceeds 14d")
+		n.wantRejected("database put DB1 d=maildir:/d lag=14d1ms", "exceeds 14d")
 		n.run("advance 15d")
 		n.want("dump since DB1 c through=-1h", "1d+09:00:00: data-through 15d+09:00:00 − lag 14d − slack 0s")
 	}},
-	{"replay lag must not be above the hold time", func(n *net) {
-		n.refuses("database put DB1 c=maildir:/c lag=49h", "replay lag 2d1h", "safety-net-hold-time 2d")
+	{"replay lag must not be above the hold time", func(n *safetyNetFixture) {
+		n.wantRejected("database put DB1 c=maildir:/c lag=49h", "replay lag 2d1h", "safety-net-hold-time 2d")
 		n.run("database put DB1 c=maildir:/c lag=2d")
-		n.refuses("database put DB1 c=maildir:/c lag=49h", "replay lag 2d1h", "safety-net-hold-time 2d")
+		n.wantRejected("database put DB1 c=maildir:/c lag=49h", "replay lag 2d1h", "safety-net-hold-time 2d")
 	}},
-	{"expiration timeout: how long in a queue, 2 days", func(n *net) {
+	{"expiration timeout: how long in a queue, 2 days", func(n *safetyNetFixture) {
 		if n.params().MessageExpirationTimeout != 48*time.Hour {
 			n.t.Error(n.params().MessageExpirationTimeout)
 		}
@@ -238,7 +238,7 @@ var sentences = []struct {
 		n.run("accept A holders=m1,m2", "report m1 A 0=deferred+1h", "advance 2d", "report m1 A 0=expired")
 		n.want("dump A", "A: finished=2d+10:00:00 primary=m1 shadow=m2\n  0 alice@example.test db/DB1 expired at=2d+10:00:00 attempts=2 copy=a/1 (550 expired)")
 	}},
-	{"shadow redundancy: enabled, disabled; a redundant Safety Net requires it", func(n *net) {
+	{"shadow redundancy: enabled, disabled; a redundant Safety Net requires it", func(n *safetyNetFixture) {
 		n.run("configure shadow-redundancy-enabled=false", "accept A holders=m1", "report m1 A 0=delivered")
 		n.wipe("m1", "m4")
 		n.activate("b", "09:00")
@@ -250,14 +250,14 @@ var sentences = []struct {
 
 	// Message resubmission from Safety Net.
 
-	{"initiated by the Active Manager, no manual actions", func(n *net) {
+	{"initiated by the Active Manager, no manual actions", func(n *safetyNetFixture) {
 		n.delivered("A", "10:00", "m1", "m2", "anna@example.test")
 		n.run("database report DB1 b=-1m", "advance 1m", "health DB1 a=dead b=healthy", "activate DB1 b auto")
 		n.drive(0)
 		n.wantResent("A to anna@example.test by m1 at 10:01:00")
 		n.wantState("1", tables.RequestCompleted)
 	}},
-	{"after the automatic or manual failover of a database", func(n *net) {
+	{"after the automatic or manual failover of a database", func(n *safetyNetFixture) {
 		n.delivered("A", "10:00", "m1", "m2", "anna@example.test")
 		n.run("database report DB1 b=-1m", "health DB1 a=dead b=healthy", "activate DB1 b auto")
 		n.drive(time.Minute)
@@ -266,18 +266,18 @@ var sentences = []struct {
 		n.drive(0)
 		n.wantResent("A to anna@example.test by m1 at 10:00:00", "B to bob@example.test by m1 at 11:00:00")
 	}},
-	{"after a lagged copy is activated", func(n *net) {
+	{"after a lagged copy is activated", func(n *safetyNetFixture) {
 		n.delivered("A", "10:00", "m1", "m2", "anna@example.test")
 		n.run("database put DB1 c=maildir:/c lag=1d", "advance 23h", "database report DB1 c=0s", "activate DB1 c")
 		n.drive(0)
 		n.wantResent("A to anna@example.test by m1 at 1d+09:00:00")
 	}},
-	{"the difference is how far back in time: minutes to hours, or days", func(n *net) {
+	{"the difference is how far back in time: minutes to hours, or days", func(n *safetyNetFixture) {
 		n.run("database put DB1 c=maildir:/c lag=2d", "advance 3d", "database report DB1 b=-20m c=-20m")
 		n.want("dump since DB1 b", "3d+09:40:00: data-through 3d+09:40:00 − lag 0s − slack 0s")
 		n.want("dump since DB1 c", "1d+09:40:00: data-through 3d+09:40:00 − lag 2d − slack 0s, but the Safety Net only holds mail delivered since 1d+10:00:00")
 	}},
-	{"main requirement: stored for at least the lag", func(n *net) {
+	{"main requirement: stored for at least the lag", func(n *safetyNetFixture) {
 		n.run("database put DB1 c=maildir:/c lag=2d", "advance 1d")
 		n.delivered("A", "10:00", "m1", "m2", "anna@example.test")
 		n.run("advance 2d", "expire", "database report DB1 c=0s")
@@ -289,7 +289,7 @@ var sentences = []struct {
 
 	// Message resubmission from Shadow Safety Net.
 
-	{"fully automated too", func(n *net) {
+	{"fully automated too", func(n *safetyNetFixture) {
 		n.delivered("A", "10:00", "m1", "m2", "anna@example.test")
 		n.crash("m1")
 		n.run("database report DB1 b=-1m", "health DB1 a=dead b=healthy", "activate DB1 b auto")
@@ -297,7 +297,7 @@ var sentences = []struct {
 		n.wantResent("A to anna@example.test by m2 for m1 at 22:00:00")
 		n.wantState("1", tables.RequestCompleted)
 	}},
-	{"goes to the servers whose Primary Safety Nets hold the time period", func(n *net) {
+	{"goes to the servers whose Primary Safety Nets hold the time period", func(n *safetyNetFixture) {
 		n.delivered("A", "05:00", "m1", "m2", "anna@example.test")
 		n.delivered("B", "06:00", "m2", "m3", "bob@example.test")
 		n.delivered("C", "07:00", "m3", "m1", "carol@example.test")
@@ -306,7 +306,7 @@ var sentences = []struct {
 		n.drive(0)
 		n.wantResent("B to bob@example.test by m2 at 1d+08:00:00", "C to carol@example.test by m3 at 1d+08:00:00")
 	}},
-	{"duplicates within the organization are detected, outside recipients spared", func(n *net) {
+	{"duplicates within the organization are detected, outside recipients spared", func(n *safetyNetFixture) {
 		n.run("directory domain * next-hop=smtp://elsewhere.example:25",
 			"directory group all@example.test members=anna@example.test,anna@two.example,x@elsewhere.example")
 		n.delivered("A", "10:00", "m1", "m2", "all@example.test")
@@ -318,7 +318,7 @@ var sentences = []struct {
 		n.wantResent("A to anna@example.test by m2 for m1 at 23:00:00", "B to anna@example.test by m2 for m1 at 23:00:00")
 		n.wantState(id, tables.RequestCompleted)
 	}},
-	{"unresponsive at first, or during resubmission: tried for 12 hours", func(n *net) {
+	{"unresponsive at first, or during resubmission: tried for 12 hours", func(n *safetyNetFixture) {
 		n.delivered("A", "10:00", "m1", "m2", "anna@example.test")
 		n.delivered("B", "10:01", "m1", "m2", "bob@example.test")
 		n.at("11:00")
@@ -332,7 +332,7 @@ var sentences = []struct {
 		n.wantResent("A to anna@example.test by m2 at 11:00:00", "B to bob@example.test by m1 at 22:00:00")
 		n.wantState(id, tables.RequestCompleted)
 	}},
-	{"after 12 hours all servers are asked, for that interval and database", func(n *net) {
+	{"after 12 hours all servers are asked, for that interval and database", func(n *safetyNetFixture) {
 		n.delivered("A", "04:59", "m1", "m2", "anna@example.test")
 		n.delivered("B", "05:00", "m1", "m2", "bob@example.test")
 		n.delivered("C", "05:01", "m1", "m3", "carol@example.test,carol@two.example")
@@ -346,7 +346,7 @@ var sentences = []struct {
 		n.wantResent("B to bob@example.test by m2 for m1 at 1d+17:10:00", "C to carol@example.test by m3 for m1 at 1d+17:10:00")
 		n.wantState(id, tables.RequestCompleted)
 	}},
-	{"the shadow does not know where it was transmitted", func(n *net) {
+	{"the shadow does not know where it was transmitted", func(n *safetyNetFixture) {
 		// Its mailbox was moved since: it goes where the address leads now, and
 		// only if that is the database that is asked for.
 		n.run("directory mailbox anna@two.example database=DB1", "directory mailbox bob@example.test database=DB1")
@@ -359,7 +359,7 @@ var sentences = []struct {
 		n.drive(12 * time.Hour)
 		n.wantResent("A to anna@two.example by m2 for m1 at 22:00:00")
 	}},
-	{"only original envelope recipients, as a group to be expanded", func(n *net) {
+	{"only original envelope recipients, as a group to be expanded", func(n *safetyNetFixture) {
 		n.run("directory group team@example.test members=anna@example.test,bob@example.test")
 		n.delivered("A", "10:00", "m1", "m2", "team@example.test")
 		n.crash("m1")
@@ -371,7 +371,7 @@ var sentences = []struct {
 			n.t.Errorf("made of %+v", m.Envelope)
 		}
 	}},
-	{"without updates made after the primary processed it", func(n *net) {
+	{"without updates made after the primary processed it", func(n *safetyNetFixture) {
 		n.delivered("A", "10:00", "m1", "m2", "anna@example.test")
 		n.crash("m1")
 		n.at("11:00")
@@ -382,7 +382,7 @@ var sentences = []struct {
 			n.t.Errorf("content %+v, and was %+v", is.Content, was.Content)
 		}
 	}},
-	{"requires full categorization and processing", func(n *net) {
+	{"requires full categorization and processing", func(n *safetyNetFixture) {
 		n.run("directory group team@example.test members=anna@example.test")
 		n.delivered("A", "10:00", "m1", "m2", "team@example.test")
 		n.run("directory group team@example.test members=other@example.test", "tick m3=now") // which can be its shadow server
@@ -397,7 +397,7 @@ var sentences = []struct {
 			n.t.Errorf("not processed like any: %+v", m)
 		}
 	}},
-	{"optimized: only the interval and the database that are asked for", func(n *net) {
+	{"optimized: only the interval and the database that are asked for", func(n *safetyNetFixture) {
 		n.delivered("A", "10:00", "m1", "m2", "anna@example.test")
 		n.delivered("B", "11:00", "m1", "m2", "bob@example.test,bob@two.example")
 		n.delivered("C", "11:30", "m1", "m2", "carol@two.example")
@@ -414,13 +414,13 @@ var sentences = []struct {
 
 	// A request for 5:00 to 9:00, and the Primary Safety Net has crashed.
 
-	{"1 crashed: contacted for 12 hours", func(n *net) {
+	{"1 crashed: contacted for 12 hours", func(n *safetyNetFixture) {
 		id := n.fiveToNine()
 		n.drive(12*time.Hour - time.Minute)
 		n.wantResent()
 		n.wantState(id, tables.RequestWaiting)
 	}},
-	{"2 after 12 hours the Shadow Safety Net resubmits 5:00 to 9:00", func(n *net) {
+	{"2 after 12 hours the Shadow Safety Net resubmits 5:00 to 9:00", func(n *safetyNetFixture) {
 		id := n.fiveToNine()
 		n.drive(13 * time.Hour)
 		n.wantResent("B to bob@example.test by m2 for m1 at 1d+21:00:00", "C to carol@example.test by m3 for m1 at 1d+21:00:00")
@@ -433,7 +433,7 @@ var sentences = []struct {
 
 	// A request for 1:00 to 9:00, and a queue database that is new since 7:00.
 
-	{"1 created at 7:00: what was stored from 1:00 is lost, then it stores again", func(n *net) {
+	{"1 created at 7:00: what was stored from 1:00 is lost, then it stores again", func(n *safetyNetFixture) {
 		n.newAtSeven()
 		n.want("dump gaps", "m1 of m1 until 1d+07:00:00")
 		for name, lost := range map[string]bool{"A": true, "B": true, "C": false} {
@@ -442,14 +442,14 @@ var sentences = []struct {
 			}
 		}
 	}},
-	{"2 a request for 1:00 to 9:00", func(n *net) {
+	{"2 a request for 1:00 to 9:00", func(n *safetyNetFixture) {
 		n.newAtSeven()
 		r := n.request(n.activate("b", "01:00"))
 		if clock(r.Start) != "1d+01:00:00" || clock(r.End-1) != "1d+09:00:00" || r.Database != "DB1" {
 			n.t.Errorf("request %+v", r)
 		}
 	}},
-	{"3 the Primary Safety Net resubmits 7:00 to 9:00", func(n *net) {
+	{"3 the Primary Safety Net resubmits 7:00 to 9:00", func(n *safetyNetFixture) {
 		n.newAtSeven()
 		id := n.activate("b", "01:00")
 		n.drive(0)
@@ -460,7 +460,7 @@ var sentences = []struct {
 			n.t.Error(n.resent())
 		}
 	}},
-	{"4 a second request on its behalf, for 1:00 to 7:00", func(n *net) {
+	{"4 a second request on its behalf, for 1:00 to 7:00", func(n *safetyNetFixture) {
 		n.newAtSeven()
 		id := n.activate("b", "01:00")
 		r := n.request(id)
@@ -479,7 +479,7 @@ var sentences = []struct {
 
 	// Other issues.
 
-	{"1 DSNs and NDRs are suppressed", func(n *net) {
+	{"1 DSNs and NDRs are suppressed", func(n *safetyNetFixture) {
 		n.delivered("A", "10:00", "m1", "m2", "anna@example.test")
 		n.at("11:00")
 		id := n.activate("b", "10:00")
@@ -488,7 +488,7 @@ var sentences = []struct {
 		n.want("dump all", "A: finished=10:00:00 primary=m1 shadow=m2 acked\nA-again1: finished=11:00:00 primary=m1 shadow=m2 request=1 of=A")
 		n.wantState(id, tables.RequestFailures) // here only the state of the request shows it
 	}},
-	{"2 who was removed from a group does not get it from the shadow", func(n *net) {
+	{"2 who was removed from a group does not get it from the shadow", func(n *safetyNetFixture) {
 		n.run("directory group team@example.test members=usera@example.test,userb@example.test")
 		n.delivered("A", "10:00", "m1", "m2", "team@example.test")
 		n.run("directory group team@example.test members=usera@example.test")
@@ -498,7 +498,7 @@ var sentences = []struct {
 		n.drive(12 * time.Hour)
 		n.wantResent("A to usera@example.test by m2 for m1 at 22:00:00")
 	}},
-	{"3 who was added to a group gets an old message from the shadow", func(n *net) {
+	{"3 who was added to a group gets an old message from the shadow", func(n *safetyNetFixture) {
 		n.run("directory group team@example.test members=usera@example.test,userb@example.test")
 		n.delivered("A", "10:00", "m1", "m2", "team@example.test")
 		n.run("directory group team@example.test members=usera@example.test,userb@example.test,userc@example.test")
@@ -511,9 +511,9 @@ var sentences = []struct {
 	}},
 }
 
-// fiveToNine returns a request at 9:00 for mail that was delivered from 5:00 to
-// 9:00. The primary server m1 has crashed.
-func (n *net) fiveToNine() string {
+// fiveToNine crashes the primary server m1 at 9:00 and returns a resubmit
+// request for mail delivered between 5:00 and 9:00.
+func (n *safetyNetFixture) fiveToNine() string {
 	n.t.Helper()
 	n.delivered("A", "04:59", "m1", "m2", "anna@example.test")
 	n.delivered("B", "05:00", "m1", "m2", "bob@example.test")
@@ -524,9 +524,9 @@ func (n *net) fiveToNine() string {
 	return n.activate("b", "05:00")
 }
 
-// newAtSeven returns a boundary at 9:00 whose primary server m1 has had a new queue
-// database since 7:00, as m4.
-func (n *net) newAtSeven() {
+// newAtSeven runs the cluster until 9:00. At 7:00, the primary server m1 loses
+// its queue database and rejoins as m4.
+func (n *safetyNetFixture) newAtSeven() {
 	n.t.Helper()
 	n.delivered("A", "01:00", "m1", "m2", "anna@example.test")
 	n.delivered("B", "06:59", "m1", "m3", "bob@example.test")
@@ -537,7 +537,7 @@ func (n *net) newAtSeven() {
 	n.at("09:00")
 }
 
-func (n *net) params() params.Params {
+func (n *safetyNetFixture) params() params.Params {
 	v := n.f.View()
 	defer v.Close()
 	return v.Params()

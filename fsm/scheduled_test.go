@@ -7,7 +7,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Whatever happens to the queues, TakeScheduled names each new attempt of its member.
+// Whatever happens to the queues, TakeScheduled must report every attempt that
+// is newly scheduled for the member.
 func TestScheduledAttemptsAreAnnounced(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
@@ -19,9 +20,9 @@ func TestScheduledAttemptsAreAnnounced(t *testing.T) {
 	}
 
 	// Some histories have few attempts, so take further seeds until there are enough.
-	const announcedMin, seedsMax = 50, 30
+	const minAnnounced, maxSeeds = 50, 30
 	announced := 0
-	for seed := uint64(1); seed <= seedsMax && announced < announcedMin; seed++ {
+	for seed := uint64(1); seed <= maxSeeds && announced < minAnnounced; seed++ {
 		w, known := newWorld(t, seed), map[attempt]bool{}
 		primary := w.f.Settings().Members[0].ID
 		for range 1000 {
@@ -45,7 +46,7 @@ func TestScheduledAttemptsAreAnnounced(t *testing.T) {
 			known = present
 		}
 	}
-	if announced < announcedMin {
+	if announced < minAnnounced {
 		t.Errorf("%d attempts were announced: the test sees too little", announced)
 	}
 }

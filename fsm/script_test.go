@@ -18,13 +18,16 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write what the scripts put out into them")
 
-// outputIndent begins each line of output in a script.
+// outputIndent prefixes each line of output in a script.
 const outputIndent = "    "
 
-// TestScripts runs testdata/fsm/*.txt. In a script, each command is followed by its output,
-// which is indented by four spaces. Lines that begin with # are comments.
-// The invariants are checked after every command. At the end the log is
-// applied again in other batches, with crashes, and with a snapshot in the middle.
+// TestScripts runs testdata/fsm/*.txt. Each command in a script is followed by
+// its expected output, indented by four spaces. Lines starting with # are
+// comments.
+//
+// Except with -short, the invariants are checked after every command, and the
+// log is then replayed in different batches, with crashes, and with a snapshot
+// halfway through.
 func TestScripts(t *testing.T) {
 	files, err := filepath.Glob("../testdata/fsm/*.txt")
 	if err != nil || len(files) == 0 {
@@ -50,7 +53,7 @@ func TestScripts(t *testing.T) {
 			}
 			s.check()
 			if !testing.Short() {
-				s.again()
+				s.checkReplay()
 			}
 		})
 	}
@@ -61,19 +64,19 @@ func TestScripts(t *testing.T) {
 	}
 }
 
-// script runs commands on a machine. accept and report give names to messages and
-// contents. Members are m1 to m9.
+// script runs commands on a machine. The accept and report commands assign
+// names to messages and their content. Members are named m1 to m9.
 type script struct {
 	*machine
-	used  map[string]bool
-	ids   map[string]mail.ID
-	names map[mail.ID]string
-	subs  map[string]mail.Submission // uploads by name
-	where string                     // file and line, for errors
-	order *command.Record            // record of the next command; nil: none
+	used   map[string]bool
+	ids    map[string]mail.ID
+	names  map[mail.ID]string
+	subs   map[string]mail.Submission // uploads by name
+	where  string                     // file and line, for errors
+	record *command.Record            // audit record for the next command, or nil
 }
 
-// run executes the script and returns it with its present output.
+// run executes the script and returns its text with the actual output filled in.
 func (s *script) run(file, text string) string {
 	var out strings.Builder
 	lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")
@@ -99,7 +102,7 @@ func (s *script) run(file, text string) string {
 	return out.String()
 }
 
-// leadingOutput returns the lines of output with which lines begins.
+// leadingOutput returns the indented output at the start of lines.
 func leadingOutput(lines []string) (output string) {
 	for _, line := range lines {
 		if !strings.HasPrefix(line, outputIndent) {
@@ -134,8 +137,9 @@ func (s *script) fail(format string, a ...any) {
 	s.t.Fatalf("%s: %s", s.where, fmt.Sprintf(format, a...))
 }
 
-// nameNew names the messages that a command has created: DSNs about A are A-dsn1,
-// A-dsn2, parts of its expansion A-1, A-2, and its resubmissions A-again1, A-again2.
+// nameNew names the messages that a command has created. For a message A, its
+// DSNs are A-dsn1, A-dsn2, the parts of its expansion are A-1, A-2, and its
+// resubmissions are A-again1, A-again2.
 func (s *script) nameNew() {
 	v := s.f.View()
 	defer v.Close()
@@ -158,9 +162,9 @@ func (s *script) nameNew() {
 	}
 }
 
-// again applies the log of the script in other ways. All must lead to the same
-// state.
-func (s *script) again() {
+// checkReplay replays the script's log in several ways, all of which must
+// produce the same state.
+func (s *script) checkReplay() {
 	s.t.Helper()
 	rng := rand.New(rand.NewPCG(1, uint64(len(s.log))))
 	want := s.hash()
@@ -190,8 +194,8 @@ func (s *script) again() {
 	s.throughSnapshot(want, rng)
 }
 
-// throughSnapshot installs the state at half of the log on another machine, and
-// applies the rest there.
+// throughSnapshot applies half of the log, installs the state on another
+// machine as a snapshot, and applies the rest there.
 func (s *script) throughSnapshot(want [32]byte, rng *rand.Rand) {
 	s.t.Helper()
 	half := len(s.log) / 2
@@ -211,7 +215,7 @@ func (s *script) throughSnapshot(want [32]byte, rng *rand.Rand) {
 	}
 }
 
-// args are the words and key=value pairs after a command.
+// args holds the words and key=value pairs that follow a command.
 type args struct {
 	words []string
 	pairs [][2]string
@@ -228,8 +232,7 @@ func parseArgs(s string) (a args) {
 	return a
 }
 
-// fields splits a line at spaces, except inside double quotes. It removes the
-// quotes.
+// fields splits a line at spaces outside double quotes, and removes the quotes.
 func fields(s string) (out []string) {
 	var b strings.Builder
 	quoted, any := false, false

@@ -14,23 +14,24 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Snapshots is Raft's snapshot store. Raft needs snapshots to shorten its log, and to update a member that
-// is far behind. The state is on disk already, so a copy would only cost space and time. Instead the live
-// state is the snapshot: taking one only makes the state durable, and sending one streams it from a view.
-// Index, configuration and rows are all from that view.
+// Snapshots implements raft.SnapshotStore. Raft needs snapshots to truncate its
+// log and to catch up members that are far behind.
 //
-// It implements raft.SnapshotStore.
+// Our state is already on disk, so copying it would only waste time and space.
+// Instead, the live state serves as the snapshot. Taking a snapshot just syncs
+// the state, and sending one streams the index, configuration and rows from a
+// single view.
 type Snapshots struct {
 	f   *FSM
-	dir string // for received snapshots that are not installed yet
+	dir string // holds received snapshots until they're installed
 
-	streams  atomic.Int32 // streams of the live state that are being read
-	created  atomic.Int64 // sinks so far
-	received sync.Map     // by ID: the *raft.SnapshotMeta of each received snapshot, until it is opened
+	streams  atomic.Int32 // open streams of the live state
+	created  atomic.Int64 // sinks created so far, for unique IDs
+	received sync.Map     // ID to *raft.SnapshotMeta, for received snapshots not yet opened
 }
 
-// NewSnapshots returns the snapshot store of f. The directory dir is for snapshots
-// that are being received. Everything in it is deleted first.
+// NewSnapshots returns a snapshot store for f that keeps incoming snapshots in
+// dir. It deletes anything already in dir.
 func NewSnapshots(f *FSM, dir string) (*Snapshots, error) {
 	if err := os.RemoveAll(dir); err != nil {
 		return nil, fmt.Errorf("clear snapshot directory: %w", err)
@@ -44,7 +45,7 @@ func NewSnapshots(f *FSM, dir string) (*Snapshots, error) {
 // liveID is the snapshot ID of the live state.
 const liveID = "live"
 
-// List returns the live state as the only snapshot, or none if the state is empty.
+// List returns the live state as the only snapshot, or nothing if the state is empty.
 func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
 	v := s.f.View()
 	defer v.Close()
@@ -54,7 +55,7 @@ func (s *Snapshots) List() ([]*raft.SnapshotMeta, error) {
 	return nil, nil
 }
 
-// snapshotMeta describes a view as a snapshot. It returns nil if the state is empty.
+// snapshotMeta returns the snapshot metadata for v, or nil if the state is empty.
 func snapshotMeta(v *tables.View) *raft.SnapshotMeta {
 	a := v.Applied()
 	b, ok := v.Boundary()
@@ -71,20 +72,20 @@ func snapshotMeta(v *tables.View) *raft.SnapshotMeta {
 	}
 }
 
-// Snapshot implements raft.FSM. It copies nothing; see Snapshots.
+// Snapshot implements raft.FSM. It doesn't copy anything; see Snapshots.
 func (f *FSM) Snapshot() (raft.FSMSnapshot, error) { return liveSnapshot{}, nil }
 
-// liveSnapshot is the live state as a snapshot.
+// liveSnapshot implements raft.FSMSnapshot for the live state.
 type liveSnapshot struct{}
 
-// Persist makes the state durable. Raft then deletes the log up to the index of the
-// snapshot, so Persist returns an error while that part of the log is still needed.
-// Raft tries again later.
+// Persist makes the state durable. If it succeeds, Raft truncates the log up to
+// the snapshot's index, so Persist fails while those entries are still needed,
+// and Raft retries later. There are two such cases:
 //
-// The log is needed if the state ends before that index. This is possible because
-// Raft also counts its own entries, which are not applied here. It is also needed
-// while the state is being sent to another member, which will ask for the log that
-// follows.
+//   - The state hasn't reached that index. This can happen because Raft also
+//     counts its internal entries, which aren't applied here.
+//   - The state is being sent to another member, which will need the entries
+//     that follow it.
 func (liveSnapshot) Persist(sink raft.SnapshotSink) error {
 	if k, ok := sink.(*liveSink); ok {
 		k.live = true
@@ -100,8 +101,8 @@ func (liveSnapshot) Persist(sink raft.SnapshotSink) error {
 
 func (liveSnapshot) Release() {}
 
-// Create returns a sink for a new snapshot. Raft then calls Persist to take a local
-// one, or writes one that it receives from the leader.
+// Create returns a sink for a new snapshot. Raft either passes it to Persist to
+// take a local snapshot, or writes a snapshot from the leader to it.
 func (s *Snapshots) Create(_ raft.SnapshotVersion, index, term uint64, c raft.Configuration, configIndex uint64,
 	_ raft.Transport) (raft.SnapshotSink, error) {
 	meta := raft.SnapshotMeta{
@@ -115,12 +116,13 @@ func (s *Snapshots) Create(_ raft.SnapshotVersion, index, term uint64, c raft.Co
 	return &liveSink{s: s, meta: meta}, nil
 }
 
-// liveSink takes a local snapshot, or receives one from the leader into a file.
+// liveSink implements raft.SnapshotSink. It writes nothing for a local
+// snapshot, and spools a snapshot from the leader to a file.
 type liveSink struct {
 	s    *Snapshots
 	meta raft.SnapshotMeta
-	live bool     // set by Persist: this is a local snapshot
-	f    *os.File // of a received snapshot; nil before the first Write
+	live bool     // set by Persist to mark a local snapshot
+	f    *os.File // spool file; nil until the first Write
 }
 
 func (k *liveSink) ID() string { return k.meta.ID }
@@ -138,8 +140,8 @@ func (k *liveSink) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// Close makes the snapshot durable, because Raft may delete the log up to it right
-// afterwards.
+// Close makes the snapshot durable, since Raft may truncate the log immediately
+// afterward.
 func (k *liveSink) Close() error {
 	if k.live {
 		k.s.f.Sync()
@@ -162,8 +164,8 @@ func (k *liveSink) Cancel() error {
 	return errors.Join(k.f.Close(), os.Remove(k.f.Name()))
 }
 
-// Open returns a stream of the live state, or a received snapshot. The latter can be opened only once, because
-// it is only read to install it.
+// Open returns a stream of the live state or of a received snapshot. A received
+// snapshot is only needed for installation, so it can be opened just once.
 func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if id == liveID {
 		return s.openLive()
@@ -180,28 +182,27 @@ func (s *Snapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 }
 
 func (s *Snapshots) openLive() (*raft.SnapshotMeta, io.ReadCloser, error) {
-	s.streams.Add(1) // before the view is opened, so that the log after it is kept
+	s.streams.Add(1) // before opening the view, so the entries that follow it aren't truncated
 	v := s.f.View()
-	end := func() {
+	release := func() {
 		v.Close()
 		s.streams.Add(-1)
 	}
 	m := snapshotMeta(v)
 	if m == nil {
-		end()
+		release()
 		return nil, nil, fmt.Errorf("open snapshot: the state is empty: %w", os.ErrNotExist)
 	}
-	m.Size = streamSize(v.Tables) // Raft needs the exact size first
+	m.Size = streamSize(v.Tables) // Raft needs the exact size up front
 	r, w := io.Pipe()
 	s.f.streams.Go(func() {
-		defer end()
+		defer release()
 		_ = w.CloseWithError(writeStream(w, v.Tables))
 	})
 	return m, r, nil
 }
 
-// receivedFile is a received snapshot. It is deleted after it was read, because it
-// is only read to install it.
+// receivedFile is a received snapshot's spool file. Closing it deletes it.
 type receivedFile struct{ *os.File }
 
 func (r receivedFile) Close() error { return errors.Join(r.File.Close(), os.Remove(r.Name())) }

@@ -15,32 +15,34 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// A stream carries all replicated rows to another member as a snapshot, or into a backup. The reader
-// checks the whole stream, so that a damaged or incomplete one never replaces a good state.
+// Snapshots and backups share a stream format that carries all replicated rows.
+// The reader validates the entire stream, so a corrupt or truncated one never
+// replaces a good state.
 //
-// A stream begins with streamMagic. Rows follow in key order, each with the length of its key, the length
-// of its value, the key and the value. After them are two zero lengths, and a CRC-32C of everything before
-// it. Lengths and the checksum have 4 bytes, big endian.
+// A stream starts with streamMagic, followed by the rows in key order. Each row
+// consists of the key length, value length, key and value. Two zero lengths
+// mark the end, followed by a CRC-32C of everything before it. Lengths and the
+// checksum are 4 bytes each, big endian.
 const (
-	streamMagic = "mailraft state 1\n"
-	lengths     = 8                        // bytes of the two lengths before each row
-	writeSize   = 256 << 10                // approximate bytes of one write
-	keyMax      = 2 * command.EntrySizeMax // a key consists of parts of one entry
-	valueMax    = 64 << 20
+	streamMagic   = "mailraft state 1\n"
+	rowHeaderSize = 8                        // key length and value length
+	writeSize     = 256 << 10                // approximate bytes per write
+	maxKeySize    = 2 * command.MaxEntrySize // keys are built from parts of a single entry
+	maxValueSize  = 64 << 20
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// streamSize returns how many bytes writeStream writes for the same state.
+// streamSize returns the number of bytes that writeStream would write for t.
 func streamSize(t tables.Tables) int64 {
-	n := int64(len(streamMagic) + lengths + crc32.Size)
+	n := int64(len(streamMagic) + rowHeaderSize + crc32.Size)
 	for k, v := range t.Scan(tables.ReplicatedLow, tables.ReplicatedHigh) {
-		n += int64(lengths + len(k) + len(v))
+		n += int64(rowHeaderSize + len(k) + len(v))
 	}
 	return n
 }
 
-// writeStream writes all replicated rows.
+// writeStream writes all of t's replicated rows to w.
 func writeStream(w io.Writer, t tables.Tables) error {
 	return writeRows(w, t.Scan(tables.ReplicatedLow, tables.ReplicatedHigh))
 }
@@ -71,36 +73,36 @@ func appendRow(b, k, v []byte) []byte {
 	return append(append(b, k...), v...)
 }
 
-// ErrSnapshot is returned for a stream that is damaged or incomplete.
-var ErrSnapshot = errors.New("malformed or corrupt snapshot")
+// ErrCorruptSnapshot is returned for a corrupt or truncated snapshot or backup.
+var ErrCorruptSnapshot = errors.New("malformed or corrupt snapshot")
 
-// streamReader reads a snapshot stream. The checksum comes last, so the rows may
-// only be used after fault has returned nil.
+// streamReader reads a snapshot stream. The checksum comes last, so the rows
+// can't be trusted until iteration has finished and readErr returns nil.
 type streamReader struct {
-	r        io.Reader
-	position func(v []byte) error // if set, checks the row tables.AppliedKey; its error ends the reading
-	err      error
+	r             io.Reader
+	checkPosition func(v []byte) error // optional; validates the tables.AppliedKey row
+	err           error
 }
 
-// rows iterates over the rows. Keys and values are only valid until the next
-// iteration.
+// rows iterates over the stream's rows. Keys and values are only valid until
+// the next iteration.
 func (s *streamReader) rows() iter.Seq2[[]byte, []byte] {
 	return func(yield func(k, v []byte) bool) {
 		in := bufio.NewReaderSize(s.r, 256<<10)
 		b := make([]byte, len(streamMagic))
 		if _, err := io.ReadFull(in, b); err != nil || string(b) != streamMagic {
-			s.err = ErrSnapshot
+			s.err = ErrCorruptSnapshot
 			return
 		}
 
 		sum := crc32.Checksum(b, castagnoli)
 		var last []byte
-		checkPosition := s.position // nil after the position was checked
+		checkPosition := s.checkPosition // set to nil once it has run
 
 		for {
 			k, v, err := readRow(in, &b)
 			if err != nil {
-				s.err = fmt.Errorf("%w: %w", ErrSnapshot, err)
+				s.err = fmt.Errorf("%w: %w", ErrCorruptSnapshot, err)
 				return
 			}
 			sum = crc32.Update(sum, castagnoli, b)
@@ -109,7 +111,7 @@ func (s *streamReader) rows() iter.Seq2[[]byte, []byte] {
 			}
 
 			if string(k) <= string(last) || !bytes.HasPrefix(k, tables.ReplicatedLow) {
-				s.err = fmt.Errorf("%w: row out of order", ErrSnapshot)
+				s.err = fmt.Errorf("%w: row out of order", ErrCorruptSnapshot)
 				return
 			}
 
@@ -128,27 +130,28 @@ func (s *streamReader) rows() iter.Seq2[[]byte, []byte] {
 
 		s.err = checkChecksum(in, sum)
 		if s.err == nil && checkPosition != nil {
-			s.err = fmt.Errorf("%w: missing log position", ErrSnapshot)
+			s.err = fmt.Errorf("%w: missing log position", ErrCorruptSnapshot)
 		}
 	}
 }
 
-// fault returns the error that has ended rows early, or nil.
-func (s *streamReader) fault() error { return s.err }
+// readErr returns the error encountered by rows, if any.
+func (s *streamReader) readErr() error { return s.err }
 
-// readRow reads a row with its lengths into b. k and v are parts of b.
+// readRow reads one row, including its header, into *b, growing it if
+// necessary. The returned k and v point into *b.
 func readRow(r io.Reader, b *[]byte) (k, v []byte, err error) {
-	*b = slices.Grow((*b)[:0], lengths)[:lengths]
+	*b = slices.Grow((*b)[:0], rowHeaderSize)[:rowHeaderSize]
 	if _, err := io.ReadFull(r, *b); err != nil {
 		return nil, nil, err
 	}
 	keySize := int(binary.BigEndian.Uint32(*b))
 	valueSize := int(binary.BigEndian.Uint32((*b)[4:]))
-	if keySize > keyMax || valueSize > valueMax {
+	if keySize > maxKeySize || valueSize > maxValueSize {
 		return nil, nil, fmt.Errorf("invalid row size: %d-byte key, %d-byte value", keySize, valueSize)
 	}
-	*b = slices.Grow(*b, keySize+valueSize)[:lengths+keySize+valueSize]
-	row := (*b)[lengths:]
+	*b = slices.Grow(*b, keySize+valueSize)[:rowHeaderSize+keySize+valueSize]
+	row := (*b)[rowHeaderSize:]
 	if _, err := io.ReadFull(r, row); err != nil {
 		return nil, nil, err
 	}
@@ -158,7 +161,7 @@ func readRow(r io.Reader, b *[]byte) (k, v []byte, err error) {
 func checkChecksum(r io.Reader, sum uint32) error {
 	var c [crc32.Size]byte
 	if _, err := io.ReadFull(r, c[:]); err != nil || binary.BigEndian.Uint32(c[:]) != sum {
-		return fmt.Errorf("%w: missing or incorrect checksum", ErrSnapshot)
+		return fmt.Errorf("%w: missing or incorrect checksum", ErrCorruptSnapshot)
 	}
 	return nil
 }

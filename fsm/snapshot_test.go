@@ -22,7 +22,7 @@ func snapshots(m *machine) *Snapshots {
 	return s
 }
 
-// take does what Raft does to take a snapshot up to index.
+// take takes a snapshot up to index, the way Raft does.
 func take(m *machine, s *Snapshots, index uint64) error {
 	m.t.Helper()
 	snap, err := m.f.Snapshot()
@@ -39,8 +39,8 @@ func take(m *machine, s *Snapshots, index uint64) error {
 	return sink.Close()
 }
 
-// Raft deletes the log right after a snapshot. So the state must be durable up to
-// there, even if the disk loses everything that was not synced.
+// Raft truncates the log right after a snapshot, so the state must be durable
+// up to that index even if all unsynced data is lost.
 func TestSnapshotIsDurable(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()
@@ -60,8 +60,9 @@ func TestSnapshotIsDurable(t *testing.T) {
 	}
 }
 
-// Raft also counts its own entries as applied, but the state does not include them.
-// If their log were deleted, the next start would fail.
+// Raft counts its own internal entries as applied, but they never reach the
+// state. If a snapshot allowed them to be truncated from the log, the next
+// startup would fail.
 func TestSnapshotEndsWhereTheStateEnds(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()
@@ -71,8 +72,8 @@ func TestSnapshotEndsWhereTheStateEnds(t *testing.T) {
 	}
 }
 
-// The log after a state that is being sent is kept until it was read.
-func TestLogStaysWhileTheStateIsSent(t *testing.T) {
+// While a snapshot is being sent, the log entries that follow it must be kept.
+func TestLogIsKeptWhileSnapshotIsSent(t *testing.T) {
 	m := newMachine(t)
 	m.boundary()
 	s := snapshots(m)
@@ -93,7 +94,7 @@ func TestLogStaysWhileTheStateIsSent(t *testing.T) {
 	}
 }
 
-func TestOlderSnapshotIsRefused(t *testing.T) {
+func TestOlderSnapshotIsRejected(t *testing.T) {
 	old, m := newMachine(t), newMachine(t)
 	old.boundary()
 	m.boundary()
@@ -103,16 +104,17 @@ func TestOlderSnapshotIsRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := m.hash()
-	if err := m.f.Restore(r); !errors.Is(err, ErrOlder) {
-		t.Fatalf("got %v, want %v", err, ErrOlder)
+	if err := m.f.Restore(r); !errors.Is(err, ErrStaleSnapshot) {
+		t.Fatalf("got %v, want %v", err, ErrStaleSnapshot)
 	}
 	if m.hash() != before || m.f.Installing() {
 		t.Error("refused, and changed all the same")
 	}
 }
 
-// If the process stops while it installs a snapshot, the next one knows this.
-func TestInstallingIsRemembered(t *testing.T) {
+// If the process stops while installing a snapshot, it must detect that when it
+// restarts.
+func TestInterruptedInstallIsDetected(t *testing.T) {
 	from, to := newMachine(t), newMachine(t)
 	from.boundary()
 	var crashed *vfs.MemFS
@@ -135,8 +137,8 @@ func TestInstallingIsRemembered(t *testing.T) {
 	}
 }
 
-// A received snapshot is in a file that is removed after it was installed, or when
-// receiving it has failed.
+// The file holding a received snapshot is removed once it's installed or the
+// transfer fails.
 func TestReceivedSnapshotLeavesNoFile(t *testing.T) {
 	from, to := newMachine(t), newMachine(t)
 	from.boundary()

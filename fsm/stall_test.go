@@ -12,9 +12,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// BenchmarkSnapshotStall reports the longest time that applying an entry takes:
-// normally, while snapshots are taken, and while the state is being sent. The state
-// has 100,000 messages and is on a real disk.
+// BenchmarkSnapshotStall reports the worst-case time to apply an entry in
+// normal operation, while snapshots are being taken, and while the state is
+// being sent. The state holds 100,000 messages on a real disk.
 func BenchmarkSnapshotStall(b *testing.B) {
 	m := &machine{t: b, now: begin}
 	dir := b.TempDir()

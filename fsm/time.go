@@ -9,25 +9,32 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Mail is returned and deleted by its age. The time can make a large step, after an outage or because clocks
-// are wrong, and all mail is then old at once. This file records such steps, so that they harm no mail.
+// Mail is bounced and deleted based on its age, measured by the timestamps in
+// the log. That time can leap forward after an outage or when clocks are wrong,
+// making all mail look old at once. This file records such leaps so that mail
+// doesn't expire because of them.
 
 const (
-	// silenceMax is the longest time between two entries that is not an outage. The
-	// leader writes several each minute while there is a quorum.
-	silenceMax = 10 * time.Minute
-	// jumpWait is how long a jump of the clocks must last before the common time follows it.
-	jumpWait = time.Hour
+	// maxSilence is the longest gap between entries that isn't treated as an
+	// outage. While there's a quorum, the leader writes several entries a
+	// minute.
+	maxSilence = 10 * time.Minute
+	// clockJumpDelay is how long a clock jump must persist before the log's
+	// time follows it.
+	clockJumpDelay = time.Hour
 )
 
-// advanceTime sets the state machine time, which never goes back. A long pause between two entries means
-// that the cluster had no quorum, or that the time has followed a jump of the clocks. No delivery and no
-// failover was possible meanwhile. So queued mail gets more time, and delivered mail is kept for a late
-// failover; see safetynet.FindPause.
+// advanceTime moves the state machine's time forward to at. It never moves
+// backward.
+//
+// A long gap between entries means that the cluster had no quorum, or that the
+// time has followed a clock jump. No deliveries or failovers could happen in
+// that gap, so queued mail gets a grace period and delivered mail is retained
+// for a late failover. See safetynet.PausedByQuorumLoss.
 func advanceTime(t *tables.Tx, at mail.Time) {
 	was := t.At.Time
 	t.At.Time = max(was, at)
-	if was == 0 || at <= was.Add(silenceMax) {
+	if was == 0 || at <= was.Add(maxSilence) {
 		return
 	}
 	b, _ := t.Boundary()
@@ -35,12 +42,13 @@ func advanceTime(t *tables.Tx, at mail.Time) {
 		b.QuorumLost = was
 	}
 	b.QuorumReturned = at
-	if at >= b.GraceUntil { // otherwise repeated outages could keep mail from ever being returned
+	if at >= b.GraceUntil { // don't extend it, or repeated outages could postpone bounces forever
 		b.GraceFrom, b.GraceUntil = at, at.Add(tables.GracePeriod)
 	}
 
 	if b.StartedAheadAt != 0 {
-		// We can't know how much of this step really passed, so restart the timers.
+		// The members started with their clocks far ahead. We can't tell how
+		// much of that time really passed, so restart the expiry timers.
 		p := t.Params()
 		b.Step = tables.ClockStep{Noticed: b.StartedAheadAt, From: was, To: at, PausedUntil: at.Add(p.SafetyNetHoldTime)}
 		b.GraceFrom, b.GraceUntil = at, max(b.GraceUntil, at.Add(p.MessageExpirationTimeout))
@@ -50,37 +58,42 @@ func advanceTime(t *tables.Tx, at mail.Time) {
 }
 
 const (
-	// outageMin is the shortest pause that is recorded. It is longer than an election and the wait for a tick together.
-	outageMin = 30 * time.Second
-	// openingEntries is how many entries a new leader may write before it has compared the clocks.
-	openingEntries = 50
+	// minOutage is the shortest gap reported as an outage in the audit log.
+	// It's longer than an election plus the wait for a tick.
+	minOutage = 30 * time.Second
+	// earlyTermEntries is how many entries a new leader may write before it has
+	// compared the members' clocks.
+	earlyTermEntries = 50
 )
 
-// recordOutage adds an event if the time makes a step early in a term. A new leader continues with the time of the
-// last entry, and then follows the clocks, so the step is the time without a quorum. Later steps are jumps of clocks.
+// recordOutage adds an outage event if the time leaps forward early in a term.
+// A new leader resumes from the last entry's timestamp and then catches up with
+// the clocks, so the leap is the time spent without a quorum. Leaps later in a
+// term are clock jumps.
 func recordOutage(t *tables.Tx, at mail.Time) {
 	was := t.At.Time
-	if at.Sub(was) < outageMin || was == 0 {
+	if at.Sub(was) < minOutage || was == 0 {
 		return
 	}
 	term, ok := t.Term(t.At.Term)
-	isEarlyInTerm := ok && t.At.Index <= term.Begin+openingEntries
-	if isEarlyInTerm && t.Settings().Boundary.FollowJumpAt == 0 { // otherwise the time may follow a jump of the clocks
+	isEarlyInTerm := ok && t.At.Index <= term.Begin+earlyTermEntries
+	if isEarlyInTerm && t.Settings().Boundary.FollowJumpAt == 0 { // a pending clock jump could also explain the leap
 		t.AddEvent(tables.BoundaryEvent{Kind: tables.BoundaryOutage, Count: int(at.Sub(was) / time.Second)})
 	}
 }
 
-// recordClocks records when the common time may follow clocks that have jumped ahead. That is in the state
-// because members forget a jump when they restart.
+// recordClocks records when the log's time may follow clocks that have jumped
+// ahead. This is stored in the state because members forget about a jump when
+// they restart.
 func recordClocks(t *tables.Tx, clocks command.Clocks) {
 	b := t.Settings().Boundary
 	isWaiting := b.FollowJumpAt != 0
 	switch {
 	case clocks == command.ClocksStartedAhead && b.StartedAheadAt == 0:
 		b.StartedAheadAt = t.Now()
-		b.FollowJumpAt = cmp.Or(b.FollowJumpAt, t.Now().Add(jumpWait))
+		b.FollowJumpAt = cmp.Or(b.FollowJumpAt, t.Now().Add(clockJumpDelay))
 	case clocks == command.ClocksJumped && !isWaiting:
-		b.FollowJumpAt = t.Now().Add(jumpWait)
+		b.FollowJumpAt = t.Now().Add(clockJumpDelay)
 	case clocks == command.ClocksConfirmed && isWaiting:
 		b.FollowJumpAt = t.Now()
 	case clocks == command.ClocksSteady && isWaiting:
@@ -91,11 +104,13 @@ func recordClocks(t *tables.Tx, clocks command.Clocks) {
 	t.PutBoundary(b)
 }
 
-// LastWork returns the index of the last entry that an idle boundary would not have. It is zero if this process has
-// applied none. The leader lets time pass in larger steps while this index stays the same.
+// LastWork returns the index of the last entry that an idle cluster wouldn't
+// have produced, or zero if this process hasn't applied one. The leader ticks
+// less often while it stays the same.
 func (f *FSM) LastWork() uint64 { return f.lastWork.Load() }
 
-// isRoutine reports whether members propose entries of a kind even if nothing happens.
+// isRoutine reports whether entries of this kind are proposed even when the
+// cluster is idle.
 func isRoutine(kind command.Kind) bool {
 	switch kind {
 	case command.KindTick, command.KindHealth, command.KindMailCounts, command.KindServer:

@@ -7,7 +7,9 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// tickClocks jumped|steady|confirmed|unknown: a tick says this about the clocks.
+// tickClocks applies a Tick that reports the status of the members' clocks.
+//
+//	clocks jumped|steady|confirmed|started-ahead|unknown
 func (s *script) tickClocks(a args) string {
 	verdicts := map[string]command.Clocks{
 		"jumped": command.ClocksJumped, "steady": command.ClocksSteady, "confirmed": command.ClocksConfirmed,
@@ -16,7 +18,8 @@ func (s *script) tickClocks(a args) string {
 	return s.apply(command.KindTick, command.Tick{Clocks: verdicts[a.word(0)]})
 }
 
-// dumpTime shows when the time follows a jump, and until when each queued message does not expire.
+// dumpTime shows when cluster time will follow a clock jump, and when each
+// queued message's expiry grace period ends.
 func (s *script) dumpTime(v *tables.View, _ args) string {
 	b, _ := v.Boundary()
 	out := "follow=" + clock(b.FollowJumpAt)

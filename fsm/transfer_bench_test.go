@@ -8,16 +8,17 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// BenchmarkTransfer sends a state with 100,000 messages to a member with an empty
-// disk, which installs it. It reports the processor time of both for each message.
+// BenchmarkTransfer sends a 100,000-message state to a member with an empty
+// disk and installs it there. It reports both sides' combined CPU time per
+// message.
 func BenchmarkTransfer(b *testing.B) {
 	m := &machine{t: b, now: begin, term: 1}
 	m.openDir(vfs.NewMem(), "state")
 	defer m.close()
 	const held = 100_000
-	m.delivered(held, 1)
+	m.fillSafetyNet(held, 1)
 	from := snapshots(m)
-	cpu := processorTime()
+	cpu := cpuTime()
 	for b.Loop() {
 		to := &machine{t: b, now: begin}
 		to.openDir(vfs.NewMem(), "state")
@@ -46,5 +47,5 @@ func BenchmarkTransfer(b *testing.B) {
 		m.f.streams.Wait()
 		to.close()
 	}
-	b.ReportMetric(float64((processorTime()-cpu).Microseconds())/float64(b.N)/held, "cpu-us/msg")
+	b.ReportMetric(float64((cpuTime()-cpu).Microseconds())/float64(b.N)/held, "cpu-us/msg")
 }

@@ -13,10 +13,10 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// The command "bench" has one subcommand for each kind of measurement. This file turns their flags into plans, which
-// package bench runs.
+// This file defines the "bench" command, which has a subcommand for each
+// benchmark. It only translates flags into plans for package bench to run.
 
-// Flags that several benchmarks have. See runPlan.
+// Flags shared by several benchmarks and read by runPlan.
 var (
 	exeFlag = &cli.StringSliceFlag{Name: "exe", Usage: "`PATH` to the mailraft binary to benchmark (default: build from source)"}
 	dirFlag = &cli.StringFlag{Name: "dir", Usage: "`DIR` on the disk to benchmark (default: the system temporary directory)"}
@@ -78,11 +78,11 @@ func runBenchSMTP(c *cli.Context) error {
 	if c.NArg() == 0 {
 		return errors.New("missing HOST:PORT argument")
 	}
-	shown := time.Now()
+	lastShown := time.Now()
 	l := bench.Load{Targets: c.Args().Slice(), Sessions: cell.Sessions, Size: cell.Size, Warm: c.Duration("warm"), Time: c.Duration("time"),
 		To: c.String("to"), Every: c.Duration("every"), Progress: func(n int) {
-			if time.Since(shown) > time.Second/4 {
-				shown = time.Now()
+			if time.Since(lastShown) > time.Second/4 {
+				lastShown = time.Now()
 				fmt.Fprintf(c.App.ErrWriter, "\r%d messages ", n)
 			}
 		}}
@@ -154,7 +154,7 @@ func benchLifeCommand() *cli.Command {
 func runBenchLife(c *cli.Context) error {
 	var scenarios []bench.Scenario
 	for _, name := range c.StringSlice("mail") {
-		scenario, err := bench.FindScenario(name)
+		scenario, err := bench.LookupScenario(name)
 		if err != nil {
 			return fmt.Errorf("--mail: %v", err)
 		}
@@ -169,10 +169,10 @@ func runBenchLife(c *cli.Context) error {
 	}
 	return runPlan(c, &p, func() error {
 		if c.Bool("bad-day") {
-			good, bad, err := p.CompareDays(c.Context)
+			good, bad, err := p.CompareCongestion(c.Context)
 			if err == nil {
-				bench.LifeTable(c.App.Writer, [][]bench.Lives{good})
-				bench.BadDayTable(c.App.Writer, good, bad)
+				bench.ScenarioTable(c.App.Writer, [][]bench.ScenarioResults{good})
+				bench.CongestionTable(c.App.Writer, good, bad)
 			}
 			return err
 		}
@@ -180,7 +180,7 @@ func runBenchLife(c *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		bench.LifeTable(c.App.Writer, results)
+		bench.ScenarioTable(c.App.Writer, results)
 		return nil
 	})
 }
@@ -207,8 +207,9 @@ func benchElectionsCommand() *cli.Command {
 	}
 }
 
-// runPlan creates a directory for the plan, sets the binaries that the plan
-// measures, calls run, and removes the directory.
+// runPlan fills in p.Dir and p.Exes from the flags, building mailraft from
+// source if --exe wasn't given, and calls run. p.Dir is a temporary directory
+// that's removed afterwards.
 func runPlan(c *cli.Context, p *bench.Plan, run func() error) (err error) {
 	if p.Dir, err = os.MkdirTemp(c.String("dir"), "mailraft-bench-"); err != nil {
 		return err
@@ -229,13 +230,13 @@ func runPlan(c *cli.Context, p *bench.Plan, run func() error) (err error) {
 	return run()
 }
 
-// benchReportCommand is called by "make bench".
+// benchReportCommand returns the command that "make bench" runs.
 func benchReportCommand() *cli.Command {
 	return &cli.Command{
 		Name: "report", Usage: "run all benchmarks against Postfix and update docs/development/benchmarks.md and the README",
 		Flags: []cli.Flag{roundsFlag(5), timeFlag(2 * time.Second), dirFlag},
 		Action: func(c *cli.Context) error {
-			root, err := build.FindRoot()
+			root, err := build.Root()
 			if err != nil {
 				return err
 			}

@@ -18,8 +18,9 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// The command "gaps" measures for how long clients cannot send mail during planned work, such as a drain, a reload or a
-// restart. A gap is the time between two accepted messages.
+// The "gaps" command measures how long clients are unable to send mail during
+// planned maintenance, such as a drain, reload or restart. A gap is the time
+// between two consecutive messages accepted from one client.
 
 func gapsCommand() *cli.Command {
 	return &cli.Command{
@@ -28,15 +29,16 @@ func gapsCommand() *cli.Command {
 		Description: `Clients send messages back to back. Each starts with a different member and moves to the next on failure.
 Reports the longest gap between two accepted messages seen by any client.`,
 		Flags: []cli.Flag{
-			shapeFlag(),
+			topologyFlag(),
 			&cli.IntFlag{Name: "rounds", Value: 3, Usage: "repeat everything `N` times"},
 		},
 		Action: runGaps,
 	}
 }
 
-// gaps measures the interruptions of a running boundary.
-type gaps struct {
+// gapTest is a running cluster, along with a ledger for each client that's
+// sending it mail.
+type gapTest struct {
 	*loopback.Boundary
 	clients []*ledger.Ledger
 }
@@ -51,15 +53,15 @@ func runGaps(c *cli.Context) error {
 	if err := build.Mailraft(exe); err != nil {
 		return err
 	}
-	b, err := loopback.Start(c.Context, shapeOf(c).Options(exe, dir))
+	b, err := loopback.Start(c.Context, topologyOf(c).Options(exe, dir))
 	if err != nil {
 		return err
 	}
 	defer b.Stop()
-	g := &gaps{Boundary: b}
+	g := &gapTest{Boundary: b}
 	ctx, stop := context.WithCancel(c.Context)
 	defer stop()
-	servers := shapeOf(c).Servers(b)
+	servers := topologyOf(c).Servers(b)
 	for i := range servers {
 		g.startClient(ctx, slices.Concat(servers[i:], servers[:i]))
 	}
@@ -90,17 +92,18 @@ func runGaps(c *cli.Context) error {
 	return nil
 }
 
-// startClient starts a client that begins at the first of the servers.
-func (g *gaps) startClient(ctx context.Context, servers []string) {
-	s := &ledger.Sender{Ledger: ledger.New(), Targets: servers, From: "sender@example.org", Sessions: 1, Every: 5 * time.Millisecond,
+// startClient starts a client that sends mail until ctx is canceled. It starts
+// with servers[0] and moves to the next server on failure.
+func (g *gapTest) startClient(ctx context.Context, servers []string) {
+	s := &ledger.Sender{Ledger: ledger.New(), Targets: servers, From: "sender@example.org", Sessions: 1, Interval: 5 * time.Millisecond,
 		Recipient: func(int) string { return "user@example.test" }, Size: func(int) int { return 1000 }}
 	g.clients = append(g.clients, s.Ledger)
 	go s.Run(ctx)
 }
 
-// measure runs an action, and returns the longest gap from its start until two seconds after its
-// end.
-func (g *gaps) measure(ctx context.Context, action func(context.Context) error) (time.Duration, error) {
+// measure runs action and returns the longest gap seen by any client, from the
+// start of the action until two seconds after the cluster is ready again.
+func (g *gapTest) measure(ctx context.Context, action func(context.Context) error) (time.Duration, error) {
 	began := time.Now()
 	if err := action(ctx); err != nil {
 		return 0, err
@@ -116,12 +119,12 @@ func (g *gaps) measure(ctx context.Context, action func(context.Context) error) 
 	return longest, nil
 }
 
-func (g *gaps) transferLeader(ctx context.Context) error {
+func (g *gapTest) transferLeader(ctx context.Context) error {
 	_, err := g.CLI(ctx, "boundary", "transfer-leader")
 	return err
 }
 
-func (g *gaps) drainLeader(ctx context.Context) error {
+func (g *gapTest) drainLeader(ctx context.Context) error {
 	m, err := g.Leader(ctx)
 	if err != nil {
 		return err
@@ -134,7 +137,7 @@ func (g *gaps) drainLeader(ctx context.Context) error {
 	return err
 }
 
-func (g *gaps) reloadLeader(ctx context.Context) error {
+func (g *gapTest) reloadLeader(ctx context.Context) error {
 	m, err := g.Leader(ctx)
 	if err != nil {
 		return err
@@ -142,11 +145,11 @@ func (g *gaps) reloadLeader(ctx context.Context) error {
 	if err := m.Signal(syscall.SIGHUP); err != nil {
 		return err
 	}
-	time.Sleep(2 * time.Second) // until the member has begun to restart
+	time.Sleep(2 * time.Second) // give the member time to start restarting
 	return nil
 }
 
-func (g *gaps) restartLeader(ctx context.Context) error {
+func (g *gapTest) restartLeader(ctx context.Context) error {
 	m, err := g.Leader(ctx)
 	if err != nil {
 		return err
@@ -154,8 +157,9 @@ func (g *gaps) restartLeader(ctx context.Context) error {
 	return g.restart(ctx, m)
 }
 
-// restartAll restarts the leader first, so that the leadership moves as often as possible.
-func (g *gaps) restartAll(ctx context.Context) error {
+// restartAll restarts each member in turn. It starts with the leader to cause
+// as many leadership changes as possible.
+func (g *gapTest) restartAll(ctx context.Context) error {
 	first, err := g.Leader(ctx)
 	if err != nil {
 		return err
@@ -169,8 +173,8 @@ func (g *gaps) restartAll(ctx context.Context) error {
 	return nil
 }
 
-// restart restarts a member, and returns when it accepts mail, as "systemctl restart" does.
-func (g *gaps) restart(ctx context.Context, m *loopback.Member) error {
+// restart restarts m and, like "systemctl restart", waits until it's accepting mail.
+func (g *gapTest) restart(ctx context.Context, m *loopback.Member) error {
 	m.Stop()
 	if err := m.Start(); err != nil {
 		return err

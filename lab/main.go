@@ -1,7 +1,9 @@
-// Command mailraft-lab is for the development of mailraft: it measures how fast
-// mailraft accepts mail, and tests that no mail is lost while its hosts fail.
-// Run it in the source tree, because it compiles the mailraft binary that it
-// starts.
+// Command mailraft-lab runs mailraft's benchmarks and fault injection tests.
+// The benchmarks measure throughput, latency and downtime, and the tests check
+// that no mail is lost when hosts fail.
+//
+// Run it from within the source tree, since it builds the mailraft binary under
+// test. Use --help to list the commands.
 package main
 
 import (
@@ -17,13 +19,13 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// shapeFlag returns the flag "shape", which shapeOf reads.
-func shapeFlag() cli.Flag {
+// topologyFlag returns the --shape flag. Use topologyOf to read its value.
+func topologyFlag() cli.Flag {
 	value := shape.Three
 	return &cli.GenericFlag{Name: "shape", Value: &value, Usage: "cluster `TOPOLOGY`: " + shape.Names()}
 }
 
-func shapeOf(c *cli.Context) shape.Shape { return *c.Generic("shape").(*shape.Shape) }
+func topologyOf(c *cli.Context) shape.Topology { return *c.Generic("shape").(*shape.Topology) }
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

@@ -22,14 +22,17 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// Each episode needs a network of its own, so "partial" runs each one in a new process, with the command "episode".
+// The "partial" command tests how a cluster copes when one member partially
+// fails. It runs a set of scenarios, called episodes, each of which injects one
+// fault into a new cluster. Every episode needs its own network namespace, so
+// it runs in a child process using the hidden "episode" command.
 
-// outcomeFile is the file in which the process of an episode leaves its result.
+// outcomeFile is where an episode's process writes its result for the parent to read.
 const outcomeFile = "outcome.json"
 
 func partialCommand() *cli.Command {
 	var names []string
-	for _, e := range torture.Episodes(shape.Three) {
+	for _, e := range torture.Scenarios(shape.Three) {
 		names = append(names, e.Fault)
 	}
 	return &cli.Command{
@@ -41,7 +44,7 @@ With no arguments, runs all episodes. Requires root.
 Exits with status 0 if all checks pass. Otherwise, exits with status 1 and keeps the data directories and logs.
 Available faults: ` + strings.Join(slices.Compact(names), ", "),
 		Flags: []cli.Flag{
-			shapeFlag(),
+			topologyFlag(),
 			&cli.DurationFlag{Name: "time", Value: 70 * time.Second, Usage: "minimum fault duration, extended until mail is flowing again"},
 			&cli.IntFlag{Name: "parallel", Value: 7, Usage: "run `N` episodes in parallel"},
 			&cli.StringFlag{Name: "exe", Usage: "`PATH` to a binary built with build.Clock and build.Disk (default: build from source)"},
@@ -52,7 +55,7 @@ Available faults: ` + strings.Join(slices.Compact(names), ", "),
 }
 
 func runPartial(c *cli.Context) error {
-	episodes, err := chooseEpisodes(shapeOf(c), c.Args().Slice())
+	episodes, err := selectEpisodes(topologyOf(c), c.Args().Slice())
 	if err != nil {
 		return err
 	}
@@ -60,7 +63,7 @@ func runPartial(c *cli.Context) error {
 		fmt.Fprintln(c.App.Writer, "skipping partial failure tests: must be run as root")
 		return nil
 	}
-	dir, err := makeDir(c, "mailraft-partial-")
+	dir, err := workDir(c, "mailraft-partial-")
 	if err != nil {
 		return err
 	}
@@ -79,9 +82,11 @@ func runPartial(c *cli.Context) error {
 		fmt.Fprintln(c.App.Writer, "beginning", e)
 		running.Go(func() {
 			defer func() { <-slots }()
-			o := torture.Options{Exe: exe, Dir: filepath.Join(dir, e.Fault+"-"+string(e.On)), Shape: shapeOf(c), Time: c.Duration("time")}
-			if err := startEpisode(c.Context, o, e, &outcomes[i]); err != nil {
-				outcomes[i] = torture.Outcome{Episode: e, Violations: []string{"cannot run episode: " + err.Error()}}
+			o := torture.Options{
+				Exe: exe, Dir: filepath.Join(dir, e.Fault+"-"+string(e.On)), Topology: topologyOf(c), Time: c.Duration("time"),
+			}
+			if err := runInSubprocess(c.Context, o, e, &outcomes[i]); err != nil {
+				outcomes[i] = torture.Outcome{Scenario: e, Violations: []string{"cannot run episode: " + err.Error()}}
 			}
 		})
 	}
@@ -96,9 +101,9 @@ func runPartial(c *cli.Context) error {
 	return os.RemoveAll(dir)
 }
 
-// chooseEpisodes returns the episodes that the arguments name, or all of them if there are no arguments.
-func chooseEpisodes(s shape.Shape, names []string) (chosen []torture.Episode, err error) {
-	all := torture.Episodes(s)
+// selectEpisodes returns the episodes matching names, or all of them if names is empty.
+func selectEpisodes(s shape.Topology, names []string) (chosen []torture.Scenario, err error) {
+	all := torture.Scenarios(s)
 	if len(names) == 0 {
 		return all, nil
 	}
@@ -116,8 +121,9 @@ func chooseEpisodes(s shape.Shape, names []string) (chosen []torture.Episode, er
 	return chosen, nil
 }
 
-// startEpisode runs an episode in a new process, and reads its outcome.
-func startEpisode(ctx context.Context, o torture.Options, e torture.Episode, outcome *torture.Outcome) error {
+// runInSubprocess runs e in a child process, waits for it to exit and reads its
+// result into outcome.
+func runInSubprocess(ctx context.Context, o torture.Options, e torture.Scenario, outcome *torture.Outcome) error {
 	if err := os.MkdirAll(o.Dir, 0o700); err != nil {
 		return err
 	}
@@ -126,17 +132,18 @@ func startEpisode(ctx context.Context, o torture.Options, e torture.Episode, out
 		return err
 	}
 	defer log.Close()
-	var problem strings.Builder
-	// An episode needs little processor time, but must get it promptly, also if the machine is busy. So it has
-	// a higher priority, and a session of its own, because Linux may divide the time among sessions first.
+	var stderr strings.Builder
+	// An episode uses little CPU, but must be scheduled promptly even on a busy
+	// machine. Raise its priority, and give it its own session because Linux
+	// may divide CPU time between sessions before considering priorities.
 	cmd := exec.CommandContext(ctx, "nice", "-n", "-10", os.Args[0], "episode")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
-	cmd.Args = append(cmd.Args, "--exe", o.Exe, "--dir", o.Dir, "--shape", o.Shape.String())
+	cmd.Args = append(cmd.Args, "--exe", o.Exe, "--dir", o.Dir, "--shape", o.Topology.String())
 	cmd.Args = append(cmd.Args, "--time", o.Time.String(), e.Fault, string(e.On))
-	cmd.Stdout, cmd.Stderr = log, &problem
+	cmd.Stdout, cmd.Stderr = log, &stderr
 	if err := cmd.Run(); err != nil {
-		return fmt.Errorf("%w: %s", err, strings.TrimSpace(problem.String()))
+		return fmt.Errorf("%w: %s", err, strings.TrimSpace(stderr.String()))
 	}
 	text, err := os.ReadFile(filepath.Join(o.Dir, outcomeFile))
 	if err != nil {
@@ -151,17 +158,17 @@ func episodeCommand() *cli.Command {
 		Hidden:    true,
 		Usage:     `run a single episode (used internally by "partial")`,
 		ArgsUsage: "FAULT ROLE",
-		Flags:     []cli.Flag{shapeFlag(), &cli.StringFlag{Name: "exe"}, &cli.StringFlag{Name: "dir"}, &cli.DurationFlag{Name: "time"}},
+		Flags:     []cli.Flag{topologyFlag(), &cli.StringFlag{Name: "exe"}, &cli.StringFlag{Name: "dir"}, &cli.DurationFlag{Name: "time"}},
 		Action:    runEpisode,
 	}
 }
 
 func runEpisode(c *cli.Context) error {
 	if ran, err := torture.RunInNamespaces(); ran {
-		return exitLike(err)
+		return propagateExit(err)
 	}
-	o := torture.Options{Exe: c.String("exe"), Dir: c.String("dir"), Shape: shapeOf(c), Time: c.Duration("time"), Out: c.App.Writer}
-	outcome, err := torture.RunEpisode(c.Context, o, torture.Episode{Fault: c.Args().Get(0), On: torture.Role(c.Args().Get(1))})
+	o := torture.Options{Exe: c.String("exe"), Dir: c.String("dir"), Topology: topologyOf(c), Time: c.Duration("time"), Out: c.App.Writer}
+	outcome, err := torture.RunScenario(c.Context, o, torture.Scenario{Fault: c.Args().Get(0), On: torture.Role(c.Args().Get(1))})
 	if err != nil {
 		return err
 	}
@@ -184,12 +191,12 @@ func printOutcomes(out io.Writer, outcomes []torture.Outcome) {
 		if o.Outage == 0 {
 			outage = "under " + torture.PromptLimit.String()
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%.0fs\t%s\t%d\n", o.Fault, o.On, outage, o.Refused, o.Wait.Seconds(), warned, o.Elections)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%.0fs\t%s\t%d\n", o.Fault, o.On, outage, o.NotAccepted, o.Wait.Seconds(), warned, o.Elections)
 	}
 	w.Flush()
 	for _, o := range outcomes {
 		for _, v := range o.Violations {
-			fmt.Fprintf(out, "VIOLATION: %s: %s\n", o.Episode, v)
+			fmt.Fprintf(out, "VIOLATION: %s: %s\n", o.Scenario, v)
 		}
 	}
 }

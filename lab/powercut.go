@@ -17,8 +17,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// The command "powercut" checks that accepted mail survives when members lose their power. This file has its flags and
-// output, and package powercut does the work.
+// The "powercut" command checks that accepted mail survives power failures.
+// This file handles its flags and output, and package powercut runs the test.
 
 func powercutCommand() *cli.Command {
 	return &cli.Command{
@@ -29,7 +29,7 @@ Every 150 seconds, the test verifies the mail and starts over with a new cluster
 Requires root, FUSE and loop devices. If any is unavailable, the test is skipped and exits with status 0.
 Exits with status 0 if all checks pass. Otherwise, exits with status 1 and keeps the data directories.`,
 		Flags: []cli.Flag{
-			shapeFlag(),
+			topologyFlag(),
 			&cli.Uint64Flag{Name: "seed", Usage: "seed `NUMBER` for the sequence of power failures (default: different on each run)"},
 			&cli.DurationFlag{
 				Name:  "time",
@@ -46,14 +46,16 @@ Exits with status 0 if all checks pass. Otherwise, exits with status 1 and keeps
 	}
 }
 
-// envPowercut is set while the command runs in its own mount namespace.
+// envPowercut is the environment variable that tells the re-executed command
+// it's already in its own mount namespace.
 const envPowercut = "MAILRAFT_POWERCUT_INSIDE"
 
-// runInMountNamespace runs this command again in a mount namespace of its own. So the kernel
-// unmounts all disks when the command ends, even if it is killed.
+// runInMountNamespace re-executes the current command in a new mount namespace,
+// so that the kernel unmounts the test's disks when it exits, even if it's
+// killed.
 func runInMountNamespace() error {
 	cmd := exec.Command("/proc/self/exe", os.Args[1:]...)
-	cmd.Args[0] = os.Args[0] // for the command that repeats a run
+	cmd.Args[0] = os.Args[0] // shown in the command for repeating a failed run
 	cmd.Env = append(os.Environ(), envPowercut+"=1")
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGTERM}
@@ -66,7 +68,7 @@ func runPowercut(c *cli.Context) error {
 		return nil
 	}
 	if os.Getenv(envPowercut) == "" {
-		return exitLike(runInMountNamespace())
+		return propagateExit(runInMountNamespace())
 	}
 	var formats []string
 	for _, name := range c.StringSlice("fs") {
@@ -91,11 +93,11 @@ func runPowercut(c *cli.Context) error {
 	if !c.IsSet("seed") {
 		seed = uint64(time.Now().UnixNano()) % 1_000_000
 	}
-	o := powercut.Options{Exe: exe, Shape: shapeOf(c), Seed: seed, Formats: formats, Out: c.App.Writer}
-	for left := c.Duration("time"); left > 0 && c.Context.Err() == nil; left -= o.Time {
-		o.Time = min(left, powercut.TimeMax)
+	o := powercut.Options{Exe: exe, Topology: topologyOf(c), Seed: seed, Formats: formats, Out: c.App.Writer}
+	for left := c.Duration("time"); left > 0 && c.Context.Err() == nil; left -= o.Duration {
+		o.Duration = min(left, powercut.MaxDuration)
 		o.Dir = filepath.Join(dir, fmt.Sprint(o.Seed))
-		if err := cutBoundary(c.Context, o); err != nil {
+		if err := runPowercutOnce(c.Context, o); err != nil {
 			return err
 		}
 		o.Seed++
@@ -103,18 +105,19 @@ func runPowercut(c *cli.Context) error {
 	return os.RemoveAll(dir)
 }
 
-// cutBoundary runs the test on one new boundary, and prints the result. The data stays if the test fails.
-func cutBoundary(ctx context.Context, o powercut.Options) error {
+// runPowercutOnce runs the test on a new cluster and prints the result. It
+// keeps the data directory if the test fails.
+func runPowercutOnce(ctx context.Context, o powercut.Options) error {
 	r, err := powercut.Run(ctx, o)
 	if err != nil {
 		return fmt.Errorf("%w; data and logs are in %s", err, o.Dir)
 	}
 	fmt.Fprintf(o.Out, "\nseed %d: %s, %s accepted, %s\n", o.Seed, english.Plural(r.Cuts, "power failure", ""),
 		english.Plural(r.Accepted, "message", ""), english.Plural(r.Duplicates, "duplicate", ""))
-	fmt.Fprintln(o.Out, r.Refusals)
+	fmt.Fprintln(o.Out, r.Rejections)
 	if len(r.Violations) == 0 {
 		return os.RemoveAll(o.Dir)
 	}
 	return fmt.Errorf("%s; data and logs are in %s. To start a similar run:\n  %s powercut --shape %v --seed %d --time %s --fs %s",
-		english.Plural(len(r.Violations), "violation", ""), o.Dir, os.Args[0], o.Shape, o.Seed, o.Time, strings.Join(o.Formats, ","))
+		english.Plural(len(r.Violations), "violation", ""), o.Dir, os.Args[0], o.Topology, o.Seed, o.Duration, strings.Join(o.Formats, ","))
 }

@@ -19,8 +19,9 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// The command "torture" injects random faults into real members under load, and checks that no accepted mail is lost. This
-// file has its flags and output, and package torture does the work.
+// The "torture" command injects random faults into a real cluster under load,
+// and checks that no accepted mail is lost. This file handles its flags and
+// output, and package torture runs the test.
 
 func tortureCommand() *cli.Command {
 	return &cli.Command{
@@ -31,7 +32,7 @@ and are isolated in their own namespaces. Any skipped faults are listed in the o
 Exits with status 0 if all checks pass. Otherwise, exits with status 1, keeps the data directories
 and prints the command to repeat the run.`,
 		Flags: []cli.Flag{
-			shapeFlag(),
+			topologyFlag(),
 			&cli.Uint64Flag{Name: "seed", Usage: "seed `NUMBER` for the sequence of faults (default: different on each run)"},
 			&cli.DurationFlag{
 				Name:  "time",
@@ -46,9 +47,9 @@ and prints the command to repeat the run.`,
 
 func runTorture(c *cli.Context) error {
 	if ran, err := torture.RunInNamespaces(); ran {
-		return exitLike(err)
+		return propagateExit(err)
 	}
-	dir, err := makeDir(c, "mailraft-torture-")
+	dir, err := workDir(c, "mailraft-torture-")
 	if err != nil {
 		return err
 	}
@@ -60,7 +61,7 @@ func runTorture(c *cli.Context) error {
 	if err := build.Mailraft(exe, slices.Concat(build.Clock, build.Disk)...); err != nil {
 		return err
 	}
-	o := torture.Options{Exe: exe, Dir: dir, Shape: shapeOf(c), Seed: seed, Time: c.Duration("time"), Out: c.App.Writer}
+	o := torture.Options{Exe: exe, Dir: dir, Topology: topologyOf(c), Seed: seed, Time: c.Duration("time"), Out: c.App.Writer}
 	r, err := torture.Run(c.Context, o)
 	if err != nil {
 		return fmt.Errorf("%w; data and logs are in %s", err, dir)
@@ -73,20 +74,22 @@ func runTorture(c *cli.Context) error {
 		return nil
 	}
 	return fmt.Errorf("%s; data and logs are in %s. To repeat the run:\n  %s torture --shape %v --seed %d --time %s",
-		english.Plural(len(r.Violations), "violation", ""), r.Kept, os.Args[0], o.Shape, seed, o.Time)
+		english.Plural(len(r.Violations), "violation", ""), r.Kept, os.Args[0], o.Topology, seed, o.Time)
 }
 
-// makeDir returns the absolute path of the flag "dir". Without the flag, it creates a temporary directory.
-func makeDir(c *cli.Context, prefix string) (string, error) {
+// workDir returns the absolute path given by --dir, or creates a temporary
+// directory if the flag isn't set.
+func workDir(c *cli.Context, prefix string) (string, error) {
 	if c.IsSet("dir") {
 		return filepath.Abs(c.String("dir"))
 	}
 	return os.MkdirTemp("", prefix)
 }
 
-// exitLike returns an error for the result of a command that has printed its own error. This
-// process then ends with the same exit code.
-func exitLike(err error) error {
+// propagateExit converts a child process's exit error into one that makes us
+// exit with the same status. It has no message, because the child has already
+// printed one. Other errors are returned unchanged.
+func propagateExit(err error) error {
 	var e *exec.ExitError
 	if errors.As(err, &e) {
 		return cli.Exit("", e.ExitCode())
@@ -97,7 +100,7 @@ func exitLike(err error) error {
 func printTorture(out io.Writer, r torture.Result) {
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	fmt.Fprintf(w, "\n%s, %s accepted\n", english.Plural(r.Steps, "step", ""), english.Plural(r.Accepted, "message", ""))
-	fmt.Fprintln(w, r.Refusals)
+	fmt.Fprintln(w, r.FirstAttempts)
 	fmt.Fprintln(w, "\nFAULT\tCOUNT")
 	for _, f := range slices.Sorted(maps.Keys(r.Faults)) {
 		fmt.Fprintf(w, "%s\t%d\n", f, r.Faults[f])
@@ -105,7 +108,7 @@ func printTorture(out io.Writer, r torture.Result) {
 	for _, f := range r.Unsupported {
 		fmt.Fprintf(w, "%s\tskipped\n", f)
 	}
-	fmt.Fprintf(w, "\n%s from resubmit requests\n", english.Plural(r.Resent, "delivery", "deliveries"))
+	fmt.Fprintf(w, "\n%s from resubmit requests\n", english.Plural(r.Resubmitted, "delivery", "deliveries"))
 	fmt.Fprintln(w, "\nDUPLICATES\tCOUNT")
 	for _, k := range slices.Sorted(maps.Keys(r.Duplicates)) {
 		fmt.Fprintf(w, "%s\t%d\n", k, r.Duplicates[k])

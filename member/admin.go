@@ -21,28 +21,29 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// openAdmin connects the admin API to the parts of this member, and prepares its listeners. Package admin
-// must not import these parts, so this file adapts them to the interfaces that package admin declares.
+// openAdmin creates the admin API server, the alerter and the HTTP listeners.
+// Package admin must not import the member's components, so this file adapts
+// them to the interfaces that it declares.
 func (m *Member) openAdmin() {
 	s := admin.New(admin.Config{
 		Self:       m.id.ID,
 		State:      m.fsm,
-		Proposer:   host{m},
-		Contents:   host{m},
-		Host:       host{m},
+		Proposer:   adminHost{m},
+		Contents:   adminHost{m},
+		Host:       adminHost{m},
 		Boundary:   m,
 		CA:         m.authority,
 		Backup:     m.newSaver(),
 		Repair:     m.repair,
 		Recipients: m.verifier,
 		CatchUp:    m.catchUp,
-		FindMember: m.addresses.Find,
+		FindMember: m.addresses.Probe,
 		Salvage:    m.queue.Salvage,
 		Inventory:  m.inventories.Read,
 		Tracking:   m.tracker.SearchAll,
 		Rates:      m.sumRates,
 		TestAlert: func(ctx context.Context, dryRun bool) (api.AlertTest, error) {
-			return m.alerter.Test(ctx, dryRun) // openAlerts sets m.alerter below
+			return m.alerter.Test(ctx, dryRun) // m.alerter is nil until openAlerts, below
 		},
 		Metrics: []prometheus.Collector{metric.Collector(m.writeMetrics)},
 		Names:   append(m.cfg.HTTP.Names, m.cfg.Hostname),
@@ -51,10 +52,10 @@ func (m *Member) openAdmin() {
 
 	m.openAlerts(s)
 	m.addListeners(s)
-	m.onClose(s.Stop) // called before the servers are closed, to end requests that wait for a change
+	m.onClose(s.Stop) // runs before the listeners close, to release long-polling requests
 }
 
-// writeMetrics writes the counters of the components of the member.
+// writeMetrics writes the SMTP, milter, delivery and content metrics.
 func (m *Member) writeMetrics(w metric.Writer) {
 	ingress.WriteMetrics(w, m.smtp, m.ports.Certificates)
 	report.WriteMilterMetrics(w, m.milters)
@@ -74,71 +75,79 @@ func (m *Member) newSaver() *recovery.Saver {
 	}
 }
 
-// host implements admin.Proposer, admin.Contents and admin.Host. It is not the Member itself, because
-// Propose and Ready mean something else there.
-type host struct{ *Member }
+// adminHost adapts a Member to admin.Proposer, admin.Contents and admin.Host.
+// It's a separate type because Member has its own Propose and Ready methods,
+// which behave differently.
+type adminHost struct{ *Member }
 
-// Propose proposes the change of an administrator. Without a quorum it fails with
-// admin.ErrNoQuorum after commit-timeout.
-func (h host) Propose(ctx context.Context, k command.Kind, body any) (command.Answer, error) {
+// Propose proposes an administrator's change and waits for this member to apply
+// it. Without a quorum, it returns an error wrapping admin.ErrNoQuorum after
+// commit-timeout.
+func (h adminHost) Propose(ctx context.Context, k command.Kind, body any) (command.Result, error) {
 	ctx, cancel := h.WithCommitTimeout(ctx)
 	defer cancel()
-	a, err := h.Member.Propose(ctx, k, body)
+	result, err := h.Member.Propose(ctx, k, body)
 	if errors.Is(err, cluster.ErrNoQuorum) {
 		err = fmt.Errorf("%w: %w", admin.ErrNoQuorum, err)
 	}
 	if err == nil {
-		// The next request to this member must show the change.
-		err = h.WaitApplied(ctx, a.Index)
+		// Make sure the client's next request to this member sees the change.
+		err = h.WaitApplied(ctx, result.Index)
 	}
-	return a, err
+	return result, err
 }
 
-// Try returns what the state machine would answer to the entries, for a dry run. Nothing is added to the log.
-func (h host) Try(entries [][]byte) []command.Answer { return h.fsm.Try(entries) }
+// Try performs a dry run. It returns the results that the entries would
+// produce, without adding them to the log.
+func (h adminHost) Try(entries [][]byte) []command.Result { return h.fsm.Try(entries) }
 
-// NewToken implements admin.Boundary.
-func (m *Member) NewToken(ctx context.Context, order api.TokenOrder) (string, error) {
-	token, add, err := m.authority.NewToken(ctx, order)
+// NewToken creates a join token and records its hash in the replicated state.
+// It implements admin.Boundary.
+func (m *Member) NewToken(ctx context.Context, req api.TokenRequest) (string, error) {
+	token, add, err := m.authority.NewToken(ctx, req)
 	if err != nil {
 		return "", err
 	}
-	if _, err := proposal.RefusalAsError(host{m}.Propose(ctx, command.KindToken, add)); err != nil {
+	if _, err := proposal.RejectionAsError(adminHost{m}.Propose(ctx, command.KindToken, add)); err != nil {
 		return "", err
 	}
 	return token, nil
 }
 
-// TransferLeader implements admin.Boundary.
+// TransferLeader transfers leadership to the given member, or to any suitable
+// one if to is 0. It gives up after commit-timeout. It implements
+// admin.Boundary.
 func (m *Member) TransferLeader(ctx context.Context, to mail.MemberID) (mail.MemberID, error) {
 	ctx, cancel := m.WithCommitTimeout(ctx)
 	defer cancel()
-	return m.node.AskTransfer(ctx, to)
+	return m.node.RequestTransfer(ctx, to)
 }
 
-// StateHash implements admin.Boundary. It writes an entry to the log at which every member hashes its
-// state, and returns these hashes. It waits for commit-timeout at most.
+// StateHash returns each member's state hash at the same log index. It proposes
+// a mark (an entry that makes every member hash its state) and collects the
+// results, waiting at most commit-timeout. It implements admin.Boundary.
 func (m *Member) StateHash(ctx context.Context) ([]api.MemberHash, error) {
 	ctx, cancel := m.WithCommitTimeout(ctx)
 	defer cancel()
-	mark, err := host{m}.Propose(ctx, command.KindMark, command.Mark{})
+	mark, err := adminHost{m}.Propose(ctx, command.KindMark, command.Mark{})
 	if err != nil {
 		return nil, err
 	}
 	return m.hashes.Collect(ctx, mark.Index), nil
 }
 
-// scheduleComparisons has the states of the members compared regularly, until ctx ends.
+// scheduleComparisons triggers periodic state hash comparisons until ctx is done.
 func (m *Member) scheduleComparisons(ctx context.Context) {
 	s := statehash.Scheduler{State: m.fsm, Version: Version, CatchUp: m.catchUp, Propose: m.ProposeAndApply, Logger: m.log}
 	s.Run(ctx)
 }
 
-// Unstored lists the messages that would be lost if the given member were removed, because no other has their content.
-func (h host) Unstored(ctx context.Context, but mail.MemberID) ([]api.Unstored, error) {
+// Unstored returns the messages that would be lost by removing the given
+// member, because no other member has their content.
+func (h adminHost) Unstored(ctx context.Context, without mail.MemberID) ([]api.Unstored, error) {
 	ctx, cancel := h.WithCommitTimeout(ctx)
 	defer cancel()
-	ids, err := h.repair.FindUnstored(ctx, but)
+	ids, err := h.repair.FindUnstored(ctx, without)
 	v := h.fsm.View()
 	defer v.Close()
 	list := make([]api.Unstored, 0, len(ids))
@@ -150,6 +159,6 @@ func (h host) Unstored(ctx context.Context, but mail.MemberID) ([]api.Unstored, 
 	return list, err
 }
 
-func (h host) Open(_ context.Context, id mail.ContentID) (io.ReadSeekCloser, error) {
+func (h adminHost) Open(_ context.Context, id mail.ContentID) (io.ReadSeekCloser, error) {
 	return h.queue.Open(id)
 }

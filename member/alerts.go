@@ -11,8 +11,8 @@ import (
 	"mailraft/member/alert"
 )
 
-// openAlerts prepares the alerts that tell administrators about problems of the boundary. The alerter
-// finds the problems in the status that s reports.
+// openAlerts creates the alerter, which notifies administrators of problems
+// that appear in the cluster status reported by s.
 func (m *Member) openAlerts(s *admin.Server) {
 	log := m.log.Named("alert")
 	mailer := &alert.Mailer{
@@ -42,18 +42,20 @@ func (m *Member) openAlerts(s *admin.Server) {
 	})
 }
 
-// observeInterval is the precision with which the status says since when something is wrong.
+// observeInterval determines how accurately the status can report when a
+// problem started.
 const observeInterval = 10 * time.Second
 
-// observeStatus evaluates the status regularly and discards the result. The status shows since when each of
-// its answers holds, but it notices a change only when it is evaluated.
+// observeStatus periodically evaluates the cluster status and discards the
+// result. The status reports how long each condition has held, but it can only
+// notice a change while it's being evaluated.
 func (m *Member) observeStatus() {
 	for await.Sleep(m.ctx, observeInterval) {
 		m.alerter.Status(m.ctx)
 	}
 }
 
-// lastAlerts returns the last alerts that the members know.
+// lastAlerts returns the most recent alert known to each reachable member.
 func (m *Member) lastAlerts(ctx context.Context) (list []api.Alert) {
 	for _, r := range m.collectReports(ctx) {
 		list = append(list, r.Alert)

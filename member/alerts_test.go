@@ -12,7 +12,7 @@ import (
 	"mailraft/member/config"
 )
 
-// Without a quorum nothing in the queue is delivered, but alerts are.
+// Queued mail can't be delivered without a quorum, but alerts still are.
 func TestAlertsNeedNoQuorum(t *testing.T) {
 	h := newTestBoundary(t, 2, func(c *config.Config) { c.AlertCommand = "cat; echo $MAILRAFT_HEALTH" })
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"alert-address": "ops@example.test"}})

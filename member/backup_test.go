@@ -19,12 +19,12 @@ import (
 	"mailraft/store/backup"
 )
 
-// oneWithMail returns a boundary with one member, which has delivered some messages
-// and queued others.
+// oneWithMail returns a single-member cluster with the given numbers of
+// delivered and queued messages.
 func oneWithMail(t *testing.T, delivered, queued int) (h *testBoundary, s *ledger.Sender) {
 	h = newTestBoundary(t, 1)
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})
-	s = &ledger.Sender{Ledger: ledger.New(), From: "s@example.org", Count: delivered, Sessions: 4, Pause: 50 * time.Millisecond,
+	s = &ledger.Sender{Ledger: ledger.New(), From: "s@example.org", Count: delivered, Sessions: 4, RetryDelay: 50 * time.Millisecond,
 		Targets: []string{h.members[0].ports.Addrs()[0]}, Recipient: func(int) string { return "u@example.test" },
 		Size: func(n int) int { return 100 + n*90_001%900_000 }}
 	run := func(count int) {
@@ -33,13 +33,13 @@ func oneWithMail(t *testing.T, delivered, queued int) (h *testBoundary, s *ledge
 		}
 	}
 	run(delivered)
-	h.finished()
+	h.awaitFinished()
 	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true})
 	run(queued)
 	return h, s
 }
 
-// save returns a backup.
+// save takes a backup and returns it.
 func (h *testBoundary) save() []byte {
 	h.t.Helper()
 	var out bytes.Buffer
@@ -49,8 +49,8 @@ func (h *testBoundary) save() []byte {
 	return out.Bytes()
 }
 
-// audit waits until all accepted messages have arrived, and checks that none arrived
-// twice.
+// audit waits for all accepted messages to arrive, and checks for corruption
+// and unexplained duplicates.
 func (h *testBoundary) audit(l *ledger.Ledger) {
 	h.t.Helper()
 	var a ledger.Audit
@@ -59,17 +59,18 @@ func (h *testBoundary) audit(l *ledger.Ledger) {
 		a, err = l.Audit(h.mail())
 		return err == nil && len(a.Lost) == 0
 	})
-	if len(a.Damaged) > 0 || a.Duplicates > a.Explained {
+	if len(a.Corrupted) > 0 || a.Duplicates > a.Explained {
 		h.t.Errorf("audit: %+v", a)
 	}
 }
 
-// The backup of a boundary, written while mail comes in, becomes a new boundary. It
-// delivers nothing until the operator resumes the queues, and then everything. Its
-// Safety Net contains the messages delivered before the backup.
+// A backup taken while mail is arriving is restored as a new cluster. That
+// cluster delivers nothing until the operator resumes the queues, and then
+// delivers everything. Its Safety Net contains the messages delivered before
+// the backup.
 func TestBackup(t *testing.T) {
 	h, s := oneWithMail(t, 12, 20)
-	more := &ledger.Sender{Ledger: ledger.New(), From: s.From, Count: 40, Sessions: 4, Pause: s.Pause, Targets: s.Targets, Recipient: s.Recipient, Size: s.Size}
+	more := &ledger.Sender{Ledger: ledger.New(), From: s.From, Count: 40, Sessions: 4, RetryDelay: s.RetryDelay, Targets: s.Targets, Recipient: s.Recipient, Size: s.Size}
 	done := make(chan struct{})
 	go func() { more.Run(h.ctx); close(done) }()
 	saved := h.save()
@@ -77,8 +78,8 @@ func TestBackup(t *testing.T) {
 	h.stop(0)
 
 	i := h.configure()
-	r, err := recovery.Restore(h.configs[i], bytes.NewReader(saved), recovery.RestoreOrder{Name: "second", By: "op", Reason: "fire"}, quiet)
-	if err != nil || r.Unstored != 0 || r.Counts.Active < 20 || r.Counts.Finished != 12 || r.Name != "second" || r.Boundary == r.Of.Boundary {
+	r, err := recovery.Restore(h.configs[i], bytes.NewReader(saved), recovery.RestoreRequest{Name: "second", By: "op", Reason: "fire"}, quiet)
+	if err != nil || r.Unstored != 0 || r.Counts.Active < 20 || r.Counts.Finished != 12 || r.Name != "second" || r.Boundary == r.Backup.Boundary {
 		t.Fatalf("%v, %+v", err, r)
 	}
 	h.start(i)
@@ -96,12 +97,12 @@ func TestBackup(t *testing.T) {
 	b, _ := v.Boundary()
 	stops := 0
 	for x := range v.Suspensions() {
-		if x.Key == "" && strings.HasPrefix(x.Reason, "restored from a backup taken at "+r.Of.Time.String()) {
+		if x.Key == "" && strings.HasPrefix(x.Reason, "restored from a backup taken at "+r.Backup.Time.String()) {
 			stops++
 		}
 	}
 	v.Close()
-	if !b.Restored.Suspended() || b.Restored.PreviousID != r.Of.Boundary || stops != 1 {
+	if !b.Restored.Suspended() || b.Restored.PreviousID != r.Backup.Boundary || stops != 1 {
 		t.Errorf("boundary %+v, %d suspensions", b.Restored, stops)
 	}
 	if a, err := s.Ledger.Audit(h.mail()); err != nil || a.Delivered != 12 {
@@ -111,7 +112,7 @@ func TestBackup(t *testing.T) {
 		h.propose(command.KindQueue, command.QueueChange{Key: key})
 	}
 	h.audit(s.Ledger)
-	h.finished()
+	h.awaitFinished()
 	// The Safety Net also works for messages delivered before the backup.
 	boxes, err := filepath.Glob(filepath.Join(h.mail(), "*")) // not the directory of the copy, because nothing is delivered without it
 	if err != nil || len(boxes) == 0 {
@@ -129,9 +130,10 @@ func TestBackup(t *testing.T) {
 	h.until("it leads again", func() bool { return h.members[i].node.Lease().Valid() })
 }
 
-// After a failed restore of a damaged backup, the directory belongs to no member, and
-// an intact backup can be restored into it. A directory with data is left alone.
-func TestRestoreRefusesDamageAndUsedDirectory(t *testing.T) {
+// A failed restore from a corrupt backup leaves the directory unclaimed, so an
+// intact backup can still be restored into it. A directory that already
+// contains data is left untouched.
+func TestRestoreRejectsCorruptBackupAndUsedDirectory(t *testing.T) {
 	h, _ := oneWithMail(t, 3, 3)
 	saved := h.save()
 	c := h.configs[h.configure()]
@@ -142,7 +144,7 @@ func TestRestoreRefusesDamageAndUsedDirectory(t *testing.T) {
 		func(b []byte) []byte { b[600] ^= 4; return b },
 		func([]byte) []byte { return nil },
 	} {
-		_, err := recovery.Restore(c, bytes.NewReader(damage(bytes.Clone(saved))), recovery.RestoreOrder{}, quiet)
+		_, err := recovery.Restore(c, bytes.NewReader(damage(bytes.Clone(saved))), recovery.RestoreRequest{}, quiet)
 		if !errors.Is(err, backup.ErrDamaged) {
 			t.Errorf("restore of a damaged backup: %v", err)
 		}
@@ -150,10 +152,10 @@ func TestRestoreRefusesDamageAndUsedDirectory(t *testing.T) {
 			t.Errorf("start after a failed restore: %v", err)
 		}
 	}
-	if r, err := recovery.Restore(c, bytes.NewReader(saved), recovery.RestoreOrder{}, quiet); err != nil || r.Name != "test" {
+	if r, err := recovery.Restore(c, bytes.NewReader(saved), recovery.RestoreRequest{}, quiet); err != nil || r.Name != "test" {
 		t.Errorf("restore of the intact backup: %+v, %v", r, err)
 	}
-	if _, err := recovery.Restore(c, bytes.NewReader(saved), recovery.RestoreOrder{}, quiet); err == nil || !strings.Contains(err.Error(), "already belongs to a member") {
+	if _, err := recovery.Restore(c, bytes.NewReader(saved), recovery.RestoreRequest{}, quiet); err == nil || !strings.Contains(err.Error(), "already belongs to a member") {
 		t.Errorf("second restore into the same directory: %v", err)
 	}
 	used := h.configs[h.configure()]
@@ -161,13 +163,13 @@ func TestRestoreRefusesDamageAndUsedDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range 2 {
-		if _, err := recovery.Restore(used, bytes.NewReader(saved), recovery.RestoreOrder{}, quiet); err == nil || !strings.Contains(err.Error(), "empty data directory") {
+		if _, err := recovery.Restore(used, bytes.NewReader(saved), recovery.RestoreRequest{}, quiet); err == nil || !strings.Contains(err.Error(), "empty data directory") {
 			t.Errorf("restore into a directory with data: %v", err)
 		}
 	}
 }
 
-// hook is a writer that calls a function once, in the middle of a backup.
+// hook is a writer that calls a function once, partway through a backup.
 type hook struct {
 	bytes.Buffer
 	once func()
@@ -181,8 +183,8 @@ func (w *hook) Write(p []byte) (int, error) {
 	return w.Buffer.Write(p)
 }
 
-// If the whole Safety Net expires while a backup is written, the backup is still
-// complete. The disk space is released afterwards.
+// A backup is complete even if the entire Safety Net expires while it's being
+// written. The disk space is freed afterwards.
 func TestBackupKeepsExpiringContent(t *testing.T) {
 	h, s := oneWithMail(t, 30, 0)
 	m := h.members[0]
@@ -208,8 +210,8 @@ func TestBackupKeepsExpiringContent(t *testing.T) {
 	h.until("the disk is empty", func() bool { h.sweep(2 * time.Hour); return h.stored() == 0 })
 }
 
-// Missing content is listed in the backup. After a restore, its messages are marked
-// as lost.
+// A backup lists any missing content, and the affected messages are marked as
+// lost after a restore.
 func TestBackupWithoutContent(t *testing.T) {
 	h, _ := oneWithMail(t, 0, 9)
 	h.stop(0)
@@ -223,7 +225,7 @@ func TestBackupWithoutContent(t *testing.T) {
 		t.Fatalf("%+v, %v", tail, err)
 	}
 	c := h.configs[h.configure()]
-	r, err := recovery.Restore(c, bytes.NewReader(saved), recovery.RestoreOrder{}, quiet)
+	r, err := recovery.Restore(c, bytes.NewReader(saved), recovery.RestoreRequest{}, quiet)
 	if err != nil || r.Unstored != 9 {
 		t.Fatalf("%+v, %v", r, err)
 	}

@@ -25,12 +25,12 @@ import (
 	"mailraft/member/boundary"
 )
 
-// A client renews its certificate when it uses it, also if several commands run at the
-// same time. After it was removed, it cannot renew the certificate any more.
+// A client renews its certificate on use, even if several commands are running
+// concurrently. Once the client has been removed, it can no longer renew.
 func TestClientRenewsCertificateOnUse(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	dir := filepath.Join(h.dir, "client")
-	token, err := h.members[0].NewToken(h.ctx, api.TokenOrder{Role: tables.RoleReader, Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
+	token, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: tables.RoleReader, Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -65,7 +65,7 @@ func TestClientRenewsCertificateOnUse(t *testing.T) {
 		t.Errorf("with a new certificate: renewed %t, %v", serial() != first, err)
 	}
 	for range 3 {
-		old := h.oldClient(dir, "monitor", serial())
+		old := h.ageClientCert(dir, "monitor", serial())
 		var all sync.WaitGroup
 		for range 8 {
 			all.Go(func() {
@@ -81,7 +81,7 @@ func TestClientRenewsCertificateOnUse(t *testing.T) {
 	}
 
 	// If other users can read the files, new files would lock them out.
-	old := h.oldClient(dir, "monitor", serial())
+	old := h.ageClientCert(dir, "monitor", serial())
 	key, cert := filepath.Join(dir, enroll.FileKey), filepath.Join(dir, enroll.FileCert)
 	chmod := func(mode os.FileMode) {
 		if err := os.Chmod(key, mode); err != nil {
@@ -110,19 +110,18 @@ func TestClientRenewsCertificateOnUse(t *testing.T) {
 		t.Errorf("second renewal of the same certificate: renewed %t, %v", serial() != old, err)
 	}
 
-	last := h.oldClient(dir, "monitor", serial())
+	last := h.ageClientCert(dir, "monitor", serial())
 	h.propose(command.KindPeer, command.PeerChange{Op: ops.Remove, Name: "monitor"})
 	if err := use(); err == nil || !strings.Contains(err.Error(), "rejected this certificate") || serial() != last {
 		t.Errorf("after the removal: renewed %t, %v", serial() != last, err)
 	}
 }
 
-// A client that is removed must not keep a connection that it has open, and must learn
-// why it cannot open another one.
+// A removed client must lose its open connection, and be told why it can't reconnect.
 func TestRemovedClientIsDisconnected(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	dir, addr := filepath.Join(h.dir, "client"), h.configs[0].Cluster.Listen
-	token, err := h.members[0].NewToken(h.ctx, api.TokenOrder{Role: tables.RoleReader, Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
+	token, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: tables.RoleReader, Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -163,8 +162,8 @@ func TestRemovedClientIsDisconnected(t *testing.T) {
 	}
 }
 
-// oldClient replaces the certificate of a client by one that expires soon.
-func (h *testBoundary) oldClient(dir, name, was string) (serial string) {
+// ageClientCert replaces a client's certificate with one that's about to expire.
+func (h *testBoundary) ageClientCert(dir, name, was string) (serial string) {
 	h.t.Helper()
 	creds, err := enroll.Open(dir)
 	if err != nil {

@@ -12,8 +12,9 @@ import (
 	"mailraft/fsm/command"
 )
 
-// After a crash, the messages that were in flight are delivered. Only the one that was
-// in flight alone, because it had a fault before, is set aside.
+// Messages that were in flight during a crash are delivered after the restart.
+// The exception is one that was already being delivered on its own because of
+// an earlier internal error, which is set aside.
 func TestMessageThatCrashesAgainIsSetAside(t *testing.T) {
 	t.Cleanup(func() { _ = debug.SetCrashOutput(nil, debug.CrashOptions{}) })
 	h := newTestBoundary(t, 1)

@@ -27,9 +27,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// BenchmarkDeadDestination measures how much ten thousand messages for a dead next
-// hop slow down deliveries to another destination. It compares the rate while these
-// messages are queued with the rate while their queue is suspended. The ratio should
+// BenchmarkDeadDestination measures how much a backlog of 10,000 messages for a
+// dead next hop slows down delivery to another destination. It compares the
+// delivery rate with the backlog's queue active and suspended. The ratio should
 // be at least 0.8.
 func BenchmarkDeadDestination(b *testing.B) {
 	for _, bad := range []struct {
@@ -64,12 +64,12 @@ func median(v []float64) float64 {
 	return v[len(v)/2]
 }
 
-// benchBoundary is a boundary of one member, with a live and a dead destination.
+// benchBoundary is a single-member cluster with one live and one dead destination.
 type benchBoundary struct {
 	b    *testing.B
 	ctx  context.Context
 	m    *Member
-	bad  string // queue
+	bad  string // the dead destination's queue
 	took atomic.Int64
 }
 
@@ -80,7 +80,7 @@ func newBenchBoundary(b *testing.B, bad string) *benchBoundary {
 	b.Cleanup(cancel)
 	s := &benchBoundary{b: b, ctx: ctx, bad: "relay/smtp://" + bad}
 	c := config.Config{Name: "m1", Hostname: "m1.example.test", Dir: filepath.Join(b.TempDir(), "1")}
-	c.SMTP.Listen, c.Cluster.Listen, c.HTTP.Listen, c.Disk.SpaceMin = freeAddr(b), freeAddr(b), freeAddr(b), "1MiB"
+	c.SMTP.Listen, c.Cluster.Listen, c.HTTP.Listen, c.Disk.MinSpace = freeAddr(b), freeAddr(b), freeAddr(b), "1MiB"
 	if err := c.Complete(); err != nil {
 		b.Fatal(err)
 	}
@@ -112,8 +112,8 @@ func (s *benchBoundary) pause(what string) {
 }
 
 func (s *benchBoundary) propose(k command.Kind, body any) {
-	if a, err := s.m.Propose(s.ctx, k, body); err != nil || a.Refused != nil {
-		s.b.Fatal(err, a.Refused)
+	if a, err := s.m.Propose(s.ctx, k, body); err != nil || a.Rejected != nil {
+		s.b.Fatal(err, a.Rejected)
 	}
 }
 
@@ -121,8 +121,8 @@ func (s *benchBoundary) suspend(key string, on bool) {
 	s.propose(command.KindQueue, command.QueueChange{Key: mail.QueueKey(key), Suspend: on})
 }
 
-// rate returns how many messages per second are delivered to the live destination,
-// while the queue of the dead one is suspended or active.
+// rate returns the delivery rate to the live destination in messages per
+// second, with the dead destination's queue either suspended or active.
 func (s *benchBoundary) rate(suspended bool) float64 {
 	s.suspend(s.bad, suspended)
 	s.suspend("db/DB1", true)
@@ -136,7 +136,7 @@ func (s *benchBoundary) rate(suspended bool) float64 {
 	return roundMessages / time.Since(began).Seconds()
 }
 
-// submit sends n messages to a domain, many at the same time.
+// submit sends n messages to a domain concurrently.
 func (s *benchBoundary) submit(domain string, n int) {
 	var left atomic.Int64
 	left.Store(int64(n))
@@ -166,8 +166,7 @@ func (s *benchBoundary) accept(to string) error {
 	return err
 }
 
-// attempts returns how many deliveries to the dead destination are running or have
-// failed.
+// attempts returns the number of running or failed deliveries to the dead destination.
 func (s *benchBoundary) attempts() (n int) {
 	for _, d := range s.m.deliverer.Destinations() {
 		if string(d.Key) == s.bad {
@@ -177,7 +176,7 @@ func (s *benchBoundary) attempts() (n int) {
 	return n
 }
 
-// live starts a mailbox server that accepts everything at once.
+// live starts a mailbox server that accepts everything immediately.
 func (s *benchBoundary) live() string {
 	return serveLines(s.b, func(line string) string {
 		switch verb, _, _ := strings.Cut(line, " "); verb {
@@ -195,8 +194,8 @@ func (s *benchBoundary) live() string {
 	})
 }
 
-// refusing returns an address that refuses connections, and that no other process can
-// take.
+// refusing returns an address that refuses connections and can't be bound by
+// another process.
 func refusing(b *testing.B) string {
 	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM, 0)
 	if err == nil {
@@ -213,12 +212,12 @@ func refusing(b *testing.B) string {
 	return fmt.Sprintf("127.0.0.1:%d", name.(*syscall.SockaddrInet4).Port)
 }
 
-// silent starts a server that accepts connections, and never answers.
+// silent starts a server that accepts connections but never replies.
 func silent(b *testing.B) string {
 	return serveLines(b, func(string) string { <-b.Context().Done(); return "221 bye" })
 }
 
-// tarpit starts a server that needs ten seconds for each answer.
+// tarpit starts a server that takes ten seconds to send each reply.
 func tarpit(b *testing.B) string {
 	return serveLines(b, func(line string) string {
 		time.Sleep(10 * time.Second)
@@ -232,9 +231,9 @@ func tarpit(b *testing.B) string {
 	})
 }
 
-// serveLines starts a server that answers each line with f. It calls f with an empty
-// line for the greeting, and ignores the lines of a message body except the final
-// dot.
+// serveLines starts a server that replies to each line by calling f. For the
+// greeting, f is called with an empty line. Message data is ignored, except for
+// the final dot.
 func serveLines(b *testing.B, f func(string) string) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

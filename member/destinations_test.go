@@ -10,13 +10,13 @@ import (
 	"mailraft/admin/api"
 )
 
-func TestReportsShowThePresentMail(t *testing.T) {
+func TestReportsShowCurrentMailFlow(t *testing.T) {
 	h := newTestBoundary(t, 2)
 	sent, attempts := 0, 0
 	h.until("the reports have the rates", func() bool {
 		sent, attempts = sent+4, attempts+h.send(4)
 		accepting, delivering := 0.0, 0.0
-		for _, r := range (host{h.members[0]}).Reports(h.ctx).ByMember {
+		for _, r := range (adminHost{h.members[0]}).Reports(h.ctx).ByMember {
 			accepting += r.AcceptRate
 			if i := slices.IndexFunc(r.Out, func(f api.Outflow) bool { return f.Queue == "db/DB1" }); i >= 0 {
 				delivering += r.Out[i].Rate
@@ -27,7 +27,7 @@ func TestReportsShowThePresentMail(t *testing.T) {
 		}
 		return accepting > 0 && delivering > 0
 	})
-	h.finished()
+	h.awaitFinished()
 	first, second := h.members[0].countMail(), h.members[1].countMail()
 	if n := int(first.Accepted + second.Accepted); n < sent || n > attempts {
 		t.Errorf("counted %d accepted messages, but %d were sent in %d attempts", n, sent, attempts)

@@ -19,7 +19,7 @@ import (
 	"mailraft/member/config"
 )
 
-// awaitDelivery waits until a message is finished, and returns its row.
+// awaitDelivery waits for a message to finish and returns its row.
 func (h *testBoundary) awaitDelivery(m *tables.Message) *tables.Message {
 	h.t.Helper()
 	id := m.ID

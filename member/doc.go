@@ -1,32 +1,33 @@
-// Package member runs one member of a boundary, which is a group of servers that share one
-// mail queue. It opens the data directory, starts Raft, content replication, SMTP, delivery
-// and the admin API, connects these parts, and stops them in order.
+// Package member runs a mailraft server as one member of a boundary, a cluster
+// of servers that share a mail queue. It opens the data directory, wires
+// together Raft, content replication, SMTP, delivery and the admin API, and
+// shuts them down in the right order.
 //
-// A Member is a whole process. Its Engine is everything that handles mail; the
-// simulation runs engines with simulated disks and networks. Neither decides
-// anything about a message: they propose commands to the state machine (package
-// fsm), and act on the state that results.
+// [Member] is the complete server. It embeds an [Engine], the mail-handling
+// core, which the simulation also runs on its own with simulated disks and
+// networks. Neither type makes decisions about messages. They propose commands
+// to the replicated state machine (package fsm) and act on the resulting state.
 //
-// Start reading in member.go, which starts and stops a member, and in engine.go, which
-// connects the parts of an engine. Each part that has a task of its own is a package:
+// Start reading at [Start] in member.go, then see engine.go for how the
+// components fit together. Most of the work is done in other packages:
 //
-//	member/config     the configuration file
-//	member/datadir    the identity and the stores in the data directory
-//	member/boundary   creating and joining a boundary, and who may connect
-//	member/peering    with which members this member exchanges messages
-//	member/proposal   proposing commands for the replicated log
-//	member/queue      accepting mail, and selecting what is delivered next
-//	member/copies     watching the copies of the databases
-//	member/pressure   measuring disk space, memory and the length of the queue
-//	member/report     the status and the metrics of this member
-//	member/rates      the numbers for charts
-//	member/tracker    what became of messages
-//	member/alert      alerts to administrators
-//	member/statehash  comparing the replicated state of all members
-//	member/recovery   backup, restore, salvage, and recovery without a majority
-//	cluster/repair    fetching missing content, and finding damage
+//	member/config     configuration file
+//	member/datadir    identity and stores in the data directory
+//	member/boundary   creating and joining a cluster, certificates, access control
+//	member/peering    deciding which members it's safe to talk to
+//	member/proposal   proposing commands to the replicated log
+//	member/queue      accepting mail and scheduling deliveries
+//	member/copies     monitoring mailbox database copies
+//	member/pressure   measuring disk space, memory use and queue length
+//	member/report     this member's status and metrics
+//	member/rates      time series for the console's charts
+//	member/tracker    message tracking
+//	member/alert      alerting administrators
+//	member/statehash  comparing the members' replicated state
+//	member/recovery   backup, restore, salvage and recovery from quorum loss
+//	cluster/repair    fetching missing content and detecting corruption
 //
-// A data directory becomes a member in one of four ways: boundary.Init (the first member
-// of a new boundary), boundary.Join, recovery.Recover (after a majority was lost), and
-// recovery.Restore (from a backup).
+// Before a member can start, its data directory must be initialized by
+// boundary.Init (for a cluster's first member), boundary.Join, recovery.Recover
+// (after losing a majority) or recovery.Restore (from a backup).
 package member

@@ -13,9 +13,10 @@ import (
 	"mailraft/fsm/command"
 )
 
-// While the leader is drained, the others accept all mail: as the drain begins, and after it has
-// ended, when the drained member still stores content for them. Another member leads, so that the
-// drained one can be stopped.
+// The other members keep accepting all mail when the leader is drained, both as
+// the drain starts and after it completes, when the drained member still stores
+// content for them. Leadership moves to another member so that the drained one
+// can be stopped.
 func TestOthersAcceptAllMailDuringDrain(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	var sent atomic.Int64

@@ -19,12 +19,13 @@ import (
 	"mailraft/member/boundary"
 )
 
-// A mailbox server follows the steps that it prints when its certificate has expired.
-func TestHostsWithExpiredCertificatesJoinAgain(t *testing.T) {
+// The test follows the instructions that a mailbox server prints when its
+// certificate has expired.
+func TestHostsWithExpiredCertificatesRejoin(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	addr := h.configs[0].Cluster.Listen
 	newToken := func(role tables.Role) string {
-		token, err := h.members[0].NewToken(h.ctx, api.TokenOrder{Role: role, Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
+		token, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: role, Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -49,7 +50,7 @@ func TestHostsWithExpiredCertificatesJoinAgain(t *testing.T) {
 	}
 }
 
-// expireCertificate replaces the certificate in dir by one that has expired.
+// expireCertificate replaces the certificate in dir with an expired one.
 func (h *testBoundary) expireCertificate(dir string) {
 	h.t.Helper()
 	creds, err := enroll.Open(dir)

@@ -9,12 +9,14 @@ import (
 	"mailraft/resubmit"
 )
 
-// This file connects package resubmit to the engine. When a mailbox server fails, the leader activates
-// another copy of its database, and has recent mail delivered again (resubmitted). Resubmission adds load,
-// so it pauses while any member is short of disk space or memory, or the queue is long (back pressure).
+// This file connects the engine to package resubmit. When a mailbox server
+// fails, the leader activates another copy of its database and resubmits
+// (redelivers) recent mail. Resubmission adds load, so it pauses under back
+// pressure: when any member is low on disk space or memory, or the queue is too
+// long.
 
-// runLeaderTasks manages databases and resubmit requests while this member is the
-// leader.
+// runLeaderTasks manages database failovers and resubmit requests for one term
+// as leader.
 func (e *Engine) runLeaderTasks(ctx context.Context, term uint64) {
 	t := leader.NewTerm(e.node, e.fsm, e.id.Name, term)
 	t.Detector = e.detector
@@ -26,11 +28,12 @@ func (e *Engine) runLeaderTasks(ctx context.Context, term uint64) {
 	tasks.Wait()
 }
 
-// Pressure returns the back pressure on this member.
+// Pressure returns this member's most recent back pressure measurement.
 func (e *Engine) Pressure() resubmit.Pressure { return e.pressure.Last() }
 
-// deliveryPressure returns the back pressure for which resubmission pauses. A witness has none, because it does not
-// deliver, and resubmission stores no content.
+// deliveryPressure returns this member's back pressure as it applies to
+// resubmission. It's always zero on a witness, which doesn't deliver mail and
+// has no new content to store when mail is resubmitted.
 func (e *Engine) deliveryPressure() resubmit.Pressure {
 	if e.isWitness(e.id.ID) {
 		return resubmit.Pressure{}
@@ -38,17 +41,18 @@ func (e *Engine) deliveryPressure() resubmit.Pressure {
 	return e.Pressure()
 }
 
-// activeMessages counts the active messages of the boundary, up to the given number.
-func (e *Engine) activeMessages(most int64) int64 {
+// countActiveMessages returns the number of active messages in the cluster. It
+// stops counting at limit.
+func (e *Engine) countActiveMessages(limit int64) int64 {
 	v := e.fsm.View()
 	defer v.Close()
-	return v.CountActive(most)
+	return v.CountActive(limit)
 }
 
-// boundaryPressure returns the highest level of back pressure of all members, and the
-// reason. For other members it uses the level that they reported last.
+// boundaryPressure returns the highest back pressure level in the cluster and
+// the reason for it. Other members' levels are taken from their latest reports.
 func (e *Engine) boundaryPressure() (resubmit.Level, string) {
-	level, why := e.manager.Pressure(func(id mail.MemberID) string {
+	level, reason := e.manager.Pressure(func(id mail.MemberID) string {
 		if mb := e.fsm.Settings().Member(id); mb != nil {
 			return mb.Name
 		}
@@ -57,5 +61,5 @@ func (e *Engine) boundaryPressure() (resubmit.Level, string) {
 	if p := e.deliveryPressure(); p.Level > level {
 		return p.Level, e.id.Name + ": " + p.Reason()
 	}
-	return level, why
+	return level, reason
 }

@@ -10,12 +10,14 @@ import (
 	"mailraft/smtpd"
 )
 
-// A fault is a local problem that must not stop the member, because the boundary still needs its vote and its
-// deliveries: a port is in use, or a password file is missing. The status lists the faults, and the member
-// checks regularly whether they are gone.
+// A fault is a local problem, such as a port in use or a missing password file,
+// that isn't worth stopping the member for, since the cluster still needs it to
+// vote and deliver mail. Faults are shown in the status and rechecked
+// periodically.
 
-// openPorts opens the listeners for mail and HTTP, by the first search for faults. Listeners that cannot be
-// opened now are tried again later.
+// openPorts opens the SMTP and HTTP listeners by running the first fault check,
+// and starts the periodic checks that retry any that failed. It also saves a
+// known-good copy of the configuration.
 func (m *Member) openPorts() {
 	m.faults.Update()
 	m.run(m.faults.Run)
@@ -24,9 +26,9 @@ func (m *Member) openPorts() {
 	}
 }
 
-// findFaults opens the listeners that are closed, and describes each file or setting that does
-// not work now, or would not work after a restart.
-func (m *Member) findFaults() []string {
+// checkFaults tries to open any closed listeners. It returns a description of
+// each listener, file or setting that's broken now or would be after a restart.
+func (m *Member) checkFaults() []string {
 	faults := append(m.ports.Check(), m.listeners.Open()...)
 	if err := m.cfg.Deliver.Check(); err != nil {
 		faults = append(faults, err.Error())
@@ -42,10 +44,12 @@ func (m *Member) findFaults() []string {
 		faults = append(faults, fmt.Sprintf("%v; replace the member: %s", err, replace))
 	}
 	faults = append(faults, logbuffer.Stderr.Faults()...)
-	return append(faults, m.inventories.FindIMAPFaults()...)
+	return append(faults, m.inventories.IMAPFaults()...)
 }
 
-// checkIdentity returns an error if a file of the identity is damaged. The member may run for months without reading it.
+// checkIdentity returns an error if any of the member's identity files is
+// corrupt. The member can run for months without reading them, so this would
+// otherwise go unnoticed.
 func (m *Member) checkIdentity() error {
 	stored, err := datadir.CheckIdentity(m.cfg.Dir)
 	if err != nil {
@@ -56,8 +60,9 @@ func (m *Member) checkIdentity() error {
 	return stored.CheckSecret(v.Tables)
 }
 
-// ClosedPorts returns why an SMTP listener is closed, and how many are.
-func (m *Member) ClosedPorts() (why string, n int) { return m.ports.Closed() }
+// ClosedPorts returns the number of SMTP listeners that couldn't be opened, and
+// the reason for one of them.
+func (m *Member) ClosedPorts() (reason string, n int) { return m.ports.Closed() }
 
 func (m *Member) serveSMTP(l net.Listener, d smtpd.Listener) {
 	m.work.Go(func() { m.logServeError("SMTP", m.smtp.Serve(l, d)) })

@@ -15,7 +15,7 @@ import (
 	"mailraft/member/datadir"
 )
 
-// useFile restarts the only member with a configuration file. extra is added to its text.
+// useFile restarts the only member from a configuration file that includes extra.
 func (h *testBoundary) useFile(extra string) (path, text string) {
 	h.t.Helper()
 	c := h.configs[0]
@@ -45,7 +45,8 @@ func (h *testBoundary) faults() string {
 	return strings.Join(h.members[0].faults.List(), "; ")
 }
 
-// A member votes and delivers although its listeners cannot be opened, and opens them later.
+// A member that can't open its listeners still votes and delivers mail, and
+// opens them later.
 func TestMemberRunsWithoutItsListeners(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})
@@ -83,7 +84,8 @@ func TestMemberRunsWithoutItsListeners(t *testing.T) {
 	h.send(1)
 }
 
-// A configuration file that was changed is checked before the next start needs it.
+// Changes to the configuration file are validated before the next restart
+// depends on them.
 func TestChangedConfigurationIsChecked(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	password := filepath.Join(t.TempDir(), "isp.password")
@@ -113,7 +115,7 @@ func TestChangedConfigurationIsChecked(t *testing.T) {
 	}
 }
 
-// If the configuration file is invalid, a member starts with the last valid version.
+// If the configuration file is invalid, the member starts with the last valid version.
 func TestInvalidConfigurationAtStart(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	path, text := h.useFile("")
@@ -135,7 +137,8 @@ func TestInvalidConfigurationAtStart(t *testing.T) {
 	}
 }
 
-// Errors that a restart cannot correct end with a status after which systemd does not try again.
+// If a restart can't fix the error, the member exits with a status that stops
+// systemd from retrying.
 func TestWrongDataDirectory(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	h.stop(0)

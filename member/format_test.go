@@ -23,15 +23,17 @@ import (
 
 var freeze = flag.String("freeze", "", "`FILE` that gets the data directory of this version; see \"make freeze\"")
 
-// Texts in an example data directory. Those of a release cannot change.
+// These strings appear in the sample data directories. They can't be changed
+// once a release contains them.
 const (
 	deliveredText  = "a message that was delivered"
 	waitingText    = "a message that waits"
-	rejectedSender = "rejected@example.org" // is only in the tracking records
+	rejectedSender = "rejected@example.org" // only appears in the tracking records
 )
 
-// Every version must be able to open the data directories of all releases, deliver the mail in them, and search their
-// tracking records. Each directory belongs to the only member of a boundary.
+// Every version must be able to open each release's data directory, deliver the
+// mail in it and search its tracking records. Each directory comes from a
+// single-member cluster.
 func TestOldDataDirectories(t *testing.T) {
 	t.Parallel()
 	released, err := filepath.Glob("../testdata/releases/*/data.tar.gz")
@@ -74,23 +76,24 @@ func useDataDirectory(t *testing.T, file string) {
 	h.propose(command.KindActivate, command.Activate{Database: "DB1", Copy: "b", From: "a", Activation: 1, Reason: "long gone"})
 	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1"})
 	h.until("both messages arrive", func() bool { return h.arrived(deliveredText) && h.arrived(waitingText) })
-	h.finished()
+	h.awaitFinished()
 	if !h.isRejectionTracked() {
 		t.Error("the tracking record of the rejected message is not found")
 	}
 }
 
-// isRejectionTracked reports whether a search finds the rejected message of an example data directory.
+// isRejectionTracked reports whether a search finds the sample data directory's
+// rejected message.
 func (h *testBoundary) isRejectionTracked() bool {
 	h.t.Helper()
-	found, err := h.members[0].tracker.SearchHere(h.ctx, api.Filter{Sender: rejectedSender, Limit: 10})
+	found, err := h.members[0].tracker.SearchLocal(h.ctx, api.Filter{Sender: rejectedSender, Limit: 10})
 	if err != nil {
 		h.t.Fatal(err)
 	}
 	return len(found.Items) == 1
 }
 
-// arrived reports whether a text is in one of the delivered messages.
+// arrived reports whether any delivered message contains text.
 func (h *testBoundary) arrived(text string) (found bool) {
 	h.t.Helper()
 	err := filepath.WalkDir(h.mail(), func(path string, d fs.DirEntry, err error) error {
@@ -131,7 +134,7 @@ func makeDataDirectory(t *testing.T, file string) {
 	}
 	put(deliveredText)
 	h.until("it is delivered", func() bool { return h.arrived(deliveredText) })
-	h.finished()
+	h.awaitFinished()
 	if err := h.members[0].stores.State.Compact(h.ctx); err != nil { // so that the state has tables, and not only its own log
 		t.Fatal(err)
 	}
@@ -147,7 +150,7 @@ func makeDataDirectory(t *testing.T, file string) {
 	pack(t, h.configs[0].Dir, file)
 }
 
-// pack writes the files in dir to an archive, except sockets and locks.
+// pack archives the files in dir, skipping sockets and lock files.
 func pack(t *testing.T, dir, file string) {
 	t.Helper()
 	var b bytes.Buffer

@@ -12,12 +12,14 @@ import (
 	"mailraft/smtpd/ingress"
 )
 
-// variable matches what differs between two runs: the trace field and the stamp of the member.
-var variable = regexp.MustCompile(`Received: from [^;]*;\r\n\t.*\r\nX-Mailraft-Id: .*\r\n`)
+// variableHeaders matches the headers that differ between runs: the member's
+// Received header and stamp.
+var variableHeaders = regexp.MustCompile(`Received: from [^;]*;\r\n\t.*\r\nX-Mailraft-Id: .*\r\n`)
 
-// Text that has no header, or no empty line below it, must not become part of the header
-// that mailraft puts above it: mail programs would show an empty message. Recipients must
-// not see the hidden recipients of our own clients, nor the Return-Path of another server.
+// If a message has no header, or no blank line after it, its text must not run
+// into the headers that mailraft prepends, or mail clients would show an empty
+// message. Recipients also must not see our own clients' Bcc headers or another
+// server's Return-Path.
 func TestDeliveredHeader(t *testing.T) {
 	h := newTestBoundary(t, 1, func(c *config.Config) {
 		c.SMTP.Listeners = []ingress.Listener{{Listen: freeAddr(t), Role: "internal", RelayNetworks: []string{"127.0.0.0/8"}}}
@@ -47,7 +49,7 @@ func TestDeliveredHeader(t *testing.T) {
 			t.Fatal(err)
 		}
 		want := "Return-Path: <s@example.org>\r\nDelivered-To: " + to + "\r\n[trace]\r\n" + c.delivered
-		if got := variable.ReplaceAllString(string(got), "[trace]\r\n"); got != want {
+		if got := variableHeaders.ReplaceAllString(string(got), "[trace]\r\n"); got != want {
 			t.Errorf("%s: got\n%s\nwant\n%s", c.user, got, want)
 		}
 	}

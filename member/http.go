@@ -14,15 +14,20 @@ import (
 	"mailraft/member/boundary"
 )
 
-// addListeners prepares the ways to reach the admin API: a Unix socket for the command line, an HTTP port for
-// health checks and metrics, a socket for monitoring, and the cluster port for remote clients with a
-// certificate. openPorts opens them.
+// addListeners registers the admin API's listeners, which openPorts opens
+// later:
+//
+//   - a Unix socket for the CLI
+//   - an HTTP port for health checks and metrics
+//   - on a witness, a second HTTP port for HAProxy
+//   - under systemd, a Unix socket for monitoring
+//   - the cluster port, for remote clients with a certificate
 func (m *Member) addListeners(s *admin.Server) {
 	m.listeners = &admin.Listeners{Go: m.work.Go, Logger: m.log}
 	m.listeners.AddSocket(m.cfg.Socket, s.API())
 	m.listeners.AddHealth(m.cfg.HTTP.Listen, m.withProfiles(s.Health()))
 	m.addWitnessListener(s.Active())
-	if dir := os.Getenv("RUNTIME_DIRECTORY"); dir != "" { // systemd has created it for the service
+	if dir := os.Getenv("RUNTIME_DIRECTORY"); dir != "" { // created by systemd
 		m.listeners.AddMonitor(filepath.Join(dir, filepath.Base(api.MonitorSocket)), s.Monitor())
 	}
 	clients := boundary.Clients{Peers: m.peers, Authority: m.authority}
@@ -30,14 +35,15 @@ func (m *Member) addListeners(s *admin.Server) {
 	remote.ConnContext = boundary.ConnContext
 	listen := func() (net.Listener, error) { return m.port.Listener(port.API), nil }
 	m.listeners.Add("the API on the cluster port", remote, listen)
-	m.onClose(func() { m.listeners.Close(handlersTime) }) // waits for handlers, because the state is closed soon
+	m.onClose(func() { m.listeners.Close(httpShutdownTimeout) }) // let handlers finish before the state is closed
 }
 
-// handlersTime is how long running requests may take when the member stops.
-const handlersTime = 3 * time.Second
+// httpShutdownTimeout is how long in-flight HTTP requests have to finish at shutdown.
+const httpShutdownTimeout = 3 * time.Second
 
-// withProfiles adds Go's profiles if the configuration enables them. They contain no
-// mail, but creating them takes processor time.
+// withProfiles adds the pprof endpoints to h if they're enabled in the
+// configuration. Profiles don't contain any mail, but generating them uses CPU
+// time.
 func (m *Member) withProfiles(h http.Handler) http.Handler {
 	if !m.cfg.HTTP.Pprof {
 		return h

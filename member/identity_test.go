@@ -15,8 +15,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// A data directory that was marked as unusable cannot be opened again. The error
-// contains the reason, and the command that brings the member back.
+// A data directory that's marked as unusable can't be reopened. The error gives
+// the reason and the command that restores the member.
 func TestUnusableDirectoryIsNotOpened(t *testing.T) {
 	c := config.Config{Name: "m1", Hostname: "m1.example.test", Dir: t.TempDir()}
 	c.SMTP.Listen, c.Cluster.Listen, c.HTTP.Listen = freeAddr(t), freeAddr(t), freeAddr(t)
@@ -39,8 +39,8 @@ func TestUnusableDirectoryIsNotOpened(t *testing.T) {
 	}
 }
 
-// A renewed certificate has the same key. Its serial number is recorded in the state,
-// and it is used after a restart.
+// A renewed certificate keeps its key, has its serial number recorded in the
+// state, and is still used after a restart.
 func TestRenewCertificate(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	m := h.members[0]
@@ -49,7 +49,7 @@ func TestRenewCertificate(t *testing.T) {
 		t.Fatal(err)
 	}
 	is := m.id.Credentials().Cert.Leaf
-	if is.SerialNumber.Cmp(was.SerialNumber) == 0 || is.NotAfter.Sub(was.NotAfter) < pki.CertLife/2 {
+	if is.SerialNumber.Cmp(was.SerialNumber) == 0 || is.NotAfter.Sub(was.NotAfter) < pki.CertLifetime/2 {
 		t.Errorf("expires %v, the old one %v", is.NotAfter, was.NotAfter)
 	}
 	id, err := pki.IdentityOf(is)
@@ -64,7 +64,7 @@ func TestRenewCertificate(t *testing.T) {
 	})
 	h.stop(0)
 	h.start(0)
-	if leaf := h.members[0].id.Credentials().Cert.Leaf; leaf.SerialNumber.Cmp(is.SerialNumber) != 0 || time.Until(leaf.NotAfter) < pki.CertLife {
+	if leaf := h.members[0].id.Credentials().Cert.Leaf; leaf.SerialNumber.Cmp(is.SerialNumber) != 0 || time.Until(leaf.NotAfter) < pki.CertLifetime {
 		t.Errorf("after a restart: %v", leaf.NotAfter)
 	}
 }

@@ -21,30 +21,35 @@ import (
 	"mailraft/smtpd/ingress"
 )
 
-// This file connects the ways in and out for mail: the SMTP server with its mail filters (milters), and
-// the transports that deliver to mailbox servers and to other mail servers.
+// This file sets up incoming and outgoing mail: the SMTP server and its mail
+// filters (milters), and the transports that deliver to mailbox servers and
+// other MTAs.
 
-// openMail starts delivery and the SMTP server. Clients receive 421 until the member can
-// accept mail. A witness gets the same parts, but no port, and no mail to deliver. It uses
-// the transports only for alerts.
+// openMail starts delivery and creates the SMTP server. Clients get a 421 reply
+// until the member is ready to accept mail.
+//
+// A witness has the same components, but doesn't listen for SMTP or deliver
+// queued mail. It only uses the transports to send alerts.
 func (m *Member) openMail() error {
 	out := m.newTransport()
-	m.newVerifier(out)
+	m.startVerifier(out)
 	mayCreate := func(path string) bool { return copies.MayCreateMaildir(m.fsm, path) }
 	m.transports = map[string]deliver.Transport{
 		maildir.Scheme: &maildir.Transport{Host: m.cfg.Hostname, Create: mayCreate},
 	}
 	reader := &inventory.Reader{Login: m.cfg.Deliver.MasterLogin}
 	m.inventories = &copies.Inventories{State: m.fsm, Reader: reader}
-	// Deliveries to other servers pass two layers before out sends them. The outer one asks by IMAP whether the
-	// mailbox already has a message that is sent again. The inner one judges whether a refusal of a recipient can be
-	// believed.
+	// Wrap the network transport in two layers. The outer one (inventory)
+	// avoids duplicates by checking over IMAP whether the mailbox already has a
+	// message that's being redelivered. The inner one (callout) decides whether
+	// a recipient rejection can be trusted.
 	verified := callout.Transport{Prober: out, Verifier: m.verifier}
 	for _, scheme := range remote.Schemes {
 		m.transports[scheme] = inventory.Transport{Prober: verified, Reader: reader, Now: m.now}
 	}
 	m.onClose(out.Close)
-	// A message may have caused a crash. So the messages that are being delivered ("in flight") are noted in a file.
+	// Record in-flight deliveries on disk, so that if a message crashes the
+	// process, the next one knows which messages to suspect.
 	crashed, err := datadir.OpenCrashReport(m.cfg.Dir)
 	if err != nil {
 		return err
@@ -58,13 +63,13 @@ func (m *Member) openMail() error {
 	if err != nil {
 		return err
 	}
-	m.closeLater("in-flight deliveries file", m.inFlight)
+	m.closeOnStop("in-flight deliveries file", m.inFlight)
 	m.Deliver(m.transports, m.node.Lease())
 
 	log := m.log.Named("smtp")
 	settings := &m.cfg.SMTP
 	if m.id.Witness {
-		settings = new(ingress.Config) // without listeners, filters and users
+		settings = new(ingress.Config) // no listeners, filters or users
 	} else {
 		m.run(m.inventories.ProbeIMAP)
 	}
@@ -73,88 +78,88 @@ func (m *Member) openMail() error {
 	}
 	m.users = settings.OpenUsers(log)
 	m.smtp = smtpd.New(smtpd.Config{
-		Users:         m.users,
-		Hostname:      m.cfg.Hostname,
-		DefaultDomain: m.cfg.SMTP.DefaultDomain,
-		ASCII:         m.cfg.SMTP.ASCII(),
-		Queue:         m.queue,
-		Directory:     queue.Directory{Queue: m.queue, Verifier: m.verifier},
-		IsOwnAddress:  m.queue.IsOwnAddress,
-		UserOfDetail:  m.queue.FindUserOfDetail,
-		Gate:          m.queue,
-		SizeMax:       func() int64 { return m.fsm.Settings().Params.MessageSizeMax },
-		Limits:        m.cfg.SMTP.Limits.Bounds(),
-		Resolver:      net.DefaultResolver,
-		SpoolDir:      m.cfg.Dir,
-		Own:           m.isMember,
-		Rejected:      m.recordRejection,
-		Logger:        log,
+		Users:          m.users,
+		Hostname:       m.cfg.Hostname,
+		DefaultDomain:  m.cfg.SMTP.DefaultDomain,
+		ASCII:          m.cfg.SMTP.ASCIIOnly(),
+		Queue:          m.queue,
+		Directory:      queue.Directory{Queue: m.queue, Verifier: m.verifier},
+		IsOwnAddress:   m.queue.IsOwnAddress,
+		SubaddressUser: m.queue.SubaddressUser,
+		Gate:           m.queue,
+		MaxSize:        func() int64 { return m.fsm.Settings().Params.MessageSizeMax },
+		Limits:         m.cfg.SMTP.Limits.Parsed(),
+		Resolver:       net.DefaultResolver,
+		SpoolDir:       m.cfg.Dir,
+		IsMember:       m.isMemberHost,
+		Rejected:       m.recordRejection,
+		Logger:         log,
 	})
-	m.closeLater("SMTP", m.smtp)
+	m.closeOnStop("SMTP", m.smtp)
 	m.ports = &ingress.Ports{
 		Certificates: &ingress.Certificates{Log: log},
 		Users:        m.users,
 		Filters:      m.milters,
 		Serve:        m.serveSMTP,
 	}
-	m.ports.Use(settings)
+	m.ports.Add(settings)
 	return nil
 }
 
-// isMember reports whether a host name is that of a member of the boundary. A witness does not count, because
-// its host may run another mail server.
-func (e *Engine) isMember(host string) bool {
+// isMemberHost reports whether host is the hostname of a cluster member.
+// Witnesses are excluded, because their hosts may run an unrelated mail server.
+func (e *Engine) isMemberHost(host string) bool {
 	return slices.ContainsFunc(e.fsm.Settings().Members, func(o tables.Member) bool {
 		return !o.Witness && o.Host != "" && strings.EqualFold(o.Host, host)
 	})
 }
 
-// now returns the state machine time that this member has applied.
+// now returns the state machine's time as of the last entry this member applied.
 func (e *Engine) now() mail.Time {
 	_, now := e.fsm.Applied()
 	return now
 }
 
-// newVerifier starts to verify recipients with the connections of a transport.
-func (m *Member) newVerifier(out *remote.Transport) {
+// startVerifier starts the recipient verifier, which makes its callouts through out.
+func (m *Member) startVerifier(out *remote.Transport) {
 	m.verifier = callout.New(m.ctx, callout.Config{
-		Ask:    out.Ask,
-		Find:   m.queue.FindRecipient,
-		Others: m.queue.FindOtherRecipients,
-		Share:  m.queue.ShareAnswers,
-		Go:     m.work.Go,
-		Logger: m.log.Named("recipients"),
+		SendRcpt: out.VerifyRecipient,
+		Lookup:   m.queue.LookupRecipient,
+		Controls: m.queue.FindOtherRecipients,
+		Share:    m.queue.ShareVerifications,
+		Go:       m.work.Go,
+		Logger:   m.log.Named("recipients"),
 	})
 	m.work.Go(m.verifier.Run)
 }
 
-// newTransport returns the transport for SMTP and LMTP.
+// newTransport returns the SMTP and LMTP transport. It also sets m.resolver.
 func (m *Member) newTransport() *remote.Transport {
 	c := m.cfg.Deliver
 	own := &mx.OwnHosts{IsOwnName: m.isOwnName}
-	m.resolver = &mx.Resolver{Servers: c.Resolvers, File: "/etc/resolv.conf", Self: own.Contains}
+	m.resolver = &mx.Resolver{Servers: c.Resolvers, File: "/etc/resolv.conf", IsSelf: own.Contains}
 	return &remote.Transport{
-		Host:        cmp.Or(c.Hello, m.cfg.Hostname),
-		Source:      c.Sources,
-		MessagesMax: c.MessagesMax,
-		HostMax:     c.ConnectionsHost,
-		MX:          m.resolver,
-		LookUp:      net.DefaultResolver.LookupNetIP,
-		Hop:         m.queue.NextHop,
-		Credential:  c.Login,
+		Host:         cmp.Or(c.Hello, m.cfg.Hostname),
+		Source:       c.Sources,
+		MaxMessages:  c.MaxMessages,
+		MaxHostConns: c.MaxConnectionsPerHost,
+		MX:           m.resolver,
+		LookupIP:     net.DefaultResolver.LookupNetIP,
+		Hop:          m.queue.NextHop,
+		Credential:   c.Login,
 	}
 }
 
-// isOwnName reports whether a host name belongs to this member or another member of the boundary.
+// isOwnName reports whether host refers to this member or any other non-witness member.
 func (m *Member) isOwnName(host string) bool {
-	return strings.EqualFold(host, m.cfg.Hostname) || strings.EqualFold(host, m.cfg.Deliver.Hello) || m.isMember(host)
+	return strings.EqualFold(host, m.cfg.Hostname) || strings.EqualFold(host, m.cfg.Deliver.Hello) || m.isMemberHost(host)
 }
 
-// openMilters creates the milters, and starts to probe them.
+// openMilters creates the configured milters and starts their health checks.
 func (m *Member) openMilters(settings *ingress.Config) (err error) {
 	m.milters, err = settings.Filters(m.log)
 	for _, f := range m.milters {
-		m.run(f.KeepProbing)
+		m.run(f.RunProbes)
 	}
 	return err
 }

@@ -12,8 +12,9 @@ import (
 	"mailraft/member/boundary"
 )
 
-// TestMain runs more tests in parallel than there are processors, because members
-// mostly wait for each other. The flag -parallel overrides this.
+// TestMain runs more tests in parallel than there are CPUs, because members
+// spend most of their time waiting for each other. The -parallel flag overrides
+// this.
 func TestMain(m *testing.M) {
 	flag.Parse()
 	isSet := false
@@ -24,12 +25,13 @@ func TestMain(m *testing.M) {
 			os.Exit(1)
 		}
 	}
-	boundary.ClientRenewTime = time.Minute
+	boundary.ClientRenewTimeout = time.Minute
 	os.Exit(m.Run())
 }
 
-// chooseParallelism returns how many boundaries two processors can run without missed heartbeats.
-// With the race detector, a member needs five times as much processor time.
+// chooseParallelism returns how many clusters can run on two CPUs without
+// missing heartbeats. The race detector makes a member use five times as much
+// CPU time.
 func chooseParallelism() int {
 	info, ok := debug.ReadBuildInfo()
 	if ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {

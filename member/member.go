@@ -40,14 +40,15 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Member is a running mailraft server. It adds to an Engine what a real process needs: the data
-// directory, network ports, certificates, SMTP and the admin API. This file starts and stops the parts in order.
+// Member is a running mailraft server. It extends Engine with everything a real
+// process needs: the data directory, network ports, certificates, the SMTP
+// server and the admin API. Create one with Start and shut it down with Stop.
 type Member struct {
 	*Engine
 	started time.Time
 	ready   chan struct{} // see Ready
 
-	unanswered sync.Map // it has the silence of each member that has not sent its report, by mail.MemberID
+	reportFailures sync.Map // mail.MemberID to failureStreak; see collectReports
 
 	port        *port.Port
 	peers       *boundary.Peers
@@ -55,41 +56,42 @@ type Member struct {
 	greeter     *peering.Greeter
 	authority   *boundary.Authority
 	smtp        *smtpd.Server
-	ports       *ingress.Ports   // for SMTP
-	listeners   *admin.Listeners // for HTTP
+	ports       *ingress.Ports   // SMTP listeners
+	listeners   *admin.Listeners // HTTP listeners
 	faults      *admin.Faults
 	resolver    *mx.Resolver
 	verifier    *callout.Verifier
 	inventories *copies.Inventories
-	milters     []*milter.Filter // in the order of the configuration
+	milters     []*milter.Filter // in configuration order
 	tracker     *tracker.Tracker
-	stopRates   func() // stores the last counts of mail; set by startRates
+	stopRates   func() // stops the rate recorder and flushes its counts; set by startRates
 
-	transports map[string]deliver.Transport // by the scheme of the address
+	transports map[string]deliver.Transport // keyed by address scheme
 	alerter    *alert.Alerter
-	users      smtpd.Users // nil if authentication is not configured
+	users      smtpd.Users // nil if authentication isn't configured
 }
 
-// hangTimeout limits how long Raft may take to stop.
-const hangTimeout = 10 * time.Second
+// raftShutdownTimeout is how long to wait for Raft to stop.
+const raftShutdownTimeout = 10 * time.Second
 
-// Start opens the data directory and runs the member. It returns when every part is
-// running, except listeners that cannot be opened yet. The member may not accept mail yet;
-// /readyz reports when it does.
+// Start opens the data directory and starts a member. When it returns, every
+// component is running, although listeners that couldn't be opened are still
+// being retried. The member may not be accepting mail yet; see Ready and the
+// /readyz endpoint.
 //
-// fatal is called when the member can no longer keep its promises, for example
-// because its disk fails. If it is nil, the process logs the error and exits.
+// fatal is called if the member can't continue safely, for example after a disk
+// failure. If fatal is nil, the process logs the error and exits.
 func Start(c config.Config, log hclog.Logger, fatal func(error)) (_ *Member, err error) {
 	if fatal == nil {
 		fatal = func(err error) {
-			log.Error("fatal error, shutting down", "error", datadir.AddRemedy(&c, err))
+			log.Error("fatal error, shutting down", "error", datadir.AddHint(&c, err))
 			logbuffer.Stderr.Close()
 			os.Exit(datadir.ExitCode(err))
 		}
 	}
 
 	m := &Member{Engine: newEngine(c, nil, log, fatal), started: time.Now(), ready: make(chan struct{})}
-	m.faults = &admin.Faults{Find: m.findFaults, Logger: log}
+	m.faults = &admin.Faults{Detect: m.checkFaults, Logger: log}
 	defer func() {
 		if err != nil {
 			m.close()
@@ -105,7 +107,7 @@ func Start(c config.Config, log hclog.Logger, fatal func(error)) (_ *Member, err
 	}
 	for _, step := range steps {
 		if err := step(); err != nil {
-			return nil, datadir.AddRemedy(&c, err)
+			return nil, datadir.AddHint(&c, err)
 		}
 	}
 
@@ -115,7 +117,9 @@ func Start(c config.Config, log hclog.Logger, fatal func(error)) (_ *Member, err
 	return m, nil
 }
 
-// openDirectory locks the data directory and reads the identity in it.
+// openDirectory locks the data directory and loads the member's identity. It
+// also wraps m.fatal so that corruption is recorded for the next startup to
+// heal.
 func (m *Member) openDirectory() error {
 	unlock, err := files.LockDir(m.cfg.Dir)
 	if err != nil {
@@ -140,19 +144,21 @@ func (m *Member) openDirectory() error {
 	return nil
 }
 
-// openStores opens the state, the content and the log. It heals damage in the log or the state if it may. Otherwise
-// the member runs as long as it does not read the damaged part, because the others may need its vote.
+// openStores opens the state, the content store and the Raft log. If the log or
+// state is corrupt, it tries to heal them first. When that isn't safe, the
+// member starts anyway if it can, because the others may need its vote. It will
+// then run until it reads the corrupt data.
 func (m *Member) openStores() error {
-	damage := m.id.KnownDamage()
-	if damage == nil && m.id.Starts > 1 && !datadir.HasLog(&m.cfg) {
-		damage = errors.New("the raft log is missing")
+	corruption := m.id.KnownDamage()
+	if corruption == nil && m.id.Starts > 1 && !datadir.HasLog(&m.cfg) {
+		corruption = errors.New("the raft log is missing")
 	}
-	if damage != nil {
-		if err := m.heal(damage); err != nil {
-			m.log.Warn("cannot repair the log and state right now", "damage", damage, "reason", err)
+	if corruption != nil {
+		if err := m.heal(corruption); err != nil {
+			m.log.Warn("cannot repair the log and state right now", "damage", corruption, "reason", err)
 		}
 	}
-	if err := m.id.FinishHealing(&m.cfg, vfs.Default); err != nil { // a crash or an error may have interrupted it
+	if err := m.id.FinishHealing(&m.cfg, vfs.Default); err != nil { // in case a crash or error interrupted healing
 		return err
 	}
 
@@ -166,32 +172,35 @@ func (m *Member) openStores() error {
 
 	err = m.useStores(stores, err)
 	m.onClose(m.closeTracker)
-	m.onClose(m.work.Wait) // background work ends before the stores are closed
+	m.onClose(m.work.Wait) // wait for background tasks before closing the stores
 	return err
 }
 
-// heal puts the log and the state aside, or returns why that is not safe now.
-func (m *Member) heal(damage error) error {
-	dialer, err := port.Dialer(port.Config{Credentials: m.id.Credentials, Now: cluster.WallTime})
+// heal sets the corrupt log and state aside so they can be rebuilt from the
+// other members. It returns an error if that isn't currently safe.
+func (m *Member) heal(corruption error) error {
+	dialer, err := port.NewDialer(port.Config{Credentials: m.id.Credentials, Now: cluster.WallTime})
 	if err != nil {
 		return err
 	}
 	defer dialer.Close()
-	return peering.Heal(&m.cfg, m.id, vfs.Default, dialer.Dial, damage, m.log)
+	return peering.Heal(&m.cfg, m.id, vfs.Default, dialer.Dial, corruption, m.log)
 }
 
-// restartToHeal requests a restart as soon as the next start can heal the damage that this one has left.
+// restartToHeal handles corruption that couldn't be healed at startup. It waits
+// until healing is likely to succeed, then requests a restart.
 func (m *Member) restartToHeal(ctx context.Context) {
-	damage := m.id.KnownDamage()
-	if damage != nil && peering.AwaitRestart(ctx, &m.cfg, m.id, m.port.Dial, m.log) {
-		m.requestRestart(fmt.Errorf("restarting to repair corruption now that the other members have a quorum of their own: %w", damage))
+	corruption := m.id.KnownDamage()
+	if corruption != nil && peering.AwaitRestart(ctx, &m.cfg, m.id, m.port.Dial, m.log) {
+		m.requestRestart(
+			fmt.Errorf("restarting to repair corruption now that the other members have a quorum of their own: %w", corruption))
 	}
 }
 
-// openCluster opens the port for connections between members, and starts Raft and the
-// replication of content.
+// openCluster opens the cluster port, which carries all traffic between
+// members, and starts Raft and content replication.
 func (m *Member) openCluster() (err error) {
-	opened := make(chan struct{}) // connections can arrive before the port is known here
+	opened := make(chan struct{}) // an incoming connection can trigger a dial before m.port is set
 	dial := func(ctx context.Context, addr, protocol string) (net.Conn, error) {
 		<-opened
 		return m.port.Dial(ctx, addr, protocol)
@@ -222,7 +231,7 @@ func (m *Member) openCluster() (err error) {
 		return fmt.Errorf("open cluster port %s: %w", m.cfg.Cluster.Listen, err)
 	}
 	close(opened)
-	m.closeLater("cluster port", m.port)
+	m.closeOnStop("cluster port", m.port)
 
 	raftLogger := cluster.RaftLogger(m.log.Named("raft"))
 	raftTransport := transport.New(m.port.Listener(port.Raft), m.addresses.Dial, m.greeter, m.id.ID.Contact(m.id.Addr), raftLogger)
@@ -232,12 +241,12 @@ func (m *Member) openCluster() (err error) {
 	m.onClose(caller.Close)
 
 	err = m.openNode(Wires{
-		Received:  m.cfg.Path("snapshots"),
-		Transport: raftTransport,
-		Link:      caller,
-		MayVote:   m.greeter.MayVote,
-		Abstains:  m.greeter.Abstains,
-		Content: func(ctx context.Context, addr string) (net.Conn, error) {
+		SnapshotDir: m.cfg.Path("snapshots"),
+		Transport:   raftTransport,
+		Link:        caller,
+		MayVote:     m.greeter.MayVote,
+		Abstains:    m.greeter.Abstains,
+		DialContent: func(ctx context.Context, addr string) (net.Conn, error) {
 			return m.addresses.Dial(ctx, addr, port.Content)
 		},
 		Ping:   m.addresses.Ping,
@@ -246,7 +255,7 @@ func (m *Member) openCluster() (err error) {
 	if err != nil {
 		return err
 	}
-	m.work.Go(func() { m.greeter.Run(m.ctx, m.node) }) // this member does not vote until it has greeted the others
+	m.work.Go(func() { m.greeter.Run(m.ctx, m.node) }) // this member won't vote until it has greeted the others
 
 	m.authority = &boundary.Authority{
 		Identity: m.id,
@@ -259,12 +268,13 @@ func (m *Member) openCluster() (err error) {
 	return nil
 }
 
-// isolate closes all connections with other members.
+// isolate closes all connections to and from other members.
 func (m *Member) isolate() {
 	m.port.Drop(func(p pki.Identity) bool { return p.Role == pki.RoleMember })
 }
 
-// peerID returns the member that the certificate of a connection belongs to.
+// peerID returns the member ID from c's peer certificate. It returns false if c
+// isn't a cluster port connection.
 func peerID(c net.Conn) (mail.MemberID, bool) {
 	p, ok := c.(*port.Conn)
 	if !ok {
@@ -273,16 +283,16 @@ func peerID(c net.Conn) (mail.MemberID, bool) {
 	return p.Peer().Member, true
 }
 
-// startServices starts everything that runs in the background and needs the ports or
-// the certificates of the member. Engine.Serve starts the rest.
+// startServices starts the engine's background tasks, followed by those that
+// only a real member runs.
 func (m *Member) startServices() {
 	m.Serve(m.port.Listener(port.Content))
 	m.work.Go(func() { m.authority.ServeJoins(m.ctx, m.port.Listener(port.Join)) })
 	m.work.Go(func() { m.peers.DropRemoved(m.ctx, m.port) })
 	m.run(m.authority.MaintainCertificate)
-	m.work.Go(m.introduce)
+	m.work.Go(m.publishSettings)
 	m.run(m.restartToHeal)
-	m.runUnlessDamaged(m.stores.CountDeliveries)
+	m.runUnlessCorrupt(m.stores.CountDeliveries)
 	m.run(m.scheduleComparisons)
 	m.work.Go(m.awaitReady)
 	m.startRates()
@@ -296,9 +306,12 @@ func (m *Member) startServices() {
 	})
 }
 
-// Ready returns a channel that is closed when this member has contact to a quorum, and the boundary
-// counts it as up. From then on it accepts mail, unless it is a witness, or an operator has to do something first, for
-// example add more members. /readyz names the reason. The channel is also closed when the member stops.
+// Ready returns a channel that's closed once this member is in contact with a
+// quorum and the cluster has marked it as up, or when the member stops.
+//
+// A ready member accepts mail unless it's a witness or is waiting for an
+// administrator to do something, such as add more members. In that case,
+// /readyz reports the reason.
 func (m *Member) Ready() <-chan struct{} { return m.ready }
 
 func (m *Member) awaitReady() {
@@ -311,34 +324,37 @@ func (m *Member) awaitReady() {
 	}
 }
 
-// logServeError logs why a server ended, unless the member is stopping.
+// logServeError logs an error returned by the named server, unless the member
+// is shutting down.
 func (m *Member) logServeError(what string, err error) {
 	if err != nil && m.ctx.Err() == nil {
 		m.log.Error("server stopped unexpectedly", "server", what, "error", err)
 	}
 }
 
-// stopTime limits how long each part may take to stop.
-const stopTime = 15 * time.Second
+// stopTimeout is how long SMTP sessions have to finish at shutdown. Deliveries
+// then get the same amount of time.
+const stopTimeout = 15 * time.Second
 
-// Stop ends the member in order. New mail is rejected, then running SMTP transactions
-// and deliveries finish, then another member becomes leader, and then everything else stops.
+// Stop shuts the member down gracefully. It stops accepting new mail, waits for
+// SMTP transactions and deliveries in progress, hands over leadership, and then
+// closes everything else.
 func (m *Member) Stop() {
 	m.queue.RejectNew()
-	ctx, cancel := context.WithTimeout(context.Background(), stopTime)
+	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
 	if err := m.smtp.Drain(ctx); err != nil && !errors.Is(err, context.DeadlineExceeded) {
 		m.log.Warn("cannot drain SMTP sessions", "error", err)
 	}
 	m.logCloseError("SMTP", m.smtp.Close())
-	m.stopDelivery() // before Raft stops, because the last results must be recorded
+	m.stopDelivery() // needs Raft to record the final results
 	m.stopRates()
 	m.handOver()
 	m.close()
 }
 
-// reportRollback records that mail may be missing that was accepted after a time, because a majority
-// of the members was restored from older disk images.
+// reportRollback records that mail accepted after from may have been lost,
+// because a majority of the members were restored from older disk images.
 func (m *Member) reportRollback(ctx context.Context, from mail.Time) error {
 	return m.proposeRollback(ctx, command.Rollback{From: from})
 }
@@ -346,12 +362,13 @@ func (m *Member) reportRollback(ctx context.Context, from mail.Time) error {
 func (m *Member) proposeRollback(ctx context.Context, report command.Rollback) error {
 	ctx, cancel := m.WithCommitTimeout(ctx)
 	defer cancel()
-	_, err := proposal.RefusalAsError(m.Propose(ctx, command.KindRollback, report))
+	_, err := proposal.RejectionAsError(m.Propose(ctx, command.KindRollback, report))
 	return err
 }
 
-// introduce records the addresses, the host name and the site of the configuration in the replicated state.
-func (m *Member) introduce() {
+// publishSettings records this member's configured addresses, hostname and site
+// in the replicated state.
+func (m *Member) publishSettings() {
 	settings := tables.MemberSettings{Host: m.cfg.Hostname, Site: m.cfg.Site}
 	if !m.id.Witness {
 		settings.SMTP = m.cfg.SMTP.MX()

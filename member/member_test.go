@@ -33,7 +33,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// testBoundary is a boundary whose members run in this process.
+// testBoundary is a cluster whose members run in this process.
 type testBoundary struct {
 	t       *testing.T
 	ctx     context.Context
@@ -51,7 +51,7 @@ func freeAddr(t testing.TB) string {
 	return addr
 }
 
-// emptyTestBoundary returns a boundary without members.
+// emptyTestBoundary returns a cluster with no members.
 func emptyTestBoundary(t *testing.T) *testBoundary {
 	t.Helper()
 	t.Parallel()                                                   // the tests mostly wait
@@ -60,16 +60,17 @@ func emptyTestBoundary(t *testing.T) *testBoundary {
 	return &testBoundary{t: t, ctx: ctx, dir: t.TempDir()}
 }
 
-// newTestBoundary returns a boundary with n running members, a database DB1, and the domain
-// example.test. Its leases are long enough for a busy machine: a member that has to wait for the
-// processor neither refuses mail nor is taken over.
+// newTestBoundary returns a cluster with n running members, the database DB1
+// and the domain example.test. Its leases are long enough that a member starved
+// of CPU on a busy machine won't reject mail or be taken over.
 func newTestBoundary(t *testing.T, n int, tune ...func(*config.Config)) *testBoundary {
 	t.Helper()
 	return startTestBoundary(t, n, 15*time.Second, tune)
 }
 
-// newShortLeaseBoundary returns a boundary like newTestBoundary, with leases of one second. Use it only
-// to wait for a takeover, because on a busy machine such leases also end by accident.
+// newShortLeaseBoundary is like newTestBoundary, but with one-second leases.
+// Only use it for tests that wait for a takeover, because such short leases can
+// expire spuriously on a busy machine.
 func newShortLeaseBoundary(t *testing.T, n int) *testBoundary {
 	t.Helper()
 	return startTestBoundary(t, n, 3*time.Second, nil)
@@ -96,12 +97,12 @@ func startTestBoundary(t *testing.T, n int, takeoverSpan time.Duration, tune []f
 	return h
 }
 
-// configure creates the configuration of another member, and returns its index.
+// configure creates the configuration for a new member and returns its index.
 func (h *testBoundary) configure(tune ...func(*config.Config)) int {
 	h.t.Helper()
 	n := len(h.configs) + 1
 	c := config.Config{Name: fmt.Sprintf("m%d", n), Hostname: fmt.Sprintf("m%d.example.test", n), Dir: filepath.Join(h.dir, fmt.Sprint(n))}
-	c.SMTP.Listen, c.Cluster.Listen, c.HTTP.Listen, c.Disk.SpaceMin = freeAddr(h.t), freeAddr(h.t), freeAddr(h.t), "1MiB"
+	c.SMTP.Listen, c.Cluster.Listen, c.HTTP.Listen, c.Disk.MinSpace = freeAddr(h.t), freeAddr(h.t), freeAddr(h.t), "1MiB"
 	c.SMTP.Limits.ExemptNetworks = []string{"127.0.0.0/8"}
 	for _, f := range tune {
 		f(&c)
@@ -113,10 +114,10 @@ func (h *testBoundary) configure(tune ...func(*config.Config)) int {
 	return n - 1
 }
 
-// join adds a configured member to the boundary, and starts it.
+// join adds a configured member to the cluster and starts it.
 func (h *testBoundary) join(i int) {
 	h.t.Helper()
-	token, err := h.members[0].NewToken(h.ctx, api.TokenOrder{Role: "member", Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
+	token, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: "member", Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -165,21 +166,21 @@ func (h *testBoundary) any() *Member {
 	return nil
 }
 
-// propose commits a command, and returns when the first running member has applied it.
-func (h *testBoundary) propose(k command.Kind, body any) command.Answer {
+// propose commits a command and waits for the first running member to apply it.
+func (h *testBoundary) propose(k command.Kind, body any) command.Result {
 	h.t.Helper()
 	a, err := h.any().Propose(h.ctx, k, body)
 	if err == nil {
 		err = h.any().WaitApplied(h.ctx, a.Index)
 	}
-	if err != nil || a.Refused != nil {
-		h.t.Fatalf("kind %d: %v %v", k, err, a.Refused)
+	if err != nil || a.Rejected != nil {
+		h.t.Fatalf("kind %d: %v %v", k, err, a.Rejected)
 	}
 	return a
 }
 
-// until waits until f returns true. It pauses longer after a slow call, to leave the processors
-// to the members.
+// until polls f until it returns true. It sleeps longer after a slow call, to
+// leave CPU time for the members.
 func (h *testBoundary) until(what string, f func() bool) {
 	h.t.Helper()
 	for began := time.Now(); !f(); began = time.Now() {
@@ -203,11 +204,12 @@ func (h *testBoundary) ready() {
 	})
 }
 
-// send sends n messages to all running members, and waits until all of them have arrived. It
-// returns the number of attempts, which is higher if a member was too busy to answer in time.
+// send sends n messages through the running members and waits for all of them
+// to arrive. It returns the number of attempts, which exceeds n if a member was
+// too busy to reply in time.
 func (h *testBoundary) send(n int) (attempts int) {
 	h.t.Helper()
-	s := &ledger.Sender{Ledger: ledger.New(), From: "s@example.org", Count: n, Sessions: 4, Pause: 50 * time.Millisecond,
+	s := &ledger.Sender{Ledger: ledger.New(), From: "s@example.org", Count: n, Sessions: 4, RetryDelay: 50 * time.Millisecond,
 		Recipient: func(n int) string { return fmt.Sprintf("u%d@example.test", n%3) },
 		Size:      func(n int) int { return 100 + n*9001%400_000 }}
 	for _, m := range h.members {
@@ -224,7 +226,7 @@ func (h *testBoundary) send(n int) (attempts int) {
 		}
 		return len(a.Lost) == 0
 	})
-	if len(a.Damaged) > 0 || a.Accepted != n || a.Duplicates > a.Explained {
+	if len(a.Corrupted) > 0 || a.Accepted != n || a.Duplicates > a.Explained {
 		h.t.Errorf("audit: %+v", a)
 	}
 	for _, e := range s.Ledger.Entries() {
@@ -233,8 +235,9 @@ func (h *testBoundary) send(n int) (attempts int) {
 	return attempts
 }
 
-// finished waits until all deliveries are recorded in the state of the first running member.
-func (h *testBoundary) finished() {
+// awaitFinished waits until the first running member's state shows that all
+// deliveries have finished.
+func (h *testBoundary) awaitFinished() {
 	h.t.Helper()
 	h.until("the member has caught up", func() bool { return h.any().catchUp(h.ctx) == nil })
 	h.until("no message is active", func() bool {
@@ -249,9 +252,10 @@ func (h *testBoundary) finished() {
 	})
 }
 
-// acknowledged waits until the shadow servers have acknowledged all deliveries. It skips messages that
-// were delivered after a takeover and before they got a new shadow server, because no member acknowledges these.
-func (h *testBoundary) acknowledged() {
+// awaitAcknowledged waits until the shadow servers have acknowledged all
+// deliveries. It skips messages that were delivered after a takeover but before
+// getting a new shadow server, since no member acknowledges those.
+func (h *testBoundary) awaitAcknowledged() {
 	h.t.Helper()
 	isTakeover := func(e tables.Event) bool { return e.Kind == tables.EventTakeover || e.Kind == tables.EventUnshadowed }
 	h.until("the shadow servers have acknowledged all deliveries", func() bool {
@@ -285,9 +289,10 @@ func (h *testBoundary) sameState() {
 	}
 }
 
-// hasAllContent waits until a member has all contents in the state, and these are n or more. A
-// client that gets no answer in time sends its message again.
-func (h *testBoundary) hasAllContent(i, n int) {
+// awaitAllContent waits until the state lists at least n content blobs and
+// member i has all of them. There may be more than n, because a client resends
+// its message if the reply times out.
+func (h *testBoundary) awaitAllContent(i, n int) {
 	h.t.Helper()
 	h.until("the member has all content", func() bool {
 		v := h.members[i].fsm.View()
@@ -303,7 +308,8 @@ func (h *testBoundary) hasAllContent(i, n int) {
 	})
 }
 
-// submit accepts a message at a member, by default for u1@example.test, and returns its row.
+// submit has member i accept a message, and returns its row. The recipient
+// defaults to u1@example.test.
 func (h *testBoundary) submit(i int, body []byte, to ...string) *tables.Message {
 	h.t.Helper()
 	u, err := h.members[i].queue.Begin(h.ctx, mail.Client{})
@@ -331,7 +337,7 @@ func (h *testBoundary) row(i int, id mail.ID) (*tables.Message, bool) {
 	return v.Message(id)
 }
 
-// rcpt returns the code of a member's reply to RCPT.
+// rcpt returns member i's RCPT reply code for address.
 func (h *testBoundary) rcpt(i int, address string) int {
 	h.t.Helper()
 	var c *smtp.Client
@@ -371,14 +377,14 @@ func TestThreeMembers(t *testing.T) {
 			return resp.StatusCode == http.StatusOK
 		})
 	}
-	h.acknowledged()
+	h.awaitAcknowledged()
 
 	// While a member is down, mail is accepted. When it returns, it fetches the content.
 	h.stop(1)
 	h.send(40)
 	h.start(1)
 	h.ready()
-	h.hasAllContent(1, 100)
+	h.awaitAllContent(1, 100)
 	h.until("the member that was down has counted the deliveries in the Safety Net", func() bool {
 		sums := h.members[1].fsm.Coverage()
 		return sums.Complete() && sums.Total("DB1").Deliveries >= 100 && sums.Total("DB1") == h.members[0].fsm.Coverage().Total("DB1")
@@ -386,7 +392,7 @@ func TestThreeMembers(t *testing.T) {
 	h.sameState()
 }
 
-// A failed start returns the reason, and leaves no part of the member running.
+// A failed start returns the reason and leaves nothing running.
 func TestFailedStart(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	h.stop(0)
@@ -406,11 +412,11 @@ func TestFailedStart(t *testing.T) {
 	h.ready()
 }
 
-// If the answer to a request to join is lost, the host can repeat the request with the
-// same token, although the boundary has already added the member.
-func TestJoinCanBeRepeated(t *testing.T) {
+// If the response to a join request is lost, the host can retry with the same
+// token, even though the cluster has already added the member.
+func TestJoinCanBeRetried(t *testing.T) {
 	h := newTestBoundary(t, 1)
-	token, err := h.members[0].NewToken(h.ctx, api.TokenOrder{Role: "member", Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
+	token, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: "member", Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -444,7 +450,7 @@ func TestJoinCanBeRepeated(t *testing.T) {
 		t.Fatal(err)
 	}
 	row := tables.Member{ID: lost.ID, Name: c.Name, Addr: c.Cluster.Advertise}
-	if _, err := enroll.Ask(h.ctx, h.configs[0].Cluster.Listen, secret, enroll.Request{Member: row, CSR: csr, Format: fsm.Format}); err != nil {
+	if _, err := enroll.Exchange(h.ctx, h.configs[0].Cluster.Listen, secret, enroll.Request{Member: row, CSR: csr, Format: fsm.Format}); err != nil {
 		t.Fatal(err)
 	}
 	id, err := boundary.Join(h.ctx, c, h.configs[0].Cluster.Listen, token)
@@ -453,9 +459,9 @@ func TestJoinCanBeRepeated(t *testing.T) {
 	}
 }
 
-func TestJoinCanBeRepeatedAfterItHasStoredItsKey(t *testing.T) {
+func TestJoinCanBeRetriedAfterStoringKey(t *testing.T) {
 	h := newTestBoundary(t, 1)
-	text, err := h.members[0].NewToken(h.ctx, api.TokenOrder{Role: "member", Uses: 1, Lifetime: mail.DurationOf(time.Hour)})
+	text, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: "member", Uses: 1, Lifetime: mail.DurationOf(time.Hour)})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -482,11 +488,11 @@ func TestJoinCanBeRepeatedAfterItHasStoredItsKey(t *testing.T) {
 	}
 }
 
-// An administrator may forget to move the old data directory away. The member in it must not
-// be replaced then, because it may be intact.
+// If an administrator forgets to move the old data directory away, the member
+// it belongs to must not be replaced, because it may still be intact.
 func TestJoinWithUsedDirectoryReplacesNobody(t *testing.T) {
 	h := newTestBoundary(t, 1)
-	token, err := h.members[0].NewToken(h.ctx, api.TokenOrder{Role: "member", Replace: "m1", Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
+	token, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: "member", Replace: "m1", Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -503,8 +509,7 @@ func TestJoinWithUsedDirectoryReplacesNobody(t *testing.T) {
 	}
 }
 
-// A boundary can have one member only. Then one disk is a majority, and there are no
-// shadow servers.
+// In a single-member cluster, one disk is a majority and there are no shadow servers.
 func TestOneMember(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	if b := h.members[0].fsm.Settings().Boundary; time.Since(b.Created.Std()).Abs() > time.Hour || b.QuorumReturned != 0 {
@@ -528,8 +533,8 @@ func TestOneMember(t *testing.T) {
 	h.sameState()
 }
 
-// A member that has caught up has applied everything committed before. Without a
-// quorum it cannot catch up.
+// Once a member has caught up, it has applied everything that was committed
+// beforehand. It can't catch up without a quorum.
 func TestCatchUp(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	for _, m := range h.members {
@@ -551,8 +556,8 @@ func TestCatchUp(t *testing.T) {
 	}
 }
 
-// Immediately after a domain was created, no member rejects its recipients
-// permanently.
+// No member permanently rejects a new domain's recipients, even immediately
+// after the domain is created.
 func TestVerifyKnowsWhatIsCommitted(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	for i := range 30 {

@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// All metrics of a running member must be in docs/reference/metrics.md.
+// Every metric that a running member exports must be documented in
+// docs/reference/metrics.md.
 func TestMetricsAreDocumented(t *testing.T) {
 	doc, err := os.ReadFile("../docs/reference/metrics.md")
 	if err != nil {

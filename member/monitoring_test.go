@@ -19,7 +19,7 @@ import (
 	"mailraft/member/config"
 )
 
-// The dashboard and the alert rules use only series and labels that a member has.
+// The dashboard and alert rules must only use series and labels that members export.
 func TestMonitoringFilesMatchMetrics(t *testing.T) {
 	dir := t.TempDir()
 	h := newTestBoundary(t, 2, func(c *config.Config) { c.SMTP.TLSCert, c.SMTP.TLSKey = writeCertificate(t, dir) })
@@ -52,7 +52,7 @@ func TestMonitoringFilesMatchMetrics(t *testing.T) {
 	}
 }
 
-// metrics returns the metrics of the first member as text.
+// metrics returns the first member's metrics as text.
 func (h *testBoundary) metrics() string {
 	h.t.Helper()
 	resp, err := http.Get("http://" + h.members[0].cfg.HTTP.Listen + "/metrics")
@@ -85,7 +85,8 @@ func writeCertificate(t *testing.T, dir string) (cert, key string) {
 	return cert, key
 }
 
-// expression is a PromQL expression, and a text with its labels in double braces.
+// expression is a PromQL query, along with a text template that refers to its
+// labels in double braces.
 type expression struct{ query, text string }
 
 func dashboardExpressions(t *testing.T) (list []expression) {
@@ -115,11 +116,12 @@ func dashboardExpressions(t *testing.T) (list []expression) {
 }
 
 var (
-	ruleField = regexp.MustCompile(`(?m)^ +(?:- )?(alert|expr|summary|description): (.+)$`)
-	remedy    = regexp.MustCompile("`[a-z]+ [^`]+`")
+	ruleField        = regexp.MustCompile(`(?m)^ +(?:- )?(alert|expr|summary|description): (.+)$`)
+	suggestedCommand = regexp.MustCompile("`[a-z]+ [^`]+`")
 )
 
-// alertExpressions also checks that each rule has a summary, and names a command that helps.
+// alertExpressions returns the alert rules' expressions. It also checks that
+// each rule has a summary and suggests a command to run.
 func alertExpressions(t *testing.T) (list []expression) {
 	t.Helper()
 	b, err := os.ReadFile("../docs/monitoring/mailraft-alerts.yaml")
@@ -131,7 +133,7 @@ func alertExpressions(t *testing.T) (list []expression) {
 		for _, f := range ruleField.FindAllStringSubmatch("  - alert:"+rule, -1) {
 			fields[f[1]] = f[2]
 		}
-		if fields["expr"] == "" || fields["summary"] == "" || !remedy.MatchString(fields["description"]) {
+		if fields["expr"] == "" || fields["summary"] == "" || !suggestedCommand.MatchString(fields["description"]) {
 			t.Errorf("the rule %s lacks an expression, a summary or a command that helps", fields["alert"])
 		}
 		if strings.HasPrefix(fields["expr"], "mailraft_frontend_") {
@@ -149,7 +151,8 @@ var (
 	textLabel = regexp.MustCompile(`\{\{ ?(?:\$labels\.)?(\w+) ?\}\}`)
 )
 
-// findMissing describes the series, labels and values of an expression that are not in the metrics.
+// findMissing describes the series, labels and values that e uses but metrics
+// doesn't contain.
 func findMissing(e expression, metrics string) (missing []string) {
 	var samples []string // of all series of the expression
 	for _, s := range selector.FindAllStringSubmatch(e.query, -1) {

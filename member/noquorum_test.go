@@ -12,8 +12,9 @@ import (
 	"mailraft/fsm/command"
 )
 
-// Without a quorum, every command that needs it ends after commit-timeout and says so.
-func TestCommandsEndWithoutQuorum(t *testing.T) {
+// Without a quorum, every command that needs one fails after commit-timeout and
+// explains why.
+func TestCommandsTimeOutWithoutQuorum(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"commit-timeout": "1s"}})
 	m := h.members[0]
@@ -28,12 +29,12 @@ func TestCommandsEndWithoutQuorum(t *testing.T) {
 		path string
 		body any
 	}{
-		{"/v1/tokens", api.TokenOrder{}},
-		{"/v1/tokens", api.TokenOrder{Replace: "m2"}},
-		{"/v1/state/hash", api.Order{}},
-		{"/v1/leader", api.LeaderOrder{}},
-		{"/v1/members/m2/drain", api.MemberOrder{}},
-		{"/v1/databases/DB1/activate", api.ActivateOrder{}},
+		{"/v1/tokens", api.TokenRequest{}},
+		{"/v1/tokens", api.TokenRequest{Replace: "m2"}},
+		{"/v1/state/hash", api.ChangeRequest{}},
+		{"/v1/leader", api.LeaderRequest{}},
+		{"/v1/members/m2/drain", api.MemberRequest{}},
+		{"/v1/databases/DB1/activate", api.ActivateRequest{}},
 		{"/v1/snapshot", nil},
 	} {
 		t.Run(c.path, func(t *testing.T) {

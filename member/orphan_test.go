@@ -13,7 +13,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// sweep deletes old content on all members, as if the time were later by ahead.
+// sweep deletes old content on all members, as if the clock had advanced by ahead.
 func (h *testBoundary) sweep(ahead time.Duration) {
 	h.t.Helper()
 	for range 2 { // the first sweep closes the open segment
@@ -35,7 +35,7 @@ func (h *testBoundary) stored() (n int) {
 	return n
 }
 
-// expireMail sends messages, and waits until they have left the Safety Net.
+// expireMail sends messages and waits for them to expire from the Safety Net.
 func (h *testBoundary) expireMail() {
 	h.t.Helper()
 	h.send(100)
@@ -45,7 +45,7 @@ func (h *testBoundary) expireMail() {
 // emptySafetyNet waits until all messages have expired.
 func (h *testBoundary) emptySafetyNet() {
 	h.t.Helper()
-	h.acknowledged()
+	h.awaitAcknowledged()
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"safety-net-hold-time": "1s"}})
 	h.until("the Safety Net is empty", func() bool {
 		v := h.members[1].fsm.View()
@@ -57,16 +57,17 @@ func (h *testBoundary) emptySafetyNet() {
 	})
 }
 
-// After a flood of mail, the disk space must be free as soon as the messages are deleted,
-// although the not-after times of their uploads have not passed.
-func TestContentOfDeletedMailIsDeletedAtOnce(t *testing.T) {
+// After a flood of mail, disk space must be freed as soon as the messages are
+// deleted, even though their uploads' not-after times haven't passed.
+func TestContentOfDeletedMailIsDeletedImmediately(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	h.expireMail()
 	h.until("the disks are empty", func() bool { h.sweep(0); return h.stored() == 0 })
 }
 
-// Content of messages that were never accepted is deleted on all members, but not
-// before its not-after time. When the Safety Net has expired, the disks are empty.
+// If a message is never accepted, its content is deleted from all members, but
+// not before its not-after time. Once the Safety Net has expired, the disks are
+// empty.
 func TestUnusedContentIsDeleted(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	orphan := func(life time.Duration) mail.Content {
@@ -98,7 +99,7 @@ func TestUnusedContentIsDeleted(t *testing.T) {
 	refused := orphan(2 * time.Second)
 	a, err := h.members[0].Propose(h.ctx, command.KindAccept, command.Accept{Submission: mail.Submission{Content: refused,
 		Envelope: mail.Envelope{Recipients: []string{"u@example.test"}}, Primary: h.members[0].id.ID}}) // refused, because no member holds the content
-	if err != nil || a.Refused == nil {
+	if err != nil || a.Rejected == nil {
 		t.Fatalf("%+v, %v", a, err)
 	}
 	h.until("all members have them", func() bool { return h.stored() == 9 })

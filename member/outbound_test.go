@@ -10,7 +10,8 @@ import (
 	"mailraft/internal/directory"
 )
 
-// Next hops get their settings by address, and hosts of the boundary are recognised.
+// Next-hop settings are looked up by address, and the cluster's own hosts are
+// recognized.
 func TestNextHopsAndOwnHosts(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	m := h.members[0]

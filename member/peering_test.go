@@ -19,8 +19,8 @@ import (
 	"mailraft/member/recovery"
 )
 
-// replaceDisk puts a copy of a data directory in the place of a stopped member's own. It
-// returns the configuration with the path of the old directory.
+// replaceDisk replaces a stopped member's data directory with a copy of c's. It
+// returns a configuration that points to the old directory.
 func (h *testBoundary) replaceDisk(i int, c config.Config) config.Config {
 	h.t.Helper()
 	old := h.configs[i]
@@ -31,14 +31,14 @@ func (h *testBoundary) replaceDisk(i int, c config.Config) config.Config {
 	return old
 }
 
-// stoppedForGood reports whether the data directory of a member is out of use.
-func (h *testBoundary) stoppedForGood(i int) bool {
+// isUnusable reports whether member i's data directory is marked as unusable.
+func (h *testBoundary) isUnusable(i int) bool {
 	_, err := datadir.ReadIdentity(h.configs[i].Dir)
 	return errors.Is(err, datadir.ErrUnusable)
 }
 
-// neverLeads checks for a while that no running member has a quorum.
-func (h *testBoundary) neverLeads(d time.Duration) {
+// wantNoQuorum checks that no running member has a quorum for the duration d.
+func (h *testBoundary) wantNoQuorum(d time.Duration) {
 	h.t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
 		for _, m := range h.members {
@@ -49,14 +49,15 @@ func (h *testBoundary) neverLeads(d time.Duration) {
 	}
 }
 
-// The disk of one member is rolled back while another one is behind. Together they are a
-// majority, but must not elect a leader without the mail that only the third one has.
+// One member's disk is rolled back while another member is lagging. The two
+// form a majority, but must not elect a leader, because only the third member
+// has some of the mail.
 func TestRolledBackMemberAndSlowMember(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	h.send(5)
 	id := h.members[0].id.ID
 	h.stop(0)
-	image := copied(t, h.configs[0])
+	image := cloneDataDir(t, h.configs[0])
 	end, _ := h.members[2].fsm.Applied()
 	h.start(0)
 	h.ready()
@@ -69,7 +70,7 @@ func TestRolledBackMemberAndSlowMember(t *testing.T) {
 	})
 	h.stop(2) // it is behind from now on
 	h.propose(command.KindQueue, command.QueueChange{Suspend: true})
-	s := &ledger.Sender{Ledger: ledger.New(), From: "s@example.org", Count: 20, Sessions: 4, Pause: 50 * time.Millisecond,
+	s := &ledger.Sender{Ledger: ledger.New(), From: "s@example.org", Count: 20, Sessions: 4, RetryDelay: 50 * time.Millisecond,
 		Targets:   []string{h.members[0].ports.Addrs()[0], h.members[1].ports.Addrs()[0]},
 		Recipient: func(int) string { return "u@example.test" }, Size: func(int) int { return 1000 }}
 	s.Run(h.ctx)
@@ -78,7 +79,7 @@ func TestRolledBackMemberAndSlowMember(t *testing.T) {
 	h.replaceDisk(0, image)
 	h.start(0)
 	h.start(2)
-	h.neverLeads(8 * time.Second)
+	h.wantNoQuorum(8 * time.Second)
 	h.start(1)
 	h.ready()
 	h.until("the member votes again", func() bool {
@@ -93,15 +94,16 @@ func TestRolledBackMemberAndSlowMember(t *testing.T) {
 	h.sameState()
 }
 
-// Copies of all members have run elsewhere. Later one of them is started in the place of its
-// original. The others continue, and the copy stops for good.
-func TestCopyStartedByMistake(t *testing.T) {
+// Clones of all members have been running elsewhere, and one is later started
+// in place of its original. The clone stops permanently, and the other members
+// keep running.
+func TestCloneStartedByMistake(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	h.send(5)
 	originals := []config.Config{}
 	for i := range h.configs {
 		h.stop(i)
-		originals = append(originals, copied(t, h.configs[i]))
+		originals = append(originals, cloneDataDir(t, h.configs[i]))
 	}
 	for i := range h.configs {
 		h.start(i)
@@ -121,10 +123,10 @@ func TestCopyStartedByMistake(t *testing.T) {
 	h.stop(0)
 	original := h.replaceDisk(0, copies[0])
 	h.start(0)
-	h.until("the copy stops for good", func() bool { return h.stoppedForGood(0) })
+	h.until("the copy stops for good", func() bool { return h.isUnusable(0) })
 	h.stop(0)
 	h.send(10)
-	if h.stoppedForGood(1) || h.stoppedForGood(2) {
+	if h.isUnusable(1) || h.isUnusable(2) {
 		t.Error("a copy has stopped an original")
 	}
 	h.replaceDisk(0, original)
@@ -134,36 +136,38 @@ func TestCopyStartedByMistake(t *testing.T) {
 	h.sameState()
 }
 
-// A member was recovered although the other two work. It must stop, and they continue.
+// A recovery is run on one member while the other two are still working. That
+// member must stop, and the others must keep running.
 func TestRecoveryByMistake(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	h.send(5)
 	h.stop(0)
-	order := consent()
-	order.Alive = true
+	order := confirmedRequest()
+	order.Force = true
 	if r, err := recovery.Recover(h.configs[0], order, quiet); err != nil || !r.Done {
 		t.Fatalf("recover: %v, %+v", err, r)
 	}
 	h.ready()
 	h.send(20)
 	h.start(0)
-	h.until("the recovered member stops for good", func() bool { return h.stoppedForGood(0) })
+	h.until("the recovered member stops for good", func() bool { return h.isUnusable(0) })
 	h.stop(0)
 	h.send(20)
-	if h.stoppedForGood(1) || h.stoppedForGood(2) {
+	if h.isUnusable(1) || h.isUnusable(2) {
 		t.Error("the recovered member has stopped another one")
 	}
 }
 
-// A boundary was recovered with one member, because the others were lost. Later these start
-// again. They wait for an operator, and do not form a majority beside the recovered boundary.
+// A cluster is recovered from one member after the others are lost. When they
+// later come back, they wait for an operator instead of forming a second
+// majority.
 func TestLostMembersReturnAfterRecovery(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	h.send(5)
 	for i := range h.configs {
 		h.stop(i)
 	}
-	if r, err := recovery.Recover(h.configs[0], consent(), quiet); err != nil || !r.Done {
+	if r, err := recovery.Recover(h.configs[0], confirmedRequest(), quiet); err != nil || !r.Done {
 		t.Fatalf("recover: %v, %+v", err, r)
 	}
 	h.start(0)
@@ -171,11 +175,11 @@ func TestLostMembersReturnAfterRecovery(t *testing.T) {
 	h.start(1)
 	h.start(2)
 	for _, m := range h.members[1:] {
-		h.until(m.cfg.Name+" waits for an operator", func() bool { _, waits := m.greeter.Limits(); return waits })
+		h.until(m.cfg.Name+" waits for an operator", func() bool { _, waits := m.greeter.Restriction(); return waits })
 	}
 	recovered := h.members[0]
 	h.members[0] = nil
-	h.neverLeads(8 * time.Second)
+	h.wantNoQuorum(8 * time.Second)
 	h.members[0] = recovered
 	for i := 1; i < 3; i++ {
 		h.stop(i)
@@ -190,14 +194,16 @@ func TestLostMembersReturnAfterRecovery(t *testing.T) {
 	h.send(5)
 }
 
-// An image was recovered in a drill, and has got a second voter. Alone it cannot stop the old majority. When both
-// run, two boundaries would deliver, so the old members wait.
+// A disk image is recovered in a drill and gains a second voter. The recovered
+// member can't stop the old majority on its own. Once both of its voters are
+// running, two clusters could deliver mail, so the old members wait for an
+// operator.
 func TestRecoveredBoundaryMeetsWorkingMajority(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	for i := range h.configs {
 		h.stop(i)
 	}
-	if r, err := recovery.Recover(h.configs[0], consent(), quiet); err != nil || !r.Done {
+	if r, err := recovery.Recover(h.configs[0], confirmedRequest(), quiet); err != nil || !r.Done {
 		t.Fatalf("recover: %v, %+v", err, r)
 	}
 	h.start(0)
@@ -218,12 +224,12 @@ func TestRecoveredBoundaryMeetsWorkingMajority(t *testing.T) {
 		return slices.ContainsFunc(append(h.members[1].greeter.Notices(), h.members[2].greeter.Notices()...), isRefusal)
 	})
 	for _, m := range h.members[1:3] {
-		if reason, _ := m.greeter.Limits(); reason != "" {
+		if reason, _ := m.greeter.Restriction(); reason != "" {
 			t.Fatalf("the image has stopped %s: %s", m.cfg.Name, reason)
 		}
 	}
 	h.start(second)
 	for _, m := range h.members[1:3] {
-		h.until(m.cfg.Name+" waits for an operator", func() bool { _, waits := m.greeter.Limits(); return waits })
+		h.until(m.cfg.Name+" waits for an operator", func() bool { _, waits := m.greeter.Restriction(); return waits })
 	}
 }

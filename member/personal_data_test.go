@@ -34,7 +34,8 @@ import (
 	"mailraft/member/boundary"
 )
 
-// marks are the texts of the marked message, with their names in store/DESIGN.md.
+// marks lists the searchable strings in the marked message, under the names
+// used in store/DESIGN.md.
 var marks = []struct{ name, text string }{
 	{name: "sender", text: "mark-sender"},
 	{name: "recipient", text: "mark-recipient"},
@@ -43,12 +44,14 @@ var marks = []struct{ name, text string }{
 	{name: "mailbox", text: "mark-mailbox"},
 }
 
-// findings has everything that was read from each place, by the name of the place in the document.
+// findings holds all of the data read from each location, keyed by the
+// location's name in store/DESIGN.md.
 type findings map[string][]byte
 
 func (f findings) add(place string, data []byte) { f[place] = append(f[place], data...) }
 
-// listMarks returns the names of the marks in each place, as the document writes them.
+// listMarks returns the names of the marks found in each location, formatted as
+// in store/DESIGN.md.
 func (f findings) listMarks() map[string]string {
 	lists := map[string]string{}
 	for place, data := range f {
@@ -63,7 +66,8 @@ func (f findings) listMarks() map[string]string {
 	return lists
 }
 
-// The table in store/DESIGN.md says where the texts of a message are, before and after the hold times.
+// The table in store/DESIGN.md must match where a message's data actually
+// appears, both before and after the hold times expire.
 func TestPersonalDataIsWhereTheDocumentSays(t *testing.T) {
 	wantBefore, wantAfter := readPersonalDataTable(t)
 	h := newTestBoundary(t, 1)
@@ -82,7 +86,7 @@ func TestPersonalDataIsWhereTheDocumentSays(t *testing.T) {
 	if err := h.any().tracker.Follow(h.ctx); err != nil {
 		t.Fatal(err)
 	}
-	before := h.askEachRoute(clients, id)
+	before := h.queryEachRoute(clients, id)
 	h.stop(0) // writes the tracking records to their files
 	if err := h.readFiles(before); err != nil {
 		t.Fatal(err)
@@ -92,7 +96,7 @@ func TestPersonalDataIsWhereTheDocumentSays(t *testing.T) {
 	}
 
 	// The member runs from now on, because a restart replaces some files. A second message is in the newest ones.
-	h.configs[0].Log.EraseEvery = 500 * time.Millisecond
+	h.configs[0].Log.EraseInterval = 500 * time.Millisecond
 	h.startWithLogFile()
 	h.sendMarked()
 	unreachable := tables.Copy{Name: "a", Addr: "lmtp://127.0.0.1:1"}
@@ -102,7 +106,7 @@ func TestPersonalDataIsWhereTheDocumentSays(t *testing.T) {
 	h.submit(0, []byte("\r\n"), mailbox.Address) // a message that waits must not keep the expired ones on disk
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"safety-net-hold-time": "1s", "tracking-hold-time": "0"}})
 	h.awaitFiles(wantAfter)
-	after := h.askEachRoute(clients, id)
+	after := h.queryEachRoute(clients, id)
 	h.stop(0)
 	if err := h.readFiles(after); err != nil {
 		t.Fatal(err)
@@ -112,7 +116,7 @@ func TestPersonalDataIsWhereTheDocumentSays(t *testing.T) {
 	}
 }
 
-// readPersonalDataTable returns the two columns of the table, by place.
+// readPersonalDataTable returns the table's two columns, keyed by location.
 func readPersonalDataTable(t *testing.T) (before, after map[string]string) {
 	text, err := os.ReadFile("../store/DESIGN.md")
 	if err != nil {
@@ -129,7 +133,7 @@ func readPersonalDataTable(t *testing.T) (before, after map[string]string) {
 
 func (h *testBoundary) logPath() string { return filepath.Join(h.dir, "log") }
 
-// startWithLogFile starts the first member with the default log level.
+// startWithLogFile starts the first member, logging to a file at the default level.
 func (h *testBoundary) startWithLogFile() {
 	log, err := os.OpenFile(h.logPath(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -149,12 +153,12 @@ func (h *testBoundary) startWithLogFile() {
 	h.ready()
 }
 
-// enrollEachRole returns a client for each role. The name of a client is "the-" and its role.
+// enrollEachRole returns one client per role, named "the-<role>".
 func (h *testBoundary) enrollEachRole() map[tables.Role]*http.Client {
 	clients := map[tables.Role]*http.Client{}
 	addr := h.configs[0].Cluster.Listen
 	for _, role := range tables.ClientRoles {
-		token, err := h.any().NewToken(h.ctx, api.TokenOrder{Role: role, Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
+		token, err := h.any().NewToken(h.ctx, api.TokenRequest{Role: role, Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())})
 		dir := filepath.Join(h.dir, string(role))
 		if err = errors.Join(err, boundary.Enroll(h.ctx, dir, "the-"+string(role), addr, token)); err != nil {
 			h.t.Fatal(err)
@@ -170,8 +174,8 @@ func (h *testBoundary) enrollEachRole() map[tables.Role]*http.Client {
 	return clients
 }
 
-// sendMarked sends the marked message to an address and to an alias, and waits until the sender has notices of
-// success for both.
+// sendMarked sends the marked message to an address and an alias, and waits
+// until the sender has success DSNs for both.
 func (h *testBoundary) sendMarked() (id mail.ID) {
 	h.until("the message is accepted", func() bool {
 		var err error
@@ -183,14 +187,14 @@ func (h *testBoundary) sendMarked() (id mail.ID) {
 	})
 	h.until("the sender has the notices", func() bool {
 		var about []byte
-		for _, notice := range h.readNotices() {
+		for _, notice := range h.readDSNs() {
 			if bytes.Contains(notice, []byte(id.String())) {
 				about = append(about, notice...)
 			}
 		}
 		return bytes.Count(about, []byte("Action: delivered")) >= 2
 	})
-	h.finished()
+	h.awaitFinished()
 	return id
 }
 
@@ -222,7 +226,7 @@ func tryMarked(addr string) (id mail.ID, err error) {
 	return mail.ParseID(reply[strings.LastIndex(reply, " ")+1:])
 }
 
-func (h *testBoundary) readNotices() (notices [][]byte) {
+func (h *testBoundary) readDSNs() (notices [][]byte) {
 	paths, _ := filepath.Glob(filepath.Join(h.mail(), "example.test", "mark-sender", "new", "*"))
 	for _, path := range paths {
 		notice, err := os.ReadFile(path)
@@ -234,9 +238,10 @@ func (h *testBoundary) readNotices() (notices [][]byte) {
 	return notices
 }
 
-// askEachRoute returns the replies to each role on all routes of the OpenAPI document. It also checks that the log
-// names each request whose reply has a mark.
-func (h *testBoundary) askEachRoute(clients map[tables.Role]*http.Client, id mail.ID) findings {
+// queryEachRoute calls every route in the OpenAPI document with each role, and
+// returns the responses. It also checks that a request is logged whenever its
+// response contains a mark.
+func (h *testBoundary) queryEachRoute(clients map[tables.Role]*http.Client, id mail.ID) findings {
 	var document struct{ Paths map[string]map[string]any }
 	text, err := os.ReadFile("../docs/reference/openapi.json")
 	if err = errors.Join(err, json.Unmarshal(text, &document)); err != nil {
@@ -296,8 +301,9 @@ func (h *testBoundary) checkLogged(name, request string) {
 	}
 }
 
-// awaitFiles waits until the files of the running member have only the wanted marks. Two things would take minutes,
-// so it does them itself: the sweeps of the content, and the log entries that an idle leader writes.
+// awaitFiles waits until the running member's files contain only the expected
+// marks. To avoid waiting for minutes, it triggers content sweeps itself and
+// writes the log entries that an idle leader eventually would.
 func (h *testBoundary) awaitFiles(want map[string]string) {
 	var difference string
 	defer func() { h.t.Log(difference) }()
@@ -319,19 +325,19 @@ func (h *testBoundary) awaitFiles(want map[string]string) {
 				difference += fmt.Sprintf("%s has: %s\n", place, got)
 			}
 		}
-		time.Sleep(h.configs[0].Log.EraseEvery)
+		time.Sleep(h.configs[0].Log.EraseInterval)
 		return difference == ""
 	})
 }
 
-// readFiles adds the log, the notices, and every byte of the data directory to the findings.
+// readFiles adds the log, the DSNs and the entire data directory to found.
 func (h *testBoundary) readFiles(found findings) error {
 	log, err := os.ReadFile(h.logPath())
 	if err != nil {
 		return err
 	}
 	found.add("journal", log)
-	found.add("notices to the sender", bytes.Join(h.readNotices(), nil))
+	found.add("notices to the sender", bytes.Join(h.readDSNs(), nil))
 	dir := os.DirFS(h.configs[0].Dir)
 	return fs.WalkDir(dir, ".", func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || !entry.Type().IsRegular() {
@@ -351,7 +357,8 @@ func (h *testBoundary) readFiles(found findings) error {
 	})
 }
 
-// unpackTable returns the keys and values in a compressed file of Pebble, including deleted and replaced ones.
+// unpackTable returns the keys and values in a compressed Pebble file,
+// including deleted and overwritten ones.
 func unpackTable(file []byte) (rows []byte, err error) {
 	var options pebble.Options
 	options.EnsureDefaults()

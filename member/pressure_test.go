@@ -20,12 +20,12 @@ import (
 	"mailraft/resubmit"
 )
 
-// While mail cannot be delivered, the queue grows. At the medium level, resubmit
-// requests are suspended. At the high level, new mail is rejected. When delivery
-// resumes, all requests and messages are completed.
+// The queue grows while mail can't be delivered. Resubmit requests are
+// suspended at medium pressure, and new mail is deferred at high pressure. Once
+// delivery resumes, all requests and messages complete.
 func TestPressure(t *testing.T) {
 	h := newTestBoundary(t, 1, func(c *config.Config) {
-		c.Pressure.MemoryMax, c.Pressure.QueueMedium, c.Pressure.QueueHigh = "1GiB", 5, 10
+		c.Pressure.MaxMemory, c.Pressure.QueueMedium, c.Pressure.QueueHigh = "1GiB", 5, 10
 	})
 	m := h.members[0]
 	resource := func(name string) resubmit.Resource {
@@ -54,7 +54,7 @@ func TestPressure(t *testing.T) {
 	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true})
 	l := ledger.New()
 	post := func(ctx context.Context, n int) {
-		s := &ledger.Sender{Ledger: l, From: "s@example.org", Targets: []string{m.ports.Addrs()[0]}, Count: n, Sessions: 1, Pause: 50 * time.Millisecond,
+		s := &ledger.Sender{Ledger: l, From: "s@example.org", Targets: []string{m.ports.Addrs()[0]}, Count: n, Sessions: 1, RetryDelay: 50 * time.Millisecond,
 			Recipient: func(int) string { return "u@example.test" }, Size: func(int) int { return 100 }}
 		s.Run(ctx)
 	}

@@ -7,8 +7,8 @@ import (
 	"mailraft/fsm/command"
 )
 
-// The only member of a boundary does not look for shadow servers, until a second member has joined.
-func TestProtectionBeginsWithTheSecondMember(t *testing.T) {
+// A cluster's only member doesn't look for shadow servers until a second member joins.
+func TestProtectionStartsWithTheSecondMember(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	m := h.members[0]
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})
@@ -23,7 +23,7 @@ func TestProtectionBeginsWithTheSecondMember(t *testing.T) {
 	h.until("three ticks have passed", func() bool {
 		applied, _ := m.fsm.Applied()
 		for entry := range m.stores.Entries(seen+1, applied) {
-			kind, _, _, _ := command.Header(entry.Data)
+			kind, _, _, _ := command.ParseHeader(entry.Data)
 			entries[kind]++
 		}
 		seen = applied

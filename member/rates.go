@@ -10,7 +10,8 @@ import (
 	"mailraft/resubmit"
 )
 
-// startRates starts to record how much mail this member handles in each minute, for the charts of the console.
+// startRates starts recording this member's per-minute mail counts for the
+// console's charts.
 func (m *Member) startRates() {
 	recorder := rates.NewRecorder(rates.Config{
 		Now:     m.ratesTime,
@@ -32,15 +33,17 @@ func (m *Member) startRates() {
 	}
 }
 
-// sumRates returns the mail of the boundary in the last minutes.
+// sumRates returns the cluster-wide mail rates for the given number of most
+// recent minutes.
 func (m *Member) sumRates(minutes int) api.Rates {
 	v := m.fsm.View()
 	defer v.Close()
 	return rates.Sum(v.Tables, m.ratesTime(), minutes)
 }
 
-// ratesTime returns the time of the boundary. That time stands still without a quorum, so the member
-// uses its own clock then.
+// ratesTime returns the current time for rate accounting. This is normally the
+// state machine's time, but that stops advancing without a quorum, so we fall
+// back to the wall clock.
 func (m *Member) ratesTime() mail.Time {
 	if m.node.Lease().Valid() {
 		return m.now()
@@ -52,8 +55,9 @@ func (m *Member) countMail() rates.Totals {
 	return rates.CountMail(m.smtp.Counts(), m.deliverer.Counts())
 }
 
-// queueLength returns the number of undelivered messages of the boundary, as package pressure has counted them.
-// Without a quorum the number is not known, because other members may have changed the queue.
+// queueLength returns the number of undelivered messages in the cluster, as
+// last counted by package pressure. The number is unknown without a quorum,
+// since other members may have changed the queue.
 func (m *Member) queueLength() (messages int, known bool) {
 	for _, r := range m.Pressure().Resources {
 		if r.Name == resubmit.Queue && m.node.Lease().Valid() {

@@ -19,11 +19,12 @@ import (
 	"mailraft/member/queue"
 )
 
-// mailboxes is an LMTP server that knows some recipients, and stores no mail.
+// mailboxes is an LMTP server that accepts a set of known recipients but
+// doesn't store mail.
 type mailboxes struct {
 	net.Listener
 	mu          sync.Mutex
-	known       string // local parts, separated by spaces
+	known       string // space-separated local parts
 	connections []net.Conn
 }
 
@@ -96,8 +97,9 @@ func (s *mailboxes) set(known string) {
 	s.known = known
 }
 
-// The mailbox server decides who exists. What one member learns, the others know as well, also when the
-// server is down, or when another one without users takes its place.
+// The mailbox server decides which recipients exist. Members share what they
+// learn, and still know it when the server is down or is replaced by one with
+// no users.
 func TestMailboxServerKnowsRecipients(t *testing.T) {
 	h := newTestBoundary(t, 2)
 	server := newMailboxes(t, "anna bob")
@@ -154,13 +156,14 @@ func TestMailboxServerKnowsRecipients(t *testing.T) {
 	m := h.members[1]
 	h.until("the lease is over", func() bool { return !m.node.Lease().Valid() })
 	err := queue.Directory{Queue: m.queue, Verifier: m.verifier}.Verify(h.ctx, mail.Address{Local: "nobody", Domain: "asked.test"}, false, mail.Client{})
-	if err == nil || err.Error() != reply.Unverified.Reply().String() {
-		t.Errorf("without a quorum: got %v, want %v", err, reply.Unverified.Reply())
+	if err == nil || err.Error() != reply.DirectoryStale.Reply().String() {
+		t.Errorf("without a quorum: got %v, want %v", err, reply.DirectoryStale.Reply())
 	}
 }
 
-// Mail waits while a mailbox server refuses everybody, also for mailboxes that the directory lists.
-func TestMailIsNotReturnedWhileServerHasLostItsUsers(t *testing.T) {
+// Mail is deferred while a mailbox server rejects everyone, even for mailboxes
+// that are in the directory.
+func TestMailDoesNotBounceWhileServerHasLostItsUsers(t *testing.T) {
 	h := newTestBoundary(t, 2)
 	server := newMailboxes(t, "anna")
 	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Copies: []tables.Copy{{Name: "a", Addr: "lmtp://" + server.Addr().String()}}})
@@ -199,21 +202,22 @@ func TestMailIsNotReturnedWhileServerHasLostItsUsers(t *testing.T) {
 	}
 }
 
-// A server that refuses all known recipients may have lost its users, so a new one may exist, too.
-func TestRefusedRecipientsAreAskedForIfThereAreNoOthers(t *testing.T) {
+// A server that rejects all known recipients may have lost its users, so its
+// rejection of a new one can't be trusted either.
+func TestRejectedRecipientsServeAsControlsIfThereAreNoOthers(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	h.propose(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB2", Verify: new(true), Copies: []tables.Copy{{Name: "a", Addr: "lmtp://127.0.0.1:9"}}})
 	h.propose(command.KindDirectory, command.Directory{Domains: []directory.Domain{
 		{Name: "asked.test", Kind: directory.Accepted, Database: "DB2"}, {Name: "other.test", Kind: directory.Accepted, Database: "DB2"}}})
 	h.propose(command.KindRecipients, command.RecipientAnswers{Answers: []command.RecipientAnswer{{Address: "anna@asked.test"}}})
-	h.propose(command.KindRecipients, command.RecipientAnswers{Answers: []command.RecipientAnswer{{Address: "anna@asked.test", Refusal: "550 5.1.1 unknown"}}})
+	h.propose(command.KindRecipients, command.RecipientAnswers{Answers: []command.RecipientAnswer{{Address: "anna@asked.test", Rejection: "550 5.1.1 unknown"}}})
 	want := func(address, want string) {
 		t.Helper()
 		a, err := mail.ParseAddress(address)
 		if err != nil {
 			t.Fatal(err)
 		}
-		r, _ := h.members[0].queue.FindRecipient(a)
+		r, _ := h.members[0].queue.LookupRecipient(a)
 		if got := fmt.Sprint(h.members[0].queue.FindOtherRecipients(r, 4)); got != want {
 			t.Errorf("for %s: got %s, want %s", address, got, want)
 		}

@@ -34,8 +34,7 @@ func (h *testBoundary) ca() *pki.CA {
 	return ca
 }
 
-// certify replaces the certificate of a stopped member by one issued at the given
-// time.
+// certify replaces a stopped member's certificate with one issued at the given time.
 func (h *testBoundary) certify(i int, ca *pki.CA, made time.Time) (serial string) {
 	h.t.Helper()
 	id, err := datadir.OpenIdentity(h.configs[i].Dir)
@@ -46,7 +45,7 @@ func (h *testBoundary) certify(i int, ca *pki.CA, made time.Time) (serial string
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	cert, err := ca.Issue(csr, pki.Identity{Boundary: id.Boundary, Role: pki.RoleMember, Member: id.ID, Name: id.Name}, made, pki.CertLife)
+	cert, err := ca.Issue(csr, pki.Identity{Boundary: id.Boundary, Role: pki.RoleMember, Member: id.ID, Name: id.Name}, made, pki.CertLifetime)
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -69,8 +68,8 @@ func serialOf(t *testing.T, der []byte) string {
 	return id.Serial
 }
 
-// If all members were down until their certificates expired, each of them issues a new
-// one for itself, and the boundary works again.
+// If all members stay down until their certificates expire, each issues itself
+// a new one and the cluster recovers.
 func TestBoundaryReturnsWithExpiredCertificates(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	h.send(5)
@@ -80,7 +79,7 @@ func TestBoundaryReturnsWithExpiredCertificates(t *testing.T) {
 	}
 	over := map[string]bool{}
 	for i := range h.members {
-		over[h.certify(i, ca, time.Now().Add(-pki.CertLife-30*time.Minute))] = true
+		over[h.certify(i, ca, time.Now().Add(-pki.CertLifetime-30*time.Minute))] = true
 	}
 	for i := range h.members {
 		h.start(i)
@@ -97,7 +96,7 @@ func TestBoundaryReturnsWithExpiredCertificates(t *testing.T) {
 		return true
 	})
 	for _, m := range h.members {
-		if leaf := m.id.Credentials().Cert.Leaf; time.Until(leaf.NotAfter) < pki.CertLife/2 {
+		if leaf := m.id.Credentials().Cert.Leaf; time.Until(leaf.NotAfter) < pki.CertLifetime/2 {
 			t.Errorf("%s: the certificate expires %s", m.cfg.Name, leaf.NotAfter)
 		}
 	}
@@ -105,8 +104,8 @@ func TestBoundaryReturnsWithExpiredCertificates(t *testing.T) {
 	h.sameState()
 }
 
-// The connections of a removed member are closed at once, and it cannot open new ones,
-// although its certificate is valid for months.
+// A removed member is disconnected immediately and can't reconnect, even though
+// its certificate is valid for months.
 func TestRemovedMemberIsDisconnected(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	removed, others := h.members[2], h.members[:2]
@@ -142,9 +141,10 @@ func TestRemovedMemberIsDisconnected(t *testing.T) {
 	}
 }
 
-// A member is away while a rotation of the CA begins, and while another member joins and becomes the leader. The member
-// must accept this leader, which it does not know. Both must get the secret of the new CA, although the rotation has
-// reached neither of them directly.
+// While one member is down, a CA rotation starts, and a new member joins and
+// becomes the leader. The returning member must accept this unknown leader.
+// Both must get the new CA's secret, even though the rotation reached neither
+// of them directly.
 func TestAbsentAndNewMembersGetTheNewSecret(t *testing.T) {
 	const away = 2
 	h := newTestBoundary(t, 3)
@@ -165,7 +165,7 @@ func TestAbsentAndNewMembersGetTheNewSecret(t *testing.T) {
 	h.until("all members have a certificate from the new CA", func() bool {
 		v := h.members[0].fsm.View()
 		defer v.Close()
-		_, isBehind := v.BehindCA(ops.Finish, rotation.Pin)
+		_, isBehind := v.MemberBehindCA(ops.Finish, rotation.Pin)
 		return !isBehind
 	})
 	for _, m := range h.members {

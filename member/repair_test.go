@@ -12,9 +12,9 @@ import (
 	"mailraft/member/queue"
 )
 
-// A new member becomes a voter as soon as it has the content of undelivered mail. The
-// content of its Safety Net follows, here slowly, and until then the state does not
-// show it as complete.
+// A new member becomes a voter as soon as it has the content of all undelivered
+// mail. Its Safety Net content follows later (slowly, in this test), and the
+// state doesn't show the member as complete until then.
 func TestNewMemberVotesBeforeItsSafetyNetIsFilled(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	h.send(30)
@@ -38,7 +38,7 @@ func TestNewMemberVotesBeforeItsSafetyNetIsFilled(t *testing.T) {
 	i := h.configure(func(c *config.Config) { c.Content.RefillRate = "1KiB" })
 	h.join(i)
 	m := h.members[i]
-	h.until("it votes", func() bool { return first.fsm.Settings().Voter(m.id.ID) })
+	h.until("it votes", func() bool { return first.fsm.Settings().IsVoter(m.id.ID) })
 	v := m.fsm.View()
 	defer v.Close()
 	for _, id := range waiting {

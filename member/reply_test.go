@@ -9,7 +9,7 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// Each reason why a member cannot accept mail has its own reply.
+// Each reason for not accepting mail has its own reply.
 func TestReplies(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	m := h.members[0]
@@ -23,8 +23,8 @@ func TestReplies(t *testing.T) {
 			t.Errorf("%s: %v, want %v", what, got, want.Reply())
 		}
 	}
-	h.until("members are known by their names in mail", func() bool { return m.isMember("M2.example.test") && m.isMember(m.cfg.Hostname) })
-	if m.isMember("m2.example.org") || m.isMember("") {
+	h.until("members are known by their names in mail", func() bool { return m.isMemberHost("M2.example.test") && m.isMemberHost(m.cfg.Hostname) })
+	if m.isMemberHost("m2.example.org") || m.isMemberHost("") {
 		t.Error("a host that is not a member counts as one")
 	}
 
@@ -38,7 +38,7 @@ func TestReplies(t *testing.T) {
 	h.stop(2)
 	h.until("the lease is over", func() bool { return !m.node.Lease().Valid() })
 	is("cut off", m.queue.Ready(), reply.NoLease)
-	is("a recipient that may be new", m.queue.Verify(h.ctx, mail.Address{Local: "u", Domain: "elsewhere.example"}, false), reply.Unverified)
+	is("a recipient that may be new", m.queue.Verify(h.ctx, mail.Address{Local: "u", Domain: "elsewhere.example"}, false), reply.DirectoryStale)
 	u, err := m.queue.Begin(h.ctx, mail.Client{})
 	if err != nil {
 		t.Fatal(err)

@@ -8,16 +8,17 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The removal of a member relies on this answer, so missing content must never count as stored.
-func TestAMemberNamesTheContentThatItLacks(t *testing.T) {
+// Member removal relies on this response, so missing content must never be
+// reported as stored.
+func TestMemberListsMissingContent(t *testing.T) {
 	h := newTestBoundary(t, 2)
 	h.send(1)
-	h.finished()
+	h.awaitFinished()
 	m := h.members[0]
 	unknown := mail.ContentID{1}
 	asked := []mail.ContentID{unknown}
 	v := m.fsm.View()
-	for _, c := range v.MessageContents(mail.ID{}) {
+	for _, c := range v.Placements(mail.ID{}) {
 		asked = append(asked, c.ID)
 	}
 	v.Close()
@@ -27,7 +28,7 @@ func TestAMemberNamesTheContentThatItLacks(t *testing.T) {
 	}
 }
 
-func TestAFollowerAsksForLeadership(t *testing.T) {
+func TestFollowerRequestsLeadership(t *testing.T) {
 	h := newTestBoundary(t, 2)
 	h.until("a follower has become the leader", func() bool {
 		follower := h.members[0]

@@ -12,8 +12,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Mail waits for a mailbox that moves, and for one that is removed by mistake. It arrives
-// where the mailbox is afterwards, although the queue of its first database stays suspended.
+// Mail is queued for one mailbox that's then moved, and for another that's
+// removed by mistake. It's delivered to wherever each mailbox ends up, even
+// though the original database's queue remains suspended.
 func TestQueuedMailFollowsDirectory(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})

@@ -17,15 +17,14 @@ import (
 	"mailraft/member/queue"
 )
 
-// All mailboxes of a database are lost, and a resubmit request delivers their
-// messages again. The messages are unchanged, except for a header field with the
-// number of the request. Suspending the queue of the database also suspends its
-// resubmissions.
+// All of a database's mailboxes are lost, and a resubmit request redelivers
+// their messages. These are unchanged except for a header with the request
+// number. Suspending the database's queue also suspends its resubmissions.
 func TestResubmission(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	h.propose(command.KindConfigure, command.Configure{Set: map[string]string{"reject-message-on-shadow-failure": "false"}})
 	h.send(5)
-	h.finished()
+	h.awaitFinished()
 	before := h.messages()
 	mailboxes, err := filepath.Glob(filepath.Join(h.mail(), "*")) // not the directory of the copy, because nothing is delivered without it
 	if err != nil || len(mailboxes) == 0 {
@@ -43,10 +42,10 @@ func TestResubmission(t *testing.T) {
 	m := h.members[0]
 	work := func() (jobs []deliver.Job) {
 		limits := deliver.Limits{
-			Jobs: 99, Room: func(deliver.Destination) int { return 99 }, Taken: func(mail.ID, deliver.Destination) bool { return false },
+			Jobs: 99, Capacity: func(deliver.Destination) int { return 99 }, Skip: func(mail.ID, deliver.Destination) bool { return false },
 			Mailboxes: map[string]int{},
 		}
-		jobs, _, err := queue.NewSchedule(m.id.ID, withoutNews{m.fsm}, m.queue.Reroute).Due(mail.At(time.Now().Add(time.Hour)), limits)
+		jobs, _, err := queue.NewSchedule(m.id.ID, withoutScheduled{m.fsm}, m.queue.Reroute).Due(mail.At(time.Now().Add(time.Hour)), limits)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -77,10 +76,11 @@ func TestResubmission(t *testing.T) {
 	})
 }
 
-// withoutNews leaves the news about scheduled mail to the member's own schedule, because only one reader gets them.
-type withoutNews struct{ queue.State }
+// withoutScheduled stubs out TakeScheduled. The real method reports each update
+// to only one caller, which must be the member's own scheduler.
+type withoutScheduled struct{ queue.State }
 
-func (withoutNews) TakeScheduled(mail.MemberID) map[mail.QueueKey]mail.Time { return nil }
+func (withoutScheduled) TakeScheduled(mail.MemberID) map[mail.QueueKey]mail.Time { return nil }
 
 // messages returns all delivered messages by Message-ID.
 func (h *testBoundary) messages() map[string]string {

@@ -47,7 +47,7 @@ func TestRevertedDiskIsReportedButHealedLogIsNot(t *testing.T) {
 	h.ready()
 
 	h.stop(0)
-	image := copied(t, h.configs[0])
+	image := cloneDataDir(t, h.configs[0])
 	h.start(0)
 	h.ready()
 	awaitProgress(0)

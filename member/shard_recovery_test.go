@@ -24,12 +24,12 @@ import (
 	"mailraft/store/backup"
 )
 
-// joinAs lets a configured member join with a token for the order, and starts it.
-func (h *testBoundary) joinAs(i int, order api.TokenOrder) {
+// joinAs joins a configured member using a token issued for req, and starts it.
+func (h *testBoundary) joinAs(i int, req api.TokenRequest) {
 	h.t.Helper()
-	order.Role, order.Uses, order.Lifetime = tables.RoleMember, 1, mail.Duration(time.Hour.Milliseconds())
+	req.Role, req.Uses, req.Lifetime = tables.RoleMember, 1, mail.Duration(time.Hour.Milliseconds())
 	inviter := h.any()
-	token, err := inviter.NewToken(h.ctx, order)
+	token, err := inviter.NewToken(h.ctx, req)
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -39,9 +39,10 @@ func (h *testBoundary) joinAs(i int, order api.TokenOrder) {
 	h.start(i)
 }
 
-// queueInShape adds members to a pair, and leaves delivered and queued mail of each member, of which the sender knows
-// only the queued mail. All members have applied it.
-func queueInShape(t *testing.T, more ...api.TokenOrder) (h *testBoundary, s *ledger.Sender) {
+// queueInTopology adds members to a pair, and leaves each non-witness member
+// with both delivered and queued mail. The returned sender only tracks the
+// queued mail. All members have caught up by the time it returns.
+func queueInTopology(t *testing.T, more ...api.TokenRequest) (h *testBoundary, s *ledger.Sender) {
 	h = newTestBoundary(t, 2)
 	for _, order := range more {
 		h.joinAs(h.configure(), order)
@@ -49,10 +50,10 @@ func queueInShape(t *testing.T, more ...api.TokenOrder) (h *testBoundary, s *led
 	h.until("all members vote", func() bool { return len(h.any().fsm.Settings().Boundary.Voters) == len(h.members) })
 	h.ready()
 	h.send(8)
-	h.finished()
+	h.awaitFinished()
 	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1", Suspend: true})
 	s = &ledger.Sender{
-		Ledger: ledger.New(), From: "s@example.org", Count: 4, Sessions: 1, Pause: 50 * time.Millisecond,
+		Ledger: ledger.New(), From: "s@example.org", Count: 4, Sessions: 1, RetryDelay: 50 * time.Millisecond,
 		Recipient: func(int) string { return "queued@example.test" },
 		Size:      func(int) int { return 5000 },
 	}
@@ -68,7 +69,7 @@ func queueInShape(t *testing.T, more ...api.TokenOrder) (h *testBoundary, s *led
 	return h, s
 }
 
-var secondPair = []api.TokenOrder{{Shard: 2}, {Shard: 2}}
+var secondPair = []api.TokenRequest{{Shard: 2}, {Shard: 2}}
 
 func (h *testBoundary) stopAll() {
 	for i := range h.members {
@@ -76,23 +77,24 @@ func (h *testBoundary) stopAll() {
 	}
 }
 
-// The mail that the survivor does not store is not given up. It is delivered when a member has joined again with it.
+// Mail that the survivor doesn't store isn't discarded. It's delivered once a
+// member that has it rejoins.
 func TestRecoverWaitsForTheMailOfOtherMembers(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name              string
-		more              []api.TokenOrder
+		more              []api.TokenRequest
 		survivor, returns int
 	}{
 		{name: "on a member of another shard", more: secondPair, survivor: 0, returns: 2},
-		{name: "on the witness", more: []api.TokenOrder{{Witness: true}}, survivor: 2, returns: 0},
+		{name: "on the witness", more: []api.TokenRequest{{Witness: true}}, survivor: 2, returns: 0},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			h, s := queueInShape(t, tt.more...)
-			h.hasAllKept(tt.survivor)
-			h.hasAllKept(tt.returns)
+			h, s := queueInTopology(t, tt.more...)
+			h.awaitKeptContent(tt.survivor)
+			h.awaitKeptContent(tt.returns)
 			h.stopAll()
-			r, err := recovery.Recover(h.configs[tt.survivor], consent(), quiet)
+			r, err := recovery.Recover(h.configs[tt.survivor], confirmedRequest(), quiet)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -105,7 +107,7 @@ func TestRecoverWaitsForTheMailOfOtherMembers(t *testing.T) {
 			h.start(tt.survivor)
 			survivor := h.members[tt.survivor]
 			h.until("the survivor leads", survivor.node.Lease().Valid)
-			if n := len(survivor.repair.ListAbsent()); n != r.Elsewhere {
+			if n := len(survivor.repair.ListMissing()); n != r.Elsewhere {
 				t.Errorf("a salvage would look for %d contents, want %d", n, r.Elsewhere)
 			}
 
@@ -116,14 +118,15 @@ func TestRecoverWaitsForTheMailOfOtherMembers(t *testing.T) {
 	}
 }
 
-// The mailboxes are lost together with the majority. One request fills them, although it begins before shard 2 is back.
+// The mailboxes are lost along with a majority of the members. A single
+// resubmit request refills them, even though it starts before shard 2 is back.
 func TestResubmissionAfterRecoverWaitsForTheOtherShard(t *testing.T) {
-	h, _ := queueInShape(t, secondPair...)
+	h, _ := queueInTopology(t, secondPair...)
 	h.propose(command.KindQueue, command.QueueChange{Key: "db/DB1"})
-	h.finished()
+	h.awaitFinished()
 	for _, i := range []int{0, 2} {
 		h.until("the member has caught up", func() bool { return h.members[i].catchUp(h.ctx) == nil })
-		h.hasAllKept(i)
+		h.awaitKeptContent(i)
 	}
 	h.stopAll()
 	delivered := h.messages()
@@ -133,7 +136,7 @@ func TestResubmissionAfterRecoverWaitsForTheOtherShard(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if _, err := recovery.Recover(h.configs[0], consent(), quiet); err != nil {
+	if _, err := recovery.Recover(h.configs[0], confirmedRequest(), quiet); err != nil {
 		t.Fatal(err)
 	}
 	h.start(0)
@@ -149,7 +152,8 @@ func TestResubmissionAfterRecoverWaitsForTheOtherShard(t *testing.T) {
 	h.until("all mail is in the mailboxes again", func() bool { return len(h.messages()) == len(delivered) })
 }
 
-// rejoinWithContent lets a member that a recovery has shut out join again, with its old content.
+// rejoinWithContent rejoins a member that was excluded by a recovery, keeping
+// its old content.
 func (h *testBoundary) rejoinWithContent(member int) {
 	h.t.Helper()
 	old := h.configs[member]
@@ -157,17 +161,18 @@ func (h *testBoundary) rejoinWithContent(member int) {
 	if err := os.CopyFS(h.configs[i].Path(datadir.DirContent), os.DirFS(old.Path(datadir.DirContent))); err != nil {
 		h.t.Fatal(err)
 	}
-	h.joinAs(i, api.TokenOrder{Replace: old.Name})
+	h.joinAs(i, api.TokenRequest{Replace: old.Name})
 }
 
-// If no member of a shard comes back, the mail on one of its disks is delivered by a member of another shard.
+// If none of a shard's members return, a member of another shard can deliver
+// the mail from one of their disks.
 func TestSalvageDeliversTheMailOfAnotherShard(t *testing.T) {
-	h, s := queueInShape(t, secondPair...)
-	h.hasAllKept(0)
-	h.hasAllKept(2)
+	h, s := queueInTopology(t, secondPair...)
+	h.awaitKeptContent(0)
+	h.awaitKeptContent(2)
 	contentOf := map[mail.ID][]byte{}
 	v := h.members[2].fsm.View()
-	for id, c := range v.MessageContents(mail.ID{}) {
+	for id, c := range v.Placements(mail.ID{}) {
 		if r, err := h.members[2].content.Open(c.ID); err == nil {
 			contentOf[id], _ = io.ReadAll(r)
 			r.Close()
@@ -175,13 +180,13 @@ func TestSalvageDeliversTheMailOfAnotherShard(t *testing.T) {
 	}
 	v.Close()
 	h.stopAll()
-	if _, err := recovery.Recover(h.configs[0], consent(), quiet); err != nil {
+	if _, err := recovery.Recover(h.configs[0], confirmedRequest(), quiet); err != nil {
 		t.Fatal(err)
 	}
 	h.start(0)
 	survivor := h.members[0]
 	h.until("the survivor leads", survivor.node.Lease().Valid)
-	for id := range survivor.repair.ListAbsent() {
+	for id := range survivor.repair.ListMissing() {
 		if err := survivor.repair.Supply(id, bytes.NewReader(contentOf[id])); err != nil {
 			t.Fatal(err)
 		}
@@ -190,10 +195,10 @@ func TestSalvageDeliversTheMailOfAnotherShard(t *testing.T) {
 	h.audit(s.Ledger)
 }
 
-// A backup does not wait for hosts that are off, and counts their mail as missing.
-func TestBackupDoesNotAskAShardThatIsDown(t *testing.T) {
-	h, _ := queueInShape(t, append([]api.TokenOrder{{Witness: true}}, secondPair...)...)
-	h.hasAllKept(0)
+// A backup doesn't wait for hosts that are down, and counts their mail as missing.
+func TestBackupSkipsShardThatIsDown(t *testing.T) {
+	h, _ := queueInTopology(t, append([]api.TokenRequest{{Witness: true}}, secondPair...)...)
+	h.awaitKeptContent(0)
 	h.stop(3)
 	h.stop(4)
 	m := h.members[0]
@@ -215,8 +220,9 @@ func TestBackupDoesNotAskAShardThatIsDown(t *testing.T) {
 	}
 }
 
-// hasAllKept waits until a member has the content of all messages that it keeps.
-func (h *testBoundary) hasAllKept(i int) {
+// awaitKeptContent waits until member i has the content of every message it's
+// responsible for storing.
+func (h *testBoundary) awaitKeptContent(i int) {
 	h.t.Helper()
 	at, _ := h.members[i].fsm.Applied()
 	h.until("the member has its content", func() bool {
@@ -226,7 +232,7 @@ func (h *testBoundary) hasAllKept(i int) {
 }
 
 func TestBackupOfShardsHasAllUndeliveredMail(t *testing.T) {
-	h, s := queueInShape(t, secondPair...)
+	h, s := queueInTopology(t, secondPair...)
 	h.checkReadsOtherShard()
 	var saved bytes.Buffer
 	if err := h.members[2].newSaver().Save(h.ctx, &saved); err != nil {
@@ -234,11 +240,11 @@ func TestBackupOfShardsHasAllUndeliveredMail(t *testing.T) {
 	}
 	h.stopAll()
 	i := h.configure()
-	r, err := recovery.Restore(h.configs[i], &saved, recovery.RestoreOrder{}, quiet)
+	r, err := recovery.Restore(h.configs[i], &saved, recovery.RestoreRequest{}, quiet)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !r.Of.WithoutSafetyNet || r.Counts.Finished != 0 {
+	if !r.Backup.WithoutSafetyNet || r.Counts.Finished != 0 {
 		t.Errorf("the backup claims to have delivered mail: %+v", r)
 	}
 	if r.Unstored != 0 {
@@ -247,8 +253,8 @@ func TestBackupOfShardsHasAllUndeliveredMail(t *testing.T) {
 	h.start(i)
 	h.until("the member leads", h.members[i].node.Lease().Valid)
 	v := h.members[i].fsm.View()
-	if since := safetynet.HeldSince(v.Tables, safetynet.AllDatabases, r.Of.Time); since != r.Of.Time {
-		t.Errorf("the Safety Net claims to reach back to %s, before the backup of %s", since, r.Of.Time)
+	if since := safetynet.HeldSince(v.Tables, safetynet.AllDatabases, r.Backup.Time); since != r.Backup.Time {
+		t.Errorf("the Safety Net claims to reach back to %s, before the backup of %s", since, r.Backup.Time)
 	}
 	v.Close()
 	for _, key := range []mail.QueueKey{"", "db/DB1"} {
@@ -257,13 +263,14 @@ func TestBackupOfShardsHasAllUndeliveredMail(t *testing.T) {
 	h.audit(s.Ledger)
 }
 
-// checkReadsOtherShard checks that the first member can show an administrator a message that the third one has accepted.
+// checkReadsOtherShard checks that an administrator can use the first member to
+// view a message accepted by the third.
 func (h *testBoundary) checkReadsOtherShard() {
 	t := h.t
 	body := []byte("Subject: far\r\n\r\nfrom shard 2\r\n")
 	m := h.submit(2, body)
 	h.until("the first member knows the message", func() bool { _, ok := h.row(0, m.ID); return ok })
-	r, err := host{h.members[0]}.Open(h.ctx, m.Content.ID)
+	r, err := adminHost{h.members[0]}.Open(h.ctx, m.Content.ID)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -273,7 +280,8 @@ func (h *testBoundary) checkReadsOtherShard() {
 	}
 }
 
-// After a recovery on the witness, m1 joins with an empty disk. Only the old disk of m2 has the mail.
+// After a recovery on the witness, m1 joins with an empty disk. The mail only
+// exists on m2's old disk.
 func TestRecoverOnTheWitnessWaitsForTheLastDisk(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
@@ -282,13 +290,13 @@ func TestRecoverOnTheWitnessWaitsForTheLastDisk(t *testing.T) {
 	}{
 		"it returns":     {func(h *testBoundary) { h.rejoinWithContent(1) }, tables.RequestCompleted},
 		"it is replaced": {func(h *testBoundary) { h.rejoinEmpty(1) }, tables.RequestGaps},
-		"it is given up": {(*testBoundary).giveUpSecond, tables.RequestGaps},
+		"it is given up": {(*testBoundary).removeSecond, tables.RequestGaps},
 	} {
 		t.Run(name, func(t *testing.T) {
-			h, _ := queueInShape(t, api.TokenOrder{Witness: true})
-			h.hasAllKept(1)
+			h, _ := queueInTopology(t, api.TokenRequest{Witness: true})
+			h.awaitKeptContent(1)
 			h.stopAll()
-			if _, err := recovery.Recover(h.configs[2], consent(), quiet); err != nil {
+			if _, err := recovery.Recover(h.configs[2], confirmedRequest(), quiet); err != nil {
 				t.Fatal(err)
 			}
 			h.start(2)
@@ -319,10 +327,10 @@ func TestRecoverOnTheWitnessWaitsForTheLastDisk(t *testing.T) {
 	}
 }
 
-// giveUpSecond does what "mailraft boundary remove m2 --confirm m2" does.
-func (h *testBoundary) giveUpSecond() {
+// removeSecond does the equivalent of "mailraft boundary remove m2 --confirm m2".
+func (h *testBoundary) removeSecond() {
 	remove := func(consent string) error {
-		order := api.MemberOrder{Consent: consent}
+		order := api.MemberRequest{Consent: consent}
 		return api.NewClient(h.any().cfg.Socket).Post(h.ctx, "/v1/members/m2/remove", nil, order, new(api.Change))
 	}
 	if remove("") == nil {
@@ -333,9 +341,9 @@ func (h *testBoundary) giveUpSecond() {
 	}
 }
 
-// rejoinEmpty replaces a member by one with an empty disk.
+// rejoinEmpty replaces a member with one that has an empty disk.
 func (h *testBoundary) rejoinEmpty(member int) {
 	h.t.Helper()
 	name := h.configs[member].Name
-	h.joinAs(h.configure(func(c *config.Config) { c.Name = name }), api.TokenOrder{Replace: name})
+	h.joinAs(h.configure(func(c *config.Config) { c.Name = name }), api.TokenRequest{Replace: name})
 }

@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-func TestTimeoutsFarApartAreNoSilence(t *testing.T) {
+func TestTimeoutsFarApartAreNotAFailureStreak(t *testing.T) {
 	now := time.Now()
-	s := silence{}.extend(now).extend(now.Add(time.Minute))
+	s := failureStreak{}.extend(now).extend(now.Add(time.Minute))
 	if got := s.last.Sub(s.first); got != time.Minute {
 		t.Errorf("two requests a minute apart are a silence of %v", got)
 	}

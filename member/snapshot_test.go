@@ -16,9 +16,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// shortLog makes members take snapshots often, and keep only a few log entries.
+// shortLog makes members take frequent snapshots and keep only a few log entries.
 func shortLog(c *config.Config) {
-	c.Log.EntriesMax, c.Log.SnapshotEntries, c.Log.SnapshotEvery = 20, 20, 50*time.Millisecond
+	c.Log.MaxEntries, c.Log.SnapshotEntries, c.Log.SnapshotInterval = 20, 20, 50*time.Millisecond
 }
 
 func (h *testBoundary) logOf(i int) (first, last uint64) {
@@ -33,10 +33,10 @@ func (h *testBoundary) logOf(i int) (first, last uint64) {
 	return first, last
 }
 
-// A member that was down for longer than the log reaches back receives a snapshot of
-// the state, while mail is accepted. This also works if it is stopped several times
+// A member that's too far behind to catch up from the log receives a snapshot
+// while the cluster keeps accepting mail, even if it's stopped several times
 // during the transfer. New members receive a snapshot in the same way.
-func TestSnapshotFillsWhoWasAway(t *testing.T) {
+func TestSnapshotCatchesUpMemberThatWasDown(t *testing.T) {
 	h := newTestBoundary(t, 3, shortLog)
 	h.send(20)
 	_, last := h.logOf(1)
@@ -58,11 +58,11 @@ func TestSnapshotFillsWhoWasAway(t *testing.T) {
 		first, _ := h.logOf(1) // 0 if the log is empty
 		return first > last+1
 	})
-	h.hasAllContent(1, 80)
+	h.awaitAllContent(1, 80)
 	h.sameState()
 }
 
-// offline opens the stores of a stopped member, and calls f.
+// offline opens a stopped member's stores and calls f.
 func (h *testBoundary) offline(i int, f func(*datadir.Offline) error) {
 	h.t.Helper()
 	dir, err := datadir.OpenOffline(&h.configs[i], quiet, func(err error) { h.t.Error(err) })
@@ -74,10 +74,10 @@ func (h *testBoundary) offline(i int, f func(*datadir.Offline) error) {
 	}
 }
 
-// A member returns with log entries that were never committed, because it was the
-// leader without a majority. Its log is even longer than that of the others. It
-// receives a snapshot, discards its log, and is restarted (hashicorp/raft #697).
-func TestConflictingLogIsThrownAway(t *testing.T) {
+// A former leader returns with entries that it couldn't commit without a
+// majority, so its log is even longer than the others'. It receives a snapshot,
+// discards its log and is then restarted (hashicorp/raft #697).
+func TestConflictingLogIsDiscarded(t *testing.T) {
 	h := newTestBoundary(t, 3, shortLog)
 	h.send(10)
 	leader := -1
@@ -135,19 +135,19 @@ func TestConflictingLogIsThrownAway(t *testing.T) {
 	h.start(leader)
 	h.ready()
 	h.send(10)
-	h.hasAllContent(leader, 20)
+	h.awaitAllContent(leader, 20)
 	h.sameState()
 }
 
-// The log is limited by its size in bytes. Entries are deleted when it has grown too
-// large, and members that were down for too long receive a snapshot.
-func TestLogIsKeptByBytes(t *testing.T) {
+// The log has a size limit in bytes. Entries are deleted when it's exceeded,
+// and members that were down for too long receive a snapshot.
+func TestLogIsLimitedBySize(t *testing.T) {
 	const (
-		sizeMax   = 2 << 20
+		maxSize   = 2 << 20
 		entrySize = 1 << 10 // about as large as the entries of mail
 		sessions  = 64
 	)
-	h := newTestBoundary(t, 3, func(c *config.Config) { c.Log.SizeMax = "2MiB" })
+	h := newTestBoundary(t, 3, func(c *config.Config) { c.Log.MaxSize = "2MiB" })
 	h.send(10)
 	_, away := h.logOf(2)
 	h.stop(2)
@@ -155,7 +155,7 @@ func TestLogIsKeptByBytes(t *testing.T) {
 	var work sync.WaitGroup
 	for range sessions {
 		work.Go(func() {
-			for range 2 * sizeMax / entrySize / sessions {
+			for range 2 * maxSize / entrySize / sessions {
 				if _, err := h.members[0].Propose(h.ctx, command.KindConfigure, long); err != nil {
 					t.Error(err)
 					return
@@ -165,7 +165,7 @@ func TestLogIsKeptByBytes(t *testing.T) {
 	}
 	work.Wait()
 	for i, m := range h.members[:2] {
-		h.until("the log fits", func() bool { return m.stores.Log.Bytes() <= sizeMax })
+		h.until("the log fits", func() bool { return m.stores.Log.Bytes() <= maxSize })
 		first, last := h.logOf(i)
 		if first <= away || last < first {
 			t.Errorf("m%d: the log has entries %d to %d, but was too large since %d", i+1, first, last, away)
@@ -180,6 +180,6 @@ func TestLogIsKeptByBytes(t *testing.T) {
 		return first > away+1
 	})
 	h.send(10)
-	h.hasAllContent(2, 20)
+	h.awaitAllContent(2, 20)
 	h.sameState()
 }

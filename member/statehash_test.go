@@ -6,8 +6,9 @@ import (
 	"mailraft/store/state"
 )
 
-// A hash reads all rows, so it would stop a member that must run with its damage.
-func TestMemberWithKnownDamageComputesNoHash(t *testing.T) {
+// Hashing reads every row, so it would stop a member that has to keep running
+// despite corruption.
+func TestMemberWithKnownCorruptionSkipsHash(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	h.members[0].id.RecordDamage(state.ErrDamaged)
 	h.stop(0)

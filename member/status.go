@@ -17,19 +17,23 @@ import (
 	"mailraft/member/statehash"
 )
 
-// "mailraft status" can ask any member. That member collects a report from each of the others, and package
-// admin/status judges the reports. This file fills this member's report from its parts, and collects the others.
+// Any member can serve "mailraft status". It collects a report from each member
+// and passes them to package admin/status for evaluation. This file builds the
+// local report and fetches the others.
 
-// Ready implements admin.Host.
-func (h host) Ready() []api.Check { return report.Checks(&h.cfg, h.queue, h.greeter) }
+// Ready returns the checks that determine whether this member accepts mail. It
+// implements admin.Host.
+func (h adminHost) Ready() []api.Check { return report.Checks(&h.cfg, h.queue, h.greeter) }
 
-// Reports implements admin.Host.
-func (h host) Reports(ctx context.Context) api.Reports {
+// Reports returns the reports of this member and every other member that
+// responds. It implements admin.Host.
+func (h adminHost) Reports(ctx context.Context) api.Reports {
 	return api.Reports{Self: h.id.ID, ByMember: h.collectReports(ctx)}
 }
 
-// describeSelf returns the status of this member. destinations are those of its deliverer.
-func (m *Member) describeSelf(destinations []deliver.DestinationStatus) api.MemberStatus {
+// memberStatus returns this member's status, given the state of its delivery
+// destinations.
+func (m *Member) memberStatus(destinations []deliver.DestinationStatus) api.MemberStatus {
 	raft := m.node.Stats()
 	number := func(name string) uint64 {
 		n, _ := strconv.ParseUint(raft[name], 10, 64)
@@ -38,7 +42,8 @@ func (m *Member) describeSelf(destinations []deliver.DestinationStatus) api.Memb
 
 	leader, _ := m.node.Leader()
 	applied, appliedAt := m.fsm.Applied()
-	// For the lag, Raft's own applied index counts too, because the state machine does not see all kinds of entries.
+	// The state machine doesn't see every kind of log entry, so Lag also has to
+	// consider Raft's own applied index.
 	last := number("last_log_index")
 	disk := m.content.Stats()
 
@@ -52,7 +57,7 @@ func (m *Member) describeSelf(destinations []deliver.DestinationStatus) api.Memb
 		CommitIndex:     number("commit_index"),
 		AppliedIndex:    applied,
 		Lag:             last - min(last, max(applied, number("applied_index"))),
-		LeaseLeft:       mail.DurationOf(max(m.node.Lease().Left(), 0)),
+		LeaseLeft:       mail.DurationOf(max(m.node.Lease().Remaining(), 0)),
 		DiskFree:        disk.Free,
 		DiskTotal:       report.DiskTotal(m.cfg.Dir),
 		ContentBytes:    disk.Bytes,
@@ -74,16 +79,16 @@ func (m *Member) describeSelf(destinations []deliver.DestinationStatus) api.Memb
 		Notices:         m.greeter.Notices(),
 	}
 
-	if leader == 0 { // the state does not advance, so say how old it is
+	if leader == 0 { // the state can't advance without a leader, so report how stale it is
 		s.StateAge = mail.DurationOf(max(cluster.WallNow().Sub(appliedAt), 0))
 	}
 	return s
 }
 
-// reportTime limits how long to wait for other members.
-const reportTime = time.Second
+// reportTimeout is how long to wait for other members' reports.
+const reportTimeout = time.Second
 
-// report describes this member to the member that builds the status of the boundary.
+// report returns this member's contribution to the cluster status.
 func (m *Member) report() api.MemberReport {
 	destinations, notices := report.SplitDetours(m.queue, m.deliverer.Destinations())
 	totals := m.countMail()
@@ -91,24 +96,24 @@ func (m *Member) report() api.MemberReport {
 		Accepted:       totals.Accepted,
 		Delivered:      totals.Delivered,
 		IsStandalone:   os.Getenv("NOTIFY_SOCKET") == "",
-		MemberStatus:   m.describeSelf(destinations),
+		MemberStatus:   m.memberStatus(destinations),
 		Alert:          m.alerter.Last(),
 		AcceptRate:     m.smtp.Counts().PerSecond,
 		Out:            report.Outflows(destinations, m.resolver.FailingSince()),
 		Shortages:      report.Shortages(m.smtp, m.port, m.deliverer),
 		VerifyWarnings: m.verifier.Problems(),
-		Unreachable:    m.awayPeers(),
+		Unreachable:    m.disconnectedPeers(),
 		Hashes:         statehash.Report(m.fsm),
 	}
 
 	r.Connected = slices.Sorted(maps.Keys(m.connectedPeers()))
-	why, _ := m.greeter.Limits()
-	r.RolledBack = why != ""
+	reason, _ := m.greeter.Restriction()
+	r.RolledBack = reason != ""
 	if !m.id.Witness {
 		r.Settings.Values, r.Settings.Lists = m.cfg.SMTP.Shared(m.users)
 	}
 
-	if m.inFlight.EndsEarly() && !m.inFlight.KeepsRestarting() { // the latter has its own notice
+	if m.inFlight.IsFlapping() && !m.inFlight.KeepsRestarting() { // a restart loop is reported separately
 		notices = append(notices, `keeps restarting; run "journalctl -u mailraft" on its host to find out why`)
 	}
 	for _, peer := range m.fsm.Settings().Members {
@@ -118,12 +123,12 @@ func (m *Member) report() api.MemberReport {
 		}
 	}
 	notices = append(notices, m.id.DescribeDamage(len(m.fsm.Settings().Boundary.Voters))...)
-	diskDelay := m.stores.ContentWrites.Delay()
-	for _, text := range append(notices, report.FindHandicaps(m.queue, diskDelay)...) {
+	diskDelay := m.stores.ContentWrites.Latency()
+	for _, text := range append(notices, report.DegradationNotices(m.queue, diskDelay)...) {
 		r.Notices = append(r.Notices, api.Notice{Member: r.ID, Name: r.Name, Text: text})
 	}
 
-	r.Refusal = report.FindRefusal(host{m}.Ready(), r.Milters, m.ports, m.queue, diskDelay)
+	r.Refusal = report.RejectionReason(adminHost{m}.Ready(), r.Milters, m.ports, m.queue, diskDelay)
 	if r.Leader == r.ID {
 		r.LeaderView = report.LeaderView(m.node, m.manager)
 		_, r.LeaderView.RequestDelayReason = m.boundaryPressure()
@@ -131,46 +136,47 @@ func (m *Member) report() api.MemberReport {
 	return r
 }
 
-// awayPeers returns for how long the connections to other members have been
-// interrupted. Connected members are left out.
-func (m *Member) awayPeers() map[mail.MemberID]mail.Duration {
-	away := map[mail.MemberID]mail.Duration{}
+// disconnectedPeers returns the members whose content replication connection is
+// down, and how long each has been disconnected.
+func (m *Member) disconnectedPeers() map[mail.MemberID]mail.Duration {
+	downtimes := map[mail.MemberID]mail.Duration{}
 	for _, p := range m.replica.Stats().Peers {
 		if !p.Connected {
-			away[p.ID] = mail.DurationOf(p.Away)
+			downtimes[p.ID] = mail.DurationOf(p.Downtime)
 		}
 	}
-	return away
+	return downtimes
 }
 
-// collectReports returns the reports of this member, of the leader and of all connected members.
-// Members that do not answer in time are left out.
+// collectReports returns this member's report along with those of the leader
+// and all connected members. Members that don't respond within reportTimeout
+// are omitted.
 func (m *Member) collectReports(ctx context.Context) map[mail.MemberID]api.MemberReport {
-	ctx, cancel := context.WithTimeout(ctx, reportTime)
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 
 	own := m.report()
 	peers := m.connectedPeers()
-	if own.LeaseLeft == 0 { // any member that replies can tell whether mail flows without this one
+	if own.LeaseLeft == 0 { // we may be isolated, so try everyone to learn whether mail is flowing without us
 		peers = m.peerContacts()
 	}
 	if leader, addr := m.node.Leader(); leader != 0 && leader != m.id.ID {
-		peers[leader] = addr // it may reply although the connection for content is interrupted
+		peers[leader] = addr // the leader may respond even if its content connection is down
 	}
 	all, failures := reportMethod.CallAll(ctx, m.caller, peers, link.None{})
 
-	// Note for how long each member has failed to reply.
+	// Track how long each member has been failing to respond.
 	own.Unanswered = map[mail.MemberID]mail.Duration{}
 	for id := range m.peerContacts() {
 		if failures[id] == nil {
-			m.unanswered.Delete(id)
+			m.reportFailures.Delete(id)
 			continue
 		}
 		m.log.Debug("cannot fetch member report", "member", id, "error", failures[id])
-		stored, _ := m.unanswered.Load(id)
-		before, _ := stored.(silence)
+		stored, _ := m.reportFailures.Load(id)
+		before, _ := stored.(failureStreak)
 		s := before.extend(time.Now())
-		m.unanswered.Store(id, s)
+		m.reportFailures.Store(id, s)
 		own.Unanswered[id] = mail.DurationOf(s.last.Sub(s.first))
 	}
 
@@ -178,14 +184,15 @@ func (m *Member) collectReports(ctx context.Context) map[mail.MemberID]api.Membe
 	return all
 }
 
-// silence is a series of requests that a member has not answered.
-type silence struct{ first, last time.Time }
+// failureStreak holds the times of the first and last of a member's consecutive
+// failures to send its report.
+type failureStreak struct{ first, last time.Time }
 
-// extend returns the series with another request. After a long pause a new series begins, because the member may have
-// worked while no status was asked for.
-func (s silence) extend(now time.Time) silence {
-	const pauseMax = 10 * time.Minute // longer than the usual interval of monitoring
-	if now.Sub(s.last) > pauseMax {
+// extend returns s with another failure at now. A long gap starts a new streak,
+// since the member may have been healthy while nobody was checking.
+func (s failureStreak) extend(now time.Time) failureStreak {
+	const maxGap = 10 * time.Minute // longer than a typical monitoring interval
+	if now.Sub(s.last) > maxGap {
 		s.first = now
 	}
 	s.last = now

@@ -13,15 +13,16 @@ import (
 	"mailraft/member/tracker"
 )
 
-// openTracker opens the tracking records, and starts to write them. With these records, "mailraft track"
-// can tell what became of a message long after it has left the queue.
+// openTracker opens the message tracking records and starts writing to them.
+// They let "mailraft track" show what happened to a message long after it has
+// left the queue.
 func (m *Member) openTracker() (err error) {
 	m.tracker, err = tracker.Open(tracker.Config{
 		Self:    m.id.ID,
 		Name:    m.id.Name,
 		Caller:  m.caller,
 		State:   m.fsm,
-		SizeMax: m.trackingSpace,
+		MaxSize: m.maxTrackingSize,
 		Shard:   m.ownShard,
 		Peers:   m.trackingPeers,
 		MayCopy: func() bool {
@@ -38,7 +39,8 @@ func (m *Member) openTracker() (err error) {
 	return nil
 }
 
-// ownShard implements tracker.Config.Shard.
+// ownShard returns this member's shard, or false if it's a witness or isn't in
+// the state yet. It implements tracker.Config.Shard.
 func (e *Engine) ownShard() (shard tables.Shard, ok bool) {
 	self := e.fsm.Settings().Member(e.id.ID)
 	if self == nil {
@@ -47,7 +49,8 @@ func (e *Engine) ownShard() (shard tables.Shard, ok bool) {
 	return self.Shard, !self.Witness
 }
 
-// trackingPeers returns the contacts of the other members, except for witnesses, which keep no records.
+// trackingPeers is like peerContacts, but omits witnesses, which don't keep
+// tracking records.
 func (m *Member) trackingPeers() map[mail.MemberID]string {
 	peers := m.peerContacts()
 	maps.DeleteFunc(peers, func(id mail.MemberID, _ string) bool { return m.isWitness(id) })
@@ -60,18 +63,21 @@ func (m *Member) closeTracker() {
 	}
 }
 
-// trackingSpace returns how many bytes the records may use. It implements tracker.Config.SizeMax.
-func (m *Member) trackingSpace(used int64) int64 {
+// maxTrackingSize returns the size limit for the tracking records, given their
+// current size. Both are in bytes. It implements tracker.Config.MaxSize.
+func (m *Member) maxTrackingSize(used int64) int64 {
 	total, free := report.DiskTotal(m.cfg.Dir), m.content.Stats().Free
 	if total == api.DiskUnknown || free == api.DiskUnknown {
 		return math.MaxInt64
 	}
-	// Deleted records cannot be restored, so they shrink only shortly before mail would be rejected.
+	// Deleted records are gone for good, so only shrink them when the disk is
+	// nearly full enough for mail to be rejected.
 	needed := m.cfg.Disk.MinBytes + m.cfg.Disk.MinBytes/2
-	return tracker.LimitSize(used, total, free-needed)
+	return tracker.SizeLimit(used, total, free-needed)
 }
 
-// recordRejection implements smtpd.Config.Rejected.
+// recordRejection adds an SMTP rejection to the tracking records. It implements
+// smtpd.Config.Rejected.
 func (m *Member) recordRejection(client mail.Trace, e mail.Envelope, reply string) {
 	rejection := tracker.Rejection{Client: client, Envelope: e, Reply: reply}
 	m.tracker.Reject(cluster.WallNow(), rejection)

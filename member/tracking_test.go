@@ -18,7 +18,7 @@ import (
 func TestMessagesAreTrackedAfterTheyHaveExpired(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	h.send(3)
-	h.finished()
+	h.awaitFinished()
 	sent := 0 // more than three if a client has sent its message again
 	v := h.members[0].fsm.View()
 	for range v.Messages(mail.ID{}) {
@@ -26,7 +26,7 @@ func TestMessagesAreTrackedAfterTheyHaveExpired(t *testing.T) {
 	}
 	v.Close()
 	delivered := func(i int) int {
-		found, err := h.members[i].tracker.SearchHere(h.ctx, api.Filter{States: []api.State{"delivered"}, Limit: 100})
+		found, err := h.members[i].tracker.SearchLocal(h.ctx, api.Filter{States: []api.State{"delivered"}, Limit: 100})
 		if err != nil {
 			t.Error(err)
 		}
@@ -62,7 +62,7 @@ func TestMessagesAreTrackedAfterTheyHaveExpired(t *testing.T) {
 	}
 }
 
-// Other members can ask for a report until the member has stopped.
+// Other members can request a report right up until the member has stopped.
 func TestTrackerIsOpenUntilWorkEnds(t *testing.T) {
 	h := newTestBoundary(t, 1)
 	m := h.members[0]
@@ -96,7 +96,7 @@ func TestAMemberStartsWithoutAccessToItsTrackingRecords(t *testing.T) {
 	}
 }
 
-func TestASearchFindsRejectionsOfOtherMembersAndNamesSilentOnes(t *testing.T) {
+func TestSearchFindsRejectionsOnOtherMembersAndListsUnresponsiveOnes(t *testing.T) {
 	h := newTestBoundary(t, 3)
 	h.members[1].recordRejection(mail.Trace{Address: "192.0.2.9"}, mail.Envelope{Recipients: []string{"anna@example.test"}}, "550 5.1.1 unknown")
 	silent := h.members[2].id.Name

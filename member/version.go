@@ -1,7 +1,8 @@
 package member
 
-// An administrator must be able to tell a release from a development build, and a package manager must sort them. This
-// file is the only source of the version.
+// This file is the single source of the version number. Versions must let
+// administrators tell releases from development builds, and must sort correctly
+// in package managers.
 
 import (
 	"cmp"
@@ -9,18 +10,22 @@ import (
 	"strings"
 )
 
-// nextRelease is the release that this source is, or leads to. The Makefile reads this line.
+// nextRelease is the current or upcoming release. The Makefile parses this line.
 const nextRelease = "0.9.0"
 
-// packaged is the version of a package. Its build sets it with -ldflags "-X mailraft/member.packaged=0.9.0".
+// packaged is the version of a packaged build, set with -ldflags "-X
+// mailraft/member.packaged=0.9.0". It's empty in other builds.
 var packaged string
 
-// Version is the version of this binary. A development build has one like 0.9.0-dev.20261226143000.g2c7ac628, which
-// sorts before its release and by the time of its commit (semver.org, item 11).
-var Version = cmp.Or(packaged, nextRelease+"-dev"+describeCommit())
+// Version is the version of this binary. Development versions look like
+// 0.9.0-dev.20261226143000.g2c7ac628. They sort by commit time, and before the
+// release itself (semver.org, item 11).
+var Version = cmp.Or(packaged, nextRelease+"-dev"+commitSuffix())
 
-// describeCommit returns the end of a development version in the same form as the Makefile, or "" if the commit is unknown.
-func describeCommit() string {
+// commitSuffix returns the commit time and hash to append to a development
+// version, or "" if the commit is unknown. The format must match the
+// Makefile's.
+func commitSuffix() string {
 	vcs := map[string]string{}
 	if info, ok := debug.ReadBuildInfo(); ok {
 		for _, setting := range info.Settings {

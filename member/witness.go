@@ -10,14 +10,17 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// If the link between two mailbox servers is cut, the HAProxy of the replaced server can learn of the failover only from the
-// witness. A witness has no firewall of ours, so its health listener stays on loopback. This file opens a second listener, which
-// serves only /active, and only to the hosts of members.
+// When two mailbox servers are partitioned from each other, the witness is the
+// only member that can tell the old active server's HAProxy about a failover.
+// We don't manage a firewall on the witness, though, so its health listener
+// remains on loopback. This file adds a second listener that serves only
+// /active, and only to other members' hosts.
 
-// addWitnessListener adds that listener if this member is a witness.
+// addWitnessListener adds a listener for HAProxy's health checks if this member
+// is a witness and has a suitable address.
 func (m *Member) addWitnessListener(active http.Handler) {
-	addr, isNeeded := chooseWitnessAddress(m.cfg.Cluster.Listen, m.cfg.HTTP.Listen)
-	if !m.id.Witness || !isNeeded {
+	addr, ok := chooseWitnessAddress(m.cfg.Cluster.Listen, m.cfg.HTTP.Listen)
+	if !m.id.Witness || !ok {
 		return
 	}
 
@@ -27,10 +30,12 @@ func (m *Member) addWitnessListener(active http.Handler) {
 	})
 }
 
-// chooseWitnessAddress returns the IP address of the cluster port, with the port of the health listener. It returns false if the
-// two HTTP listeners could collide, or if no other host could connect.
+// chooseWitnessAddress combines the cluster listener's IP address with the
+// health listener's port. It returns false if the result could collide with the
+// health listener or wouldn't be reachable from other hosts.
 func chooseWitnessAddress(clusterListen, healthListen string) (netip.AddrPort, bool) {
-	// A name or a missing host yields the zero address, which passes none of the checks.
+	// A hostname or empty host parses as the zero address, which fails the
+	// checks below.
 	cluster, _ := netip.ParseAddrPort(clusterListen)
 	health, _ := netip.ParseAddrPort(healthListen)
 
@@ -38,13 +43,14 @@ func chooseWitnessAddress(clusterListen, healthListen string) (netip.AddrPort, b
 	return netip.AddrPortFrom(cluster.Addr(), health.Port()), cluster.Addr().IsGlobalUnicast() && isHealthElsewhere
 }
 
-// memberListener closes the connections of strangers before it reads from them.
+// memberListener is a net.Listener that only accepts connections from members'
+// IP addresses. Other connections are closed without being read.
 type memberListener struct {
 	net.Listener
 	listMembers func() []tables.Member
 }
 
-// Accept returns the next connection from the address of a member.
+// Accept waits for and returns the next connection from a current member's address.
 func (l memberListener) Accept() (net.Conn, error) {
 	for {
 		conn, err := l.Listener.Accept()
@@ -53,11 +59,11 @@ func (l memberListener) Accept() (net.Conn, error) {
 		}
 
 		client, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
-		isClient := func(m tables.Member) bool {
+		matchesClient := func(m tables.Member) bool {
 			host, _, _ := net.SplitHostPort(m.Addr)
 			return host == client && m.Retired == 0
 		}
-		if slices.ContainsFunc(l.listMembers(), isClient) {
+		if slices.ContainsFunc(l.listMembers(), matchesClient) {
 			return conn, nil
 		}
 		conn.Close()

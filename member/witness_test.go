@@ -20,11 +20,11 @@ import (
 	"mailraft/resubmit"
 )
 
-// addWitness adds a witness to the boundary, and waits until it passes its checks.
+// addWitness adds a witness to the cluster and waits for it to pass its checks.
 func (h *testBoundary) addWitness(tune ...func(*config.Config)) *Member {
 	h.t.Helper()
 	i := h.configure(tune...)
-	order := api.TokenOrder{Role: "member", Witness: true, Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())}
+	order := api.TokenRequest{Role: "member", Witness: true, Uses: 1, Lifetime: mail.Duration(time.Hour.Milliseconds())}
 	token, err := h.members[0].NewToken(h.ctx, order)
 	if err != nil {
 		h.t.Fatal(err)
@@ -35,16 +35,16 @@ func (h *testBoundary) addWitness(tune ...func(*config.Config)) *Member {
 	h.start(i)
 	w := h.members[i]
 	h.until("the witness is ready", func() bool {
-		return !slices.ContainsFunc(host{w}.Ready(), func(c api.Check) bool { return !c.OK })
+		return !slices.ContainsFunc(adminHost{w}.Ready(), func(c api.Check) bool { return !c.OK })
 	})
 	return w
 }
 
-// listStored returns the messages whose content a member has.
+// listStored returns the IDs of the messages whose content m has.
 func listStored(m *Member) (ids []mail.ID) {
 	v := m.fsm.View()
 	defer v.Close()
-	for id, c := range v.MessageContents(mail.ID{}) {
+	for id, c := range v.Placements(mail.ID{}) {
 		if _, ok := m.content.Stat(c.ID); ok {
 			ids = append(ids, id)
 		}
@@ -52,11 +52,12 @@ func listStored(m *Member) (ids []mail.ID) {
 	return ids
 }
 
-// The witness joins a boundary that has mail already. Its disk is so small that resubmission would pause on a member.
+// The witness joins a cluster that already has mail. It has so little disk
+// space that a regular member would pause resubmission.
 func TestWitnessOnlyVotesAndStandsIn(t *testing.T) {
 	h := newTestBoundary(t, 2)
 	h.send(5)
-	h.finished()
+	h.awaitFinished()
 	w := h.addWitness(func(c *config.Config) { c.Disk.SpaceMedium = "1000000GiB" })
 	h.until("the witness has scanned the mail", func() bool { return w.repair.Checked() >= 5 && !w.repair.Progress().Counting })
 	if stored, missing := listStored(w), w.repair.Progress().Missing; len(stored) > 0 || missing > 0 {
@@ -73,7 +74,7 @@ func TestWitnessOnlyVotesAndStandsIn(t *testing.T) {
 	if level, why := w.boundaryPressure(); level != resubmit.Normal {
 		t.Errorf("resubmission pauses: %s", why)
 	}
-	text, err := h.members[0].NewToken(h.ctx, api.TokenOrder{Role: "member", Replace: w.cfg.Name, Lifetime: 60_000})
+	text, err := h.members[0].NewToken(h.ctx, api.TokenRequest{Role: "member", Replace: w.cfg.Name, Lifetime: 60_000})
 	if token, _ := pki.ParseToken(text); !token.Witness {
 		t.Errorf("a token that replaces the witness is not marked; error: %v", err)
 	}
@@ -86,7 +87,8 @@ func TestWitnessOnlyVotesAndStandsIn(t *testing.T) {
 	}
 }
 
-// A full witness cannot stand in. That must show before a drain, and before a client has sent its message.
+// A witness with a full disk can't act as a stand-in. This must be detected
+// before a drain starts, and before a client sends its message.
 func TestFullWitness(t *testing.T) {
 	h := newTestBoundary(t, 2)
 	h.addWitness()
@@ -94,16 +96,16 @@ func TestFullWitness(t *testing.T) {
 	h.send(3)
 	h.start(1)
 	h.stop(2)
-	h.configs[2].Disk = config.Disk{SpaceMin: "1000000GiB"}
+	h.configs[2].Disk = config.Disk{MinSpace: "1000000GiB"}
 	if err := h.configs[2].Complete(); err != nil {
 		t.Fatal(err)
 	}
 	h.start(2)
 	h.ready()
-	h.hasAllContent(1, 3)
+	h.awaitAllContent(1, 3)
 	m1, client := h.members[0], api.NewClient(h.configs[0].Socket)
 	drain := func() error {
-		return client.Post(h.ctx, "/v1/members/m2/drain", nil, api.MemberOrder{Order: api.Order{DryRun: true}}, new(api.Change))
+		return client.Post(h.ctx, "/v1/members/m2/drain", nil, api.MemberRequest{ChangeRequest: api.ChangeRequest{DryRun: true}}, new(api.Change))
 	}
 	h.until("the drain is refused", func() bool { err := drain(); return err != nil && strings.Contains(err.Error(), "fewer than the two") })
 
@@ -113,9 +115,9 @@ func TestFullWitness(t *testing.T) {
 		if err == nil {
 			u.Abort()
 		}
-		return fmt.Sprint(err) == reply.NoRoom.Reply().Error()
+		return fmt.Sprint(err) == reply.NoSpace.Reply().Error()
 	})
-	if !slices.ContainsFunc(host{m1}.Ready(), func(c api.Check) bool { return c.Name == api.CheckHolders && !c.OK }) {
+	if !slices.ContainsFunc(adminHost{m1}.Ready(), func(c api.Check) bool { return c.Name == api.CheckHolders && !c.OK }) {
 		t.Error("m1 is ready")
 	}
 	setRejection := func(value string) {
@@ -126,7 +128,7 @@ func TestFullWitness(t *testing.T) {
 	setRejection("true")
 
 	h.start(1)
-	h.hasAllContent(1, 6)
+	h.awaitAllContent(1, 6)
 	h.stop(2)
 	h.rejoinEmpty(2)
 	h.until("the drain is allowed", func() bool { return drain() == nil })

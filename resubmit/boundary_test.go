@@ -14,17 +14,17 @@ import (
 	"mailraft/internal/mail"
 )
 
-// testBoundary implements Boundary in memory. Its members report to a Manager how they
-// see the copies.
+// testBoundary is an in-memory Boundary whose members report each copy's health
+// to a Manager.
 type testBoundary struct {
 	t           *testing.T
 	mu          sync.Mutex
 	start       time.Time
 	state       State
 	voters      []mail.MemberID
-	views       map[mail.MemberID]map[string]*copyView // by name of the copy
-	silent      map[mail.MemberID]bool                 // its reports do not reach the leader
-	needsTest   map[string]bool                        // by name of the copy, as the state machine keeps it
+	views       map[mail.MemberID]map[string]*copyView // by member and copy name
+	silent      map[mail.MemberID]bool                 // members whose reports don't reach the leader
+	needsTest   map[string]bool                        // by copy name; mirrors the state machine's flag
 	manager     *Manager
 	declared    []string
 	activated   []string
@@ -33,7 +33,7 @@ type testBoundary struct {
 	log         hclog.Logger
 }
 
-// copyView is how a member sees a copy.
+// copyView is one member's view of a copy's health.
 type copyView struct {
 	healthy bool
 	since   time.Time
@@ -41,15 +41,15 @@ type copyView struct {
 
 const probeError = "connection refused"
 
-// newTestBoundary returns a boundary with three voters and the database DB1, which has
-// the active copy a and the given others. All copies are healthy.
+// newTestBoundary returns a cluster with three voters and one database, DB1.
+// Copy a is active and the others are passive. All copies start out healthy.
 func newTestBoundary(t *testing.T, others ...Copy) *testBoundary {
 	b := &testBoundary{t: t, log: hclog.NewNullLogger(), start: time.Now(), voters: []mail.MemberID{1, 2, 3},
 		views: map[mail.MemberID]map[string]*copyView{}, silent: map[mail.MemberID]bool{}}
 	b.needsTest = map[string]bool{}
 	b.state = State{FailoverAfter: failoverAfter,
 		Databases: []Database{{Name: "DB1", Active: "a", Activation: 1, Copies: append([]Copy{{Name: "a"}}, others...)}}}
-	b.state.Judges = b.voters
+	b.state.Observers = b.voters
 	for i := range b.state.Databases[0].Copies {
 		c := &b.state.Databases[0].Copies[i]
 		c.Addr = "lmtp://" + c.Name
@@ -86,7 +86,7 @@ func (b *testBoundary) lead(t *testing.T) (endTerm func()) {
 			for ctx.Err() == nil {
 				b.report(m, id)
 				select {
-				case <-time.After(Interval(b.State().FailoverAfter)):
+				case <-time.After(ProbeInterval(b.State().FailoverAfter)):
 				case <-ctx.Done():
 				}
 			}
@@ -121,7 +121,7 @@ func (b *testBoundary) report(m *Manager, id mail.MemberID) {
 	}
 }
 
-// setHealth changes how the given members see a copy.
+// setHealth changes the given members' view of a copy.
 func (b *testBoundary) setHealth(name string, healthy bool, members ...mail.MemberID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -132,14 +132,14 @@ func (b *testBoundary) setHealth(name string, healthy bool, members ...mail.Memb
 	}
 }
 
-// stop makes copies fail for all members.
+// stop makes every member see the named copies as failing.
 func (b *testBoundary) stop(names ...string) {
 	for _, name := range names {
 		b.setHealth(name, false, b.voters...)
 	}
 }
 
-// restart makes copies healthy for all members.
+// restart makes every member see the named copies as healthy.
 func (b *testBoundary) restart(names ...string) {
 	for _, name := range names {
 		b.setHealth(name, true, b.voters...)
@@ -170,13 +170,13 @@ func (b *testBoundary) Declare(_ context.Context, verdicts []Verdict) error {
 			if d.Name != v.Database || c == nil || c.Addr != v.Addr {
 				continue
 			}
-			if !c.Judged || c.Healthy != v.Healthy {
+			if !c.HasVerdict || c.Healthy != v.Healthy {
 				b.declared = append(b.declared, fmt.Sprintf("%s %s %t %s", time.Since(b.start).Truncate(time.Second), v.Copy, v.Healthy, v.Text))
 			} else {
 				b.declared = append(b.declared, "again "+v.Copy)
 			}
-			c.Judged, c.Healthy, c.StoresNothing = true, v.Healthy, v.StoresNothing
-			b.needsTest[c.Name] = !v.Healthy && (b.needsTest[c.Name] || v.StoresNothing)
+			c.HasVerdict, c.Healthy, c.Unwritable = true, v.Healthy, v.Unwritable
+			b.needsTest[c.Name] = !v.Healthy && (b.needsTest[c.Name] || v.Unwritable)
 		}
 	}
 	return nil
@@ -206,7 +206,8 @@ func (b *testBoundary) set(change func(d *Database)) {
 	change(&b.state.Databases[0])
 }
 
-// checkActivations compares all activations so far, such as "1m35s a>b".
+// checkActivations compares the activations so far with want, a comma-separated
+// list of entries such as "1m35s a>b".
 func (b *testBoundary) checkActivations(want string) {
 	b.t.Helper()
 	b.mu.Lock()
@@ -216,7 +217,7 @@ func (b *testBoundary) checkActivations(want string) {
 	}
 }
 
-// takeDeclared returns the verdicts since the last call.
+// takeDeclared returns the verdicts declared since the last call.
 func (b *testBoundary) takeDeclared() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -225,7 +226,7 @@ func (b *testBoundary) takeDeclared() []string {
 	return declared
 }
 
-// stuck returns why the database is stuck, or an empty string.
+// stuck returns the reason failover is blocked, or "" if it isn't.
 func (b *testBoundary) stuck() string {
 	list := b.manager.Stuck()
 	if len(list) == 0 {

@@ -14,120 +14,134 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// After a failover or a restore, a mailbox database lacks recent mail, and a resubmit request sends
-// that mail again. The state machine does this in small pieces, one for each Advance command in the
-// Raft log. The Driver runs on the leader and decides when the next piece is proposed and how large
-// it is, so that the missing mail arrives soon, but new mail is not delayed.
+// After a failover or restore, a mailbox database is missing recent mail, which
+// a resubmit request redelivers. The state machine works through a request in
+// small batches, one per Advance command in the Raft log. The Driver, on the
+// leader, chooses the size and timing of each batch so that the missing mail
+// arrives quickly without delaying new mail.
 //
-// A request gets its next piece only if all of this is true:
+// A request's next batch must pass three checks:
 //
-//  1. No member reports back pressure, a shortage of disk space or memory, or a very long queue. A request that
-//     only retries mail which is queued already is exempt.
-//  2. Its window has room. The window limits the recipients in flight, which have no outcome yet, and shrinks
-//     when the cluster slows down (window.go). After a stall, a long time without any outcome, a piece is sent anyway.
-//  3. The rate limit for all requests allows it, and so does the limit of the request.
+//  1. No member is under back pressure from low disk space, low memory or a
+//     long queue. Requests that are only retrying queued mail are exempt.
+//  2. The congestion window isn't full (see window.go). If the window is full
+//     but no recipient has finished for maxStall, a batch is sent anyway.
+//  3. Both the cluster-wide rate limit and the request's own limit allow it.
 
 const (
-	pieceRows    = 32 // most deliveries of one piece; applying them delays new mail by some milliseconds
-	idleInterval = 200 * time.Millisecond
-	windowPause  = 10 * time.Millisecond  // while the window of a request is full
-	errorMin     = 100 * time.Millisecond // first pause after an error; it doubles up to errorMax
-	errorMax     = 5 * time.Second
-	reportTime   = 2 * intervalMax // after which a new leader has received the pressure of all members
+	maxBatchRows        = 32 // deliveries examined per batch; applying one delays new mail by a few milliseconds
+	idleInterval        = 200 * time.Millisecond
+	windowPollInterval  = 10 * time.Millisecond  // used while a request's window is full
+	minBackoff          = 100 * time.Millisecond // after an error; doubles up to maxBackoff
+	maxBackoff          = 5 * time.Second
+	pressureGracePeriod = 2 * maxInterval // time for all members to report their pressure to a new leader
 )
 
-// Request is an open resubmit request. A message is normally sent again by the member that delivered it. If
-// other members stand in for that member, they use requests of their own (shadow requests), whose numbers are
+// Request describes an open resubmit request.
+//
+// A message is normally resubmitted by the member that delivered it. Members
+// that do so on its behalf use separate shadow requests, whose counts are
 // included here.
 type Request struct {
-	ID            uint64
-	Activation    bool // created when another copy of the database was activated, as in a failover
-	OwnMail       bool // of a helpdesk, which must not delay an administrator
-	Rate          int  // most messages per second; 0 means no limit of its own
-	Suspended     bool
-	BackPressure  bool // suspended by a Driver because of back pressure
-	Ready         bool // Advance would do something now
-	RetriesQueued bool // Advance makes queued mail for the database due now, and sends nothing
-	Sent          int  // recipients that mail was sent to again
-	Pending       int  // those of them without an outcome
-	Deferred      int  // those of the pending ones that the mailbox server has deferred
+	ID             uint64
+	ForActivation  bool // created by an activation, such as a failover
+	OwnMail        bool // a helpdesk request, which must not delay an administrator's
+	Rate           int  // messages per second; if 0, only the cluster-wide limit applies
+	Suspended      bool
+	ByBackPressure bool // suspended by a Driver rather than an administrator
+	Ready          bool // Advance has work to do now
+	RetriesQueued  bool // Advance is retrying the database's queued mail, not resubmitting
+	Sent           int  // recipients resubmitted so far
+	Pending        int  // subset of Sent that hasn't been delivered or failed yet
+	Deferred       int  // subset of Pending that the mailbox server has deferred
 }
 
-// settled returns the number of recipients with an outcome.
+// settled returns the number of recipients that have been delivered or have failed.
 func (r *Request) settled() int { return r.Sent - r.Pending }
 
-// Piece is the result of one Advance.
-type Piece struct {
-	Messages int  // created
-	More     bool // another piece has something to do already
+// Batch is the result of one call to [Requests.Advance].
+type Batch struct {
+	Messages int  // number of messages created
+	More     bool // the request is ready for another batch
 }
 
-// Requests are the resubmit requests of the cluster during one Raft term. Proposals are
-// refused when the term is over.
+// Requests gives a Driver access to the cluster's resubmit requests for one
+// Raft term. Advance and Suspend fail once the term is over. They return a
+// *mail.Reply error if the state machine rejects the change.
 type Requests interface {
-	// Open returns the open requests, and the limit for all of them in messages per
-	// second. changed is closed when a request may have been added since.
-	Open() (list []Request, rate int, changed <-chan struct{})
-	// Advance does the next piece of a request, which looks at the given number of
-	// deliveries at most.
-	Advance(ctx context.Context, id uint64, rows int) (Piece, error)
-	// Suspend suspends a request because of back pressure, or resumes one that was
-	// suspended for this reason.
+	// ListOpen returns the open requests and their combined rate limit in
+	// messages per second. The changed channel is closed when a request may
+	// have been added.
+	ListOpen() (list []Request, rate int, changed <-chan struct{})
+	// Advance processes a request's next batch, examining at most rows deliveries.
+	Advance(ctx context.Context, id uint64, rows int) (Batch, error)
+	// Suspend suspends a request because of back pressure if on is true.
+	// Otherwise it resumes a request that was suspended for that reason.
 	Suspend(ctx context.Context, id uint64, on bool, reason string) error
 }
 
-// Driver advances the resubmit requests during one term, one piece at a time: first those of activations, last
-// those of a helpdesk, and otherwise the oldest. It respects the rate limits, slows down when new mail
-// would be delayed, and suspends the requests under back pressure.
+// Driver advances resubmit requests, one batch at a time, for one Raft term.
+// Requests created by activations go first and helpdesk requests last, with the
+// oldest first in each class. The Driver enforces the rate limits, slows down
+// to avoid delaying new mail, and suspends requests under back pressure.
 type Driver struct {
 	requests Requests
 	pressure func() (Level, string)
 	log      hclog.Logger
 
-	began  time.Time
-	total  rateLimiter // for all requests together
-	window window
-	paces  map[uint64]*pace // by request
+	started      time.Time
+	totalLimiter rateLimiter // shared by all requests
+	window       window
+	pacers       map[uint64]*pacer // by request ID
 }
 
-// pace is what a Driver remembers about one request.
-type pace struct {
-	limiter     rateLimiter // used if the request has a rate of its own
-	stall       *stall      // nil after a piece
-	foundNone   bool        // the last piece created no message
-	pausedUntil time.Time   // after a refusal, or when the request had nothing more to do
+// pacer holds the Driver's pacing state for one request.
+type pacer struct {
+	limiter        rateLimiter // only used if the request has its own rate limit
+	stall          *stall      // reset to nil by each batch
+	lastBatchEmpty bool        // the last batch didn't create any messages
+	notBefore      time.Time   // set when a batch is rejected or the request runs out of work
 }
 
-// NewDriver returns a Driver. pressure returns the highest pressure level among the
-// members, and the reason.
+// NewDriver returns a Driver for r. The pressure function must return the
+// highest back pressure level of any member, and the reason for it.
 func NewDriver(r Requests, pressure func() (Level, string), log hclog.Logger) *Driver {
-	return &Driver{requests: r, pressure: pressure, log: log, began: time.Now(), window: window{size: windowMin}, paces: map[uint64]*pace{}}
+	return &Driver{
+		requests: r,
+		pressure: pressure,
+		log:      log,
+		started:  time.Now(),
+		window:   window{size: minWindow},
+		pacers:   map[uint64]*pacer{},
+	}
 }
 
-// Run advances the requests until ctx ends, which must be when the term is over.
+// Run advances requests until ctx is canceled, retrying errors with exponential
+// backoff. The caller must cancel ctx when the Raft term ends.
 func (d *Driver) Run(ctx context.Context) {
-	var errorPause time.Duration
+	var backoff time.Duration
 	for ctx.Err() == nil {
-		pause, err := d.doNextPiece(ctx)
+		wait, err := d.runNextBatch(ctx)
 		if err != nil && ctx.Err() == nil {
-			errorPause = min(max(2*errorPause, errorMin), errorMax)
-			d.log.Debug("cannot advance resubmit requests, will retry", "error", err, "in", errorPause)
-			pause = errorPause
+			backoff = min(max(2*backoff, minBackoff), maxBackoff)
+			d.log.Debug("cannot advance resubmit requests, will retry", "error", err, "in", backoff)
+			wait = backoff
 		} else {
-			errorPause = 0
+			backoff = 0
 		}
-		if pause > 0 {
-			await.Sleep(ctx, pause)
+		if wait > 0 {
+			await.Sleep(ctx, wait)
 		}
 	}
 }
 
-// doNextPiece does one piece of a request, if any may continue. It returns the pause
-// before the next call. Without open requests, it first waits for a change.
-func (d *Driver) doNextPiece(ctx context.Context) (time.Duration, error) {
-	list, rate, changed := d.requests.Open()
+// runNextBatch runs one batch if any request is eligible, and returns how long
+// to wait before calling it again. If there are no open requests, it blocks
+// until that may have changed.
+func (d *Driver) runNextBatch(ctx context.Context) (time.Duration, error) {
+	list, rate, changed := d.requests.ListOpen()
 	if len(list) == 0 {
-		clear(d.paces)
+		clear(d.pacers)
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -140,37 +154,38 @@ func (d *Driver) doNextPiece(ctx context.Context) (time.Duration, error) {
 		return idleInterval, err
 	}
 	if level >= Medium {
-		// Retrying queued mail continues, because it makes the queue shorter.
+		// Keep retrying queued mail, since that shortens the queue.
 		list = slices.DeleteFunc(list, func(q Request) bool { return !q.RetriesQueued })
 	}
 
 	now := time.Now()
-	d.total.fill(now, rate)
-	next, pause := d.chooseRequest(list, now)
+	d.totalLimiter.refill(now, rate)
+	next, wait := d.chooseRequest(list, now)
 	if next == nil {
-		return pause, nil
+		return wait, nil
 	}
 	return 0, d.advance(ctx, next, now)
 }
 
-// applyBackPressure suspends the requests that send mail while there is back pressure,
-// and resumes them afterwards. A new leader resumes them only when it has received the
-// pressure of all members.
+// applyBackPressure suspends requests while level is Medium or higher, and
+// resumes them once it drops. Requests that are only retrying queued mail
+// aren't suspended. A new leader doesn't resume anything until every member has
+// had time to report its level.
 func (d *Driver) applyBackPressure(ctx context.Context, list []Request, level Level, reason string) error {
 	suspend := level >= Medium
-	if !suspend && time.Since(d.began) < reportTime {
+	if !suspend && time.Since(d.started) < pressureGracePeriod {
 		return nil
 	}
 
 	for _, q := range list {
 		mustSuspend := suspend && !q.Suspended && !q.RetriesQueued
-		mustResume := !suspend && q.BackPressure
+		mustResume := !suspend && q.ByBackPressure
 		if !mustSuspend && !mustResume {
 			continue
 		}
 
 		err := d.requests.Suspend(ctx, q.ID, suspend, reason)
-		if err != nil && !isRefusal(err) {
+		if err != nil && !isRejection(err) {
 			return fmt.Errorf("apply back pressure to request %d: %w", q.ID, err)
 		}
 		if err == nil && suspend {
@@ -182,18 +197,19 @@ func (d *Driver) applyBackPressure(ctx context.Context, list []Request, level Le
 	return nil
 }
 
-// isRefusal reports whether the state machine has refused a proposal.
-func isRefusal(err error) bool {
+// isRejection reports whether err means that the state machine rejected a proposal.
+func isRejection(err error) bool {
 	_, ok := errors.AsType[*mail.Reply](err)
 	return ok
 }
 
-// chooseRequest returns the first request that may continue now. If there is none, it
-// returns the time until one may be able to.
+// chooseRequest returns the highest-priority request that may run a batch now.
+// If there isn't one, it returns nil and how long to wait before trying again.
+// It sorts list in place.
 func (d *Driver) chooseRequest(list []Request, now time.Time) (*Request, time.Duration) {
 	class := func(q Request) int {
 		switch {
-		case q.Activation:
+		case q.ForActivation:
 			return 0
 		case q.OwnMail:
 			return 2
@@ -204,82 +220,82 @@ func (d *Driver) chooseRequest(list []Request, now time.Time) (*Request, time.Du
 		return cmp.Or(cmp.Compare(class(a), class(b)), cmp.Compare(a.ID, b.ID))
 	})
 
-	pause := idleInterval
+	wait := idleInterval
 	for i := range list {
 		q := &list[i]
-		if d.paces[q.ID] == nil {
-			d.paces[q.ID] = &pace{}
+		if d.pacers[q.ID] == nil {
+			d.pacers[q.ID] = &pacer{}
 		}
-		p := d.paces[q.ID]
+		p := d.pacers[q.ID]
 
-		if q.Suspended || !q.Ready || now.Before(p.pausedUntil) {
+		if q.Suspended || !q.Ready || now.Before(p.notBefore) {
 			continue
 		}
-		if !d.hasRoom(q, now) {
-			pause = min(pause, windowPause)
+		if !d.windowAllows(q, now) {
+			wait = min(wait, windowPollInterval)
 			continue
 		}
 
-		delay := d.total.delay()
+		delay := d.totalLimiter.delay()
 		if q.Rate > 0 {
-			p.limiter.fill(now, q.Rate)
+			p.limiter.refill(now, q.Rate)
 			delay = max(delay, p.limiter.delay())
 		}
 		if delay <= 0 {
 			return q, 0
 		}
-		pause = min(pause, delay)
+		wait = min(wait, delay)
 	}
-	return nil, pause
+	return nil, wait
 }
 
-// hasRoom reports whether more recipients of a request may be in flight. It returns
-// true also after a long stall, until the request has twice the usual maximum in
-// flight.
-func (d *Driver) hasRoom(q *Request, now time.Time) bool {
-	hasRoom := d.window.room(q) > 0
+// windowAllows reports whether the congestion window permits another batch for
+// q, and tracks how long q has been stalled. After maxStall it permits a batch
+// even if the window is full, up to 2*maxWindow recipients in flight.
+func (d *Driver) windowAllows(q *Request, now time.Time) bool {
+	hasRoom := d.window.available(q) > 0
 	settled := q.settled()
-	p := d.paces[q.ID]
+	p := d.pacers[q.ID]
 	if hasRoom || p.stall == nil || p.stall.settled != settled {
-		p.stall = &stall{settled: settled, since: now} // no stall so far; one would count from now
+		p.stall = &stall{settled: settled, since: now} // not stalled; restart the timer
 		return hasRoom
 	}
-	return now.Sub(p.stall.since) >= stallMax && q.Pending-min(q.Deferred, settled) < 2*windowMax
+	return now.Sub(p.stall.since) >= maxStall && q.Pending-min(q.Deferred, settled) < 2*maxWindow
 }
 
-// advance does one piece of a request. The piece is as large as the rate limits and the
-// window allow. It has the full size if the last piece created no message, because only
-// messages count for the limits.
+// advance runs one batch of q, as large as the rate limits and the window
+// allow. If the previous batch was empty, it uses the full batch size, because
+// the limits only apply to messages created and not to deliveries examined.
 func (d *Driver) advance(ctx context.Context, q *Request, now time.Time) error {
-	p := d.paces[q.ID]
-	rows := pieceRows
-	if !p.foundNone {
-		rows = min(rows, d.total.available(), max(d.window.room(q), windowMin))
+	p := d.pacers[q.ID]
+	rows := maxBatchRows
+	if !p.lastBatchEmpty {
+		rows = min(rows, d.totalLimiter.available(), max(d.window.available(q), minWindow))
 		if q.Rate > 0 {
 			rows = min(rows, p.limiter.available())
 		}
 	}
 
-	begun := time.Now()
+	start := time.Now()
 	p.stall = nil
-	piece, err := d.requests.Advance(ctx, q.ID, rows)
-	d.window.recordPiece(time.Since(begun), time.Now())
-	if isRefusal(err) { // for example because the request has ended in the meantime
+	batch, err := d.requests.Advance(ctx, q.ID, rows)
+	d.window.recordBatch(time.Since(start), time.Now())
+	if isRejection(err) { // for example, the request has just ended
 		d.log.Debug("resubmit batch rejected", "request", q.ID, "error", err)
-		p.pausedUntil = now.Add(errorMax)
+		p.notBefore = now.Add(maxBackoff)
 		return nil
 	}
 	if err != nil {
 		return fmt.Errorf("advance request %d: %w", q.ID, err)
 	}
 
-	d.total.spend(piece.Messages)
+	d.totalLimiter.spend(batch.Messages)
 	if q.Rate > 0 {
-		p.limiter.spend(piece.Messages)
+		p.limiter.spend(batch.Messages)
 	}
-	p.foundNone = piece.Messages == 0 && !q.RetriesQueued
-	if !piece.More {
-		p.pausedUntil = now.Add(idleInterval)
+	p.lastBatchEmpty = batch.Messages == 0 && !q.RetriesQueued
+	if !batch.More {
+		p.notBefore = now.Add(idleInterval)
 	}
 	return nil
 }

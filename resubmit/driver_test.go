@@ -15,31 +15,31 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// testRequests implements Requests in memory.
+// testRequests is an in-memory implementation of Requests.
 type testRequests struct {
 	mu         sync.Mutex
 	start      time.Time
 	rate       int
 	requests   map[uint64]*testRequest
-	commitTime time.Duration // of one piece
+	commitTime time.Duration // per batch
 	advanceErr error
-	running    int // calls of Advance at once
+	running    int // concurrent calls to Advance
 	level      Level
-	suspends   []string // calls of Suspend
-	pieces     int
-	deliver    bool          // new messages are delivered at once
+	suspends   []string // calls to Suspend
+	batches    int
+	deliver    bool          // deliver new messages immediately
 	changed    chan struct{} // closed and replaced by add
-	opens      int           // calls of Open
+	opens      int           // calls to ListOpen
 }
 
 type testRequest struct {
 	Request
-	left       int // deliveries that were not looked at yet
-	skip       int // of these, the first ones that no message is created for
-	queued     int // of these, the first ones that are queued mail to retry
-	messages   int // created
-	sentBefore int // recipients of an earlier leader
-	refused    bool
+	left       int // deliveries still to be scanned
+	skip       int // how many of the next deliveries produce no message
+	queued     int // how many of the next deliveries are retries of queued mail
+	messages   int // messages created so far
+	sentBefore int // recipients resubmitted under an earlier leader
+	rejected   bool
 	ended      time.Time
 }
 
@@ -74,7 +74,7 @@ func (r *testRequests) drive(t *testing.T) (endTerm func()) {
 	return endTerm
 }
 
-func (r *testRequests) Open() (list []Request, rate int, changed <-chan struct{}) {
+func (r *testRequests) ListOpen() (list []Request, rate int, changed <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.opens++
@@ -87,13 +87,13 @@ func (r *testRequests) Open() (list []Request, rate int, changed <-chan struct{}
 	return list, r.rate, r.changed
 }
 
-func (r *testRequests) Advance(ctx context.Context, id uint64, rows int) (Piece, error) {
+func (r *testRequests) Advance(ctx context.Context, id uint64, rows int) (Batch, error) {
 	r.mu.Lock()
 	r.running++
 	if r.running > 1 {
 		panic("two pieces at once")
 	}
-	r.pieces++
+	r.batches++
 	r.mu.Unlock()
 	time.Sleep(r.commitTime)
 	r.mu.Lock()
@@ -102,12 +102,12 @@ func (r *testRequests) Advance(ctx context.Context, id uint64, rows int) (Piece,
 	q := r.requests[id]
 	switch {
 	case ctx.Err() != nil:
-		return Piece{}, ctx.Err()
+		return Batch{}, ctx.Err()
 	case r.advanceErr != nil:
-		return Piece{}, r.advanceErr
-	case q == nil || q.refused || q.Suspended:
-		return Piece{}, mail.Replyf(550, "5.1.0", "there is no open request %d", id)
-	case rows < 1 || rows > pieceRows:
+		return Batch{}, r.advanceErr
+	case q == nil || q.rejected || q.Suspended:
+		return Batch{}, mail.Replyf(550, "5.1.0", "there is no open request %d", id)
+	case rows < 1 || rows > maxBatchRows:
 		panic(rows)
 	}
 	seen := min(rows, q.left)
@@ -127,7 +127,7 @@ func (r *testRequests) Advance(ctx context.Context, id uint64, rows int) (Piece,
 	if q.left == 0 {
 		q.ended = time.Now()
 	}
-	return Piece{Messages: seen - skipped, More: q.left > 0}, nil
+	return Batch{Messages: seen - skipped, More: q.left > 0}, nil
 }
 
 func (r *testRequests) Suspend(_ context.Context, id uint64, on bool, reason string) error {
@@ -135,7 +135,7 @@ func (r *testRequests) Suspend(_ context.Context, id uint64, on bool, reason str
 	defer r.mu.Unlock()
 	q := r.requests[id]
 	r.suspends = append(r.suspends, fmt.Sprintf("%s %d %t %s", time.Since(r.start).Truncate(time.Second), id, on, reason))
-	q.Suspended, q.BackPressure = on, on
+	q.Suspended, q.ByBackPressure = on, on
 	return nil
 }
 
@@ -145,7 +145,7 @@ func (r *testRequests) set(change func()) {
 	change()
 }
 
-// messages returns how many messages were created for a request.
+// messages returns the number of messages created for a request.
 func (r *testRequests) messages(id uint64) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -161,7 +161,7 @@ func (r *testRequests) checkSuspends(t *testing.T, want ...string) {
 	}
 }
 
-// checkNear fails the test if n differs from want by more than a twentieth and a burst.
+// checkNear fails the test unless n is within 5% of want, plus an allowance of burst.
 func checkNear(t *testing.T, name string, n, want, burst int) {
 	t.Helper()
 	if n < want-want/20-burst || n > want+want/20+burst {
@@ -174,7 +174,7 @@ func TestRates(t *testing.T) {
 		total, own   int // messages per second
 		seconds      int
 		want         int
-		pieceSizeMin int // mean
+		minPieceSize int // mean
 	}{
 		{2000, 0, 10, 20_000, 20}, {2000, 100, 10, 1000, 4}, {100, 2000, 10, 1000, 4}, {1, 0, 60, 60, 0}, {2000, 3, 20, 60, 0}, {1_000_000, 0, 2, 12_800, 30},
 	} {
@@ -186,16 +186,16 @@ func TestRates(t *testing.T) {
 				endTerm := r.drive(t)
 				sleep(time.Duration(c.seconds) * time.Second)
 				endTerm()
-				checkNear(t, "created", q.messages, c.want, max(c.total, 1)/5+pieceRows)
-				if q.messages/r.pieces < c.pieceSizeMin {
-					t.Errorf("the pieces are too small: %d for %d messages", r.pieces, q.messages)
+				checkNear(t, "created", q.messages, c.want, max(c.total, 1)/5+maxBatchRows)
+				if q.messages/r.batches < c.minPieceSize {
+					t.Errorf("the pieces are too small: %d for %d messages", r.batches, q.messages)
 				}
 			})
 		})
 	}
 }
 
-func TestSkippedDeliveriesDoNotCountForTheRate(t *testing.T) {
+func TestSkippedDeliveriesAreNotRateLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newTestRequests()
 		q := r.add(1, 10_010, func(q *testRequest) { q.Rate, q.skip = 1, 10_000 })
@@ -208,11 +208,12 @@ func TestSkippedDeliveriesDoNotCountForTheRate(t *testing.T) {
 	})
 }
 
-// Many mailboxes are full: more than the window of a new leader has room for.
+// So many mailboxes are full that their deferred recipients would fill a new
+// leader's window.
 func TestDeferredRecipientsDoNotBlockOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newTestRequests()
-		r.add(1, 5000, func(q *testRequest) { q.sentBefore, q.Pending, q.Deferred = 3*windowMin, 3*windowMin, 3*windowMin })
+		r.add(1, 5000, func(q *testRequest) { q.sentBefore, q.Pending, q.Deferred = 3*minWindow, 3*minWindow, 3*minWindow })
 		endTerm := r.drive(t)
 		sleep(time.Minute)
 		endTerm()
@@ -242,7 +243,7 @@ func TestFewMessagesForAServerThatAcceptsNone(t *testing.T) {
 					})
 				}
 				endTerm()
-				if n := r.messages(1); n < 20*windowMin || n > 2*windowMax+pieceRows {
+				if n := r.messages(1); n < 20*minWindow || n > 2*maxWindow+maxBatchRows {
 					t.Errorf("%d messages were created in two hours", n)
 				}
 			})
@@ -250,13 +251,13 @@ func TestFewMessagesForAServerThatAcceptsNone(t *testing.T) {
 	}
 }
 
-func TestOrderOfRequests(t *testing.T) {
+func TestRequestPriority(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newTestRequests()
 		r.rate = 1000
 		ids := []uint64{7, 3, 1, 5, 9}
 		for _, id := range ids {
-			r.add(id, 1000, func(q *testRequest) { q.Activation, q.OwnMail = id >= 7, id == 1 })
+			r.add(id, 1000, func(q *testRequest) { q.ForActivation, q.OwnMail = id >= 7, id == 1 })
 		}
 		notReady := r.add(11, 1000, func(q *testRequest) { q.Ready = false })
 		suspended := r.add(13, 1000, func(q *testRequest) { q.Suspended = true })
@@ -290,14 +291,14 @@ func TestRequestWithAFullWindowDoesNotBlockOthers(t *testing.T) {
 		r.drive(t)
 		sleep(10 * time.Second)
 		for _, id := range []uint64{1, 3} {
-			if n := r.messages(id); n < windowMin || n > windowMax {
+			if n := r.messages(id); n < minWindow || n > maxWindow {
 				t.Errorf("request %d has %d messages", id, n)
 			}
 		}
 		before := r.messages(1)
 		r.set(func() { r.requests[1].Pending = 0 })
 		sleep(10 * time.Second)
-		if n := r.messages(1) - before; n < windowMin {
+		if n := r.messages(1) - before; n < minWindow {
 			t.Errorf("%d further messages after the first ones were delivered", n)
 		}
 	})
@@ -322,7 +323,7 @@ func TestBackPressureSuspendsRequests(t *testing.T) {
 			if retrying.left != 500 {
 				t.Errorf("%d of 500 queued messages were retried under pressure", 1000-retrying.left)
 			}
-			if retrying.messages != 0 || !retrying.BackPressure {
+			if retrying.messages != 0 || !retrying.ByBackPressure {
 				t.Errorf("the request was not suspended after the queued mail: %+v", retrying)
 			}
 			delete(r.requests, 4)
@@ -337,13 +338,14 @@ func TestBackPressureSuspendsRequests(t *testing.T) {
 	})
 }
 
-// A new leader must not resume requests before it knows the pressure of all members.
+// A new leader must not resume suspended requests until it knows every member's
+// back pressure.
 func TestNewLeaderContinuesTheRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newTestRequests()
 		r.rate = 100
 		r.add(1, 5000)
-		r.add(2, 5000, func(q *testRequest) { q.Suspended, q.BackPressure = true, true })
+		r.add(2, 5000, func(q *testRequest) { q.Suspended, q.ByBackPressure = true, true })
 		endTerm := r.drive(t)
 		sleep(9 * time.Second)
 		endTerm()
@@ -367,8 +369,8 @@ func TestDriverRetriesAfterErrors(t *testing.T) {
 		r.drive(t)
 		sleep(time.Minute)
 		r.set(func() {
-			if r.pieces < 10 || r.pieces > 25 {
-				t.Errorf("%d attempts in a minute", r.pieces)
+			if r.batches < 10 || r.batches > 25 {
+				t.Errorf("%d attempts in a minute", r.batches)
 			}
 			r.advanceErr = nil
 		})
@@ -379,10 +381,10 @@ func TestDriverRetriesAfterErrors(t *testing.T) {
 	})
 }
 
-func TestRefusedRequestDoesNotBlockOthers(t *testing.T) {
+func TestRejectedRequestDoesNotBlockOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newTestRequests()
-		r.add(2, 1000, func(q *testRequest) { q.refused = true })
+		r.add(2, 1000, func(q *testRequest) { q.rejected = true })
 		r.add(3, 1000)
 		r.drive(t)
 		sleep(10 * time.Second)
@@ -392,7 +394,7 @@ func TestRefusedRequestDoesNotBlockOthers(t *testing.T) {
 	})
 }
 
-func TestDriverRestsUntilARequestIsAdded(t *testing.T) {
+func TestDriverIdlesUntilARequestIsAdded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newTestRequests()
 		endTerm := r.drive(t)

@@ -14,14 +14,14 @@ import (
 
 const noOther = "no other copy can be activated "
 
-// failoverTest tells what happens to the copies of a database, and what the Manager must
-// do. The active copy is a.
+// failoverTest describes a sequence of events affecting a database's copies,
+// and how the Manager should respond. Copy a starts out active.
 type failoverTest struct {
 	name      string
-	copies    []Copy // besides a
+	copies    []Copy // in addition to a
 	events    func(b *testBoundary)
 	activated string
-	stuck     string // at the end
+	stuck     string // why failover is blocked at the end, if it is
 }
 
 var deadCopyTests = []failoverTest{
@@ -50,8 +50,8 @@ var deadCopyTests = []failoverTest{
 	{"the active copy serves no user", copies("b", "c"), func(b *testBoundary) {
 		sleep(time.Minute)
 		b.set(func(d *Database) {
-			d.Serving = "c"
-			b.onActivate = func(d *Database) { d.Serving = "" }
+			d.ServingCopy = "c"
+			b.onActivate = func(d *Database) { d.ServingCopy = "" }
 		})
 		sleep(time.Minute)
 	}, "1m0s a>c", ""},
@@ -70,7 +70,7 @@ var deadCopyTests = []failoverTest{
 		sleep(failoverAfter / 2)
 	}, "", ""},
 	{"only an unseeded copy serves users", []Copy{{Name: "b", IsUnusable: true, Fault: "b is not seeded"}}, func(b *testBoundary) {
-		b.set(func(d *Database) { d.Serving = "b" })
+		b.set(func(d *Database) { d.ServingCopy = "b" })
 		sleep(time.Hour)
 	}, "", noOther + "b is not seeded"},
 	{"the active copy gets another address", copies("b"), func(b *testBoundary) {
@@ -101,7 +101,8 @@ var deadCopyTests = []failoverTest{
 	}, "35s a>b, 1m35s b>c, 3m0s c>a", ""},
 }
 
-// loseHost lets the host of the active copy die. The votes stay healthy, as they do until the probes have timed out.
+// loseHost simulates the death of the active copy's host. The members keep
+// voting the copy healthy, as they would until their probes time out.
 func loseHost(b *testBoundary) {
 	b.set(func(d *Database) {
 		d.IsHostDead, d.copy(d.Active).IsHostSilent, d.copy(d.Active).WasInSync = true, true, false
@@ -141,7 +142,7 @@ var deadHostTests = []failoverTest{
 		sleep(time.Minute)
 		b.set(func(d *Database) { d.copy("b").HasBooted = true })
 		b.restart("b")
-		sleep(2 * Interval(failoverAfter))
+		sleep(2 * ProbeInterval(failoverAfter))
 		if !b.State().Databases[0].copy("b").Healthy {
 			b.t.Error("the copy still counts as dead")
 		}
@@ -309,8 +310,8 @@ func TestFailover(t *testing.T) {
 	}
 }
 
-// The votes of the previous leader may be old, so they must not count.
-func TestNewLeaderCountsFromTheBeginning(t *testing.T) {
+// Votes cast under the previous leader may be stale, so they must not count.
+func TestNewLeaderRestartsFailoverTimer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newTestBoundary(t, copies("b")...)
 		endTerm := b.lead(t)

@@ -5,15 +5,16 @@ import (
 	"slices"
 )
 
-// Back pressure slows a member down before it runs out of disk space or memory, or its queue
-// grows without limit. This file turns measured values into levels. The least urgent work stops
-// first: resubmission, which sends delivered mail again after a failover.
+// Back pressure slows a member down before it runs out of disk space or memory,
+// or its queue grows without bound. This file converts measurements into
+// pressure levels. Resubmission is the least urgent work, so it's stopped
+// first.
 
-// Level is a level of back pressure.
+// Level is the severity of back pressure.
 type Level int
 
-// Levels of back pressure. From Medium on, resubmission is suspended. At High, the
-// member accepts no new mail.
+// Back pressure levels. Resubmission is suspended at Medium and above. At High,
+// the member also stops accepting new mail.
 const (
 	Normal Level = iota
 	Medium
@@ -22,7 +23,7 @@ const (
 
 var levelNames = []string{"normal", "medium", "high"}
 
-// String returns the level in lower case.
+// String returns "normal", "medium" or "high".
 func (l Level) String() string { return levelNames[l] }
 
 // MarshalText implements encoding.TextMarshaler.
@@ -38,37 +39,39 @@ func (l *Level) UnmarshalText(b []byte) error {
 	return nil
 }
 
-// The resources that are measured.
+// Names of the monitored resources.
 const (
 	Disk   = "disk"
 	Memory = "memory"
 	Queue  = "queue"
 )
 
-// Meter determines the pressure level of one resource. A level begins when the
-// value reaches its limit. It ends when the value has moved back by a tenth of the
-// limit, so that small changes do not switch it on and off.
+// Meter tracks the pressure level of one resource. It applies hysteresis to
+// avoid flapping: a level takes effect at its threshold, but doesn't clear
+// until the value has recovered by 10% of that threshold.
+//
+// A Meter isn't safe for concurrent use.
 type Meter struct {
 	Name         string // Disk, Memory or Queue
-	Medium, High int64  // limits
-	Falling      bool   // low values mean pressure, as for free disk space
+	Medium, High int64  // thresholds, in the same unit as Resource.Value
+	LowerIsWorse bool   // lower values are worse, as with free disk space
 
 	level Level
 }
 
-// Resource is the value and the level of a resource at one moment.
+// Resource is one reading from a Meter.
 type Resource struct {
 	Name     string `json:"name"`
-	Value    int64  `json:"value"` // free bytes (disk), used bytes (memory), messages (queue); negative if unknown
+	Value    int64  `json:"value"` // free disk bytes, used memory bytes or queued messages; negative if unknown
 	Medium   int64  `json:"medium"`
 	High     int64  `json:"high"`
 	Level    Level  `json:"level"`
-	Headroom int64  `json:"headroom"` // distance to the limit of the next level; 0 at high
+	Headroom int64  `json:"headroom"` // distance to the next level's threshold; 0 at High
 }
 
-// Read takes a new value and returns the resulting level. An unknown value, which is
-// negative, means no pressure.
-func (m *Meter) Read(value int64) Resource {
+// Update records a measurement and returns the resulting reading. A negative
+// value means unknown, and resets the level to Normal.
+func (m *Meter) Update(value int64) Resource {
 	r := Resource{Name: m.Name, Value: value, Medium: m.Medium, High: m.High}
 	switch {
 	case value < 0:
@@ -84,30 +87,29 @@ func (m *Meter) Read(value int64) Resource {
 	return r
 }
 
-// reaches reports whether the value has reached the limit, or is within the margin
-// before it.
+// reaches reports whether value has crossed limit or is within margin of it.
 func (m *Meter) reaches(value, limit, margin int64) bool {
-	if m.Falling {
+	if m.LowerIsWorse {
 		return value < limit+margin
 	}
 	return value >= limit-margin
 }
 
 func (m *Meter) distance(value, limit int64) int64 {
-	if m.Falling {
+	if m.LowerIsWorse {
 		return max(0, value-limit)
 	}
 	return max(0, limit-value)
 }
 
-// Pressure is the back pressure of one member. Its level is the highest one of its
-// resources.
+// Pressure describes one member's back pressure. Level is the highest level
+// among its resources.
 type Pressure struct {
 	Level     Level      `json:"level"`
 	Resources []Resource `json:"resources"`
 }
 
-// PressureOf returns the pressure that results from the given resources.
+// PressureOf combines resource readings into a Pressure.
 func PressureOf(rs ...Resource) Pressure {
 	p := Pressure{Resources: rs}
 	for _, r := range rs {
@@ -116,8 +118,8 @@ func PressureOf(rs ...Resource) Pressure {
 	return p
 }
 
-// Worst returns the first resource that has the level of the member. It returns
-// false if that is Normal.
+// Worst returns the first resource with the highest level. If that level is
+// Normal, ok is false.
 func (p Pressure) Worst() (r Resource, ok bool) {
 	i := slices.IndexFunc(p.Resources, func(r Resource) bool { return r.Level == p.Level })
 	if p.Level == Normal || i < 0 {
@@ -126,7 +128,8 @@ func (p Pressure) Worst() (r Resource, ok bool) {
 	return p.Resources[i], true
 }
 
-// Reason describes the worst resource for an operator. It is empty at Normal.
+// Reason describes the worst resource for an administrator. It returns "" if
+// the level is Normal.
 func (p Pressure) Reason() string {
 	r, ok := p.Worst()
 	if !ok {

@@ -2,33 +2,35 @@ package resubmit
 
 import "time"
 
-// rateLimiter limits how many messages per second are sent again after a failover, so that the
-// mailbox server is not flooded. The Driver sends them in pieces, each of which is one entry in the
-// Raft log.
+// rateLimiter is a token bucket that limits how fast messages are resubmitted,
+// to avoid flooding the mailbox server. It holds up to one idleInterval's worth
+// of tokens.
 //
-// It is a token bucket that holds at most the messages of one idleInterval. A piece may overdraw
-// it, because the number of messages of a piece is known only afterwards.
+// The Driver resubmits in batches, and only learns how many messages a batch
+// created after running it, so the balance can go negative.
 type rateLimiter struct {
-	tokens float64 // one for each message that may be sent
-	rate   int     // messages per second
-	filled time.Time
+	tokens     float64 // one per message
+	rate       int     // messages per second
+	lastRefill time.Time
 }
 
-// fill adds the tokens for the time since the last call. The bucket begins full.
-func (l *rateLimiter) fill(now time.Time, rate int) {
-	most := max(1, float64(rate)*idleInterval.Seconds())
-	if l.filled.IsZero() {
-		l.tokens = most
+// refill sets the rate and adds the tokens earned since the last call. The
+// bucket starts out full.
+func (l *rateLimiter) refill(now time.Time, rate int) {
+	capacity := max(1, float64(rate)*idleInterval.Seconds())
+	if l.lastRefill.IsZero() {
+		l.tokens = capacity
 	}
-	l.tokens = min(most, l.tokens+now.Sub(l.filled).Seconds()*float64(rate))
+	l.tokens = min(capacity, l.tokens+now.Sub(l.lastRefill).Seconds()*float64(rate))
 	l.rate = rate
-	l.filled = now
+	l.lastRefill = now
 }
 
-// delay returns the time until a piece is worth its log entry: until there are tokens
-// for a twentieth of a second, or for a whole piece if that is less.
+// delay returns how long to wait before the next batch. Each batch costs a Raft
+// log entry, so we wait for 50 ms worth of tokens, or enough for a full batch
+// if that's fewer.
 func (l *rateLimiter) delay() time.Duration {
-	need := float64(min(max(l.rate/20, 1), pieceRows))
+	need := float64(min(max(l.rate/20, 1), maxBatchRows))
 	if l.tokens >= need || l.rate <= 0 {
 		return 0
 	}
@@ -36,7 +38,7 @@ func (l *rateLimiter) delay() time.Duration {
 	return max(time.Duration(seconds*float64(time.Second)), time.Millisecond)
 }
 
-// available returns the number of messages that may be sent now, at least 1.
+// available returns how many messages may be sent now. It's always at least 1.
 func (l *rateLimiter) available() int { return max(1, int(l.tokens)) }
 
 func (l *rateLimiter) spend(messages int) { l.tokens -= float64(messages) }

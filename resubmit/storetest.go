@@ -9,36 +9,41 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A mailbox server can answer every probe and still store no mail, for example when its disk is
-// full. If the leader suspects that of the active copy of a database, each member sends test
-// messages to it. While the active copy refuses them, the other copies are tested too, because a
-// failover helps only if one of them does better. The results become part of the member's findings.
+// A mailbox server can pass every probe and still be unable to store mail, for
+// example because its disk is full. When the leader suspects this of a
+// database's active copy (see suspicion.go), each member sends test messages to
+// that copy and includes the result in its findings. While the active copy is
+// rejecting them, the other copies are tested too, since failing over only
+// helps if one of them works.
 //
-// A copy that was declared dead for this reason has Target.NeedsTest in the replicated state. It is tested
-// even if it is no longer active, and stays unhealthy until it stores a test message.
+// A copy that was declared dead for this reason has Target.NeedsTest set. It's
+// tested even after it has been replaced, and remains unhealthy until it stores
+// a test message.
 
 const (
-	testTimeout = 15 * time.Second
-	testWaitMax = time.Minute // between two test messages to a copy that does not store them
+	testTimeout          = 15 * time.Second
+	maxTestRetryInterval = time.Minute // between retries to a copy that isn't storing test messages
 )
 
-// TestResult is what a copy has done with a test message. It is empty if there is no result.
+// TestResult is the outcome of sending a test message to a copy. The zero value
+// means that there's no result.
 type TestResult string
 
-// The results of a test message.
+// Possible outcomes of a test message.
 const (
-	TestStored  TestResult = "stored"
-	TestRefused TestResult = "refused" // for a reason that may concern all mailboxes
-	TestUnclear TestResult = "unclear" // for example, the test mailbox is missing or full
+	TestStored       TestResult = "stored"
+	TestRejected     TestResult = "refused" // for a reason that may affect all mailboxes
+	TestInconclusive TestResult = "unclear" // for example, the test mailbox is missing or full
 )
 
-// storeTest sends test messages to one copy until the copy stores one. Watch.mu guards it.
+// storeTest tracks the test messages sent to one copy. Its fields are guarded
+// by Watch.mu.
 type storeTest struct {
 	stop     context.CancelFunc
 	result   TestResult
-	text     string    // the last reply
-	since    time.Time // start of this result
-	lastSent time.Time // of the last message that has a result
+	text     string    // the server's most recent reply
+	since    time.Time // when result last changed
+	lastSent time.Time // when the most recent completed attempt started
 }
 
 type testKey struct{ database, addr, mailbox string }
@@ -47,7 +52,8 @@ func (t Target) testKey() testKey {
 	return testKey{database: t.Database, addr: t.Addr, mailbox: t.TestMailbox}
 }
 
-// setSuspects sets the databases whose active copy the leader wants to have tested.
+// setSuspects records the databases whose active copy the leader wants tested,
+// and wakes Run if the list has changed.
 func (w *Watch) setSuspects(databases []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -57,25 +63,27 @@ func (w *Watch) setSuspects(databases []string) {
 	}
 }
 
-// refusingTests returns by database the tests that an active copy refuses. The caller holds mu.
-func (w *Watch) refusingTests() map[string]*storeTest {
-	refusing := map[string]*storeTest{}
+// rejectedTests returns the tests that active copies are currently rejecting,
+// keyed by database name. w.mu must be held.
+func (w *Watch) rejectedTests() map[string]*storeTest {
+	rejected := map[string]*storeTest{}
 	for _, t := range w.targets {
 		test := w.tests[t.testKey()]
-		if t.Active && test != nil && test.result == TestRefused {
-			refusing[t.Database] = test
+		if t.Active && test != nil && test.result == TestRejected {
+			rejected[t.Database] = test
 		}
 	}
-	return refusing
+	return rejected
 }
 
-// updateTests starts the tests that are needed, and forgets all others. The caller holds mu.
+// updateTests starts any tests that are now needed, and cancels and discards
+// the rest. w.mu must be held.
 func (w *Watch) updateTests(ctx context.Context) {
 	wanted := map[testKey]bool{}
-	refusing := w.refusingTests()
+	rejected := w.rejectedTests()
 	for _, t := range w.targets {
 		isSuspect := t.Active && slices.Contains(w.suspects, t.Database)
-		isCandidate := !t.Active && refusing[t.Database] != nil
+		isCandidate := !t.Active && rejected[t.Database] != nil
 		isNeeded := isSuspect || isCandidate || t.NeedsTest
 		if t.TestMailbox == "" || !isNeeded {
 			continue
@@ -98,30 +106,33 @@ func (w *Watch) updateTests(ctx context.Context) {
 	}
 }
 
-// testUntilStored sends test messages, less and less often, until the copy stores one or ctx ends.
+// testUntilStored sends test messages at increasing intervals until the copy
+// stores one or ctx is canceled.
 func (w *Watch) testUntilStored(ctx context.Context, t Target, test *storeTest) {
-	for begun := time.Now(); ctx.Err() == nil; {
+	for start := time.Now(); ctx.Err() == nil; {
 		w.mu.Lock()
 		p := w.probers[t.Addr]
-		wait := Interval(w.failoverAfter)
-		answers := p != nil && p.healthy
+		wait := ProbeInterval(w.failoverAfter)
+		reachable := p != nil && p.healthy
 		w.mu.Unlock()
-		if answers { // a test is useless while even the probe, a mere connection, fails
+		if reachable { // no point testing a copy that's failing its probes
 			if w.testOnce(ctx, t, test) == TestStored {
 				return
 			}
-			wait = max(wait, min(time.Since(begun)/8, testWaitMax))
+			wait = max(wait, min(time.Since(start)/8, maxTestRetryInterval))
 		}
 		await.Sleep(ctx, wait)
 	}
 }
 
+// testOnce sends one test message and records the result in test. It returns ""
+// if the result had to be discarded.
 func (w *Watch) testOnce(ctx context.Context, t Target, test *storeTest) TestResult {
 	sent := time.Now()
-	limited, cancel := context.WithTimeout(ctx, testTimeout)
+	testCtx, cancel := context.WithTimeout(ctx, testTimeout)
 	defer cancel()
-	result, text := w.Test(limited, t)
-	if ctx.Err() != nil || time.Since(sent) > 2*testTimeout { // the test has ended, or this process was stopped meanwhile
+	result, text := w.Test(testCtx, t)
+	if ctx.Err() != nil || time.Since(sent) > 2*testTimeout { // canceled, or this process was paused during the test
 		return ""
 	}
 	w.mu.Lock()
@@ -137,25 +148,28 @@ func (w *Watch) testOnce(ctx context.Context, t Target, test *storeTest) TestRes
 	return result
 }
 
-// addTestResult adds the result of the test message to the finding f about a copy whose probe succeeds. refusal
-// is the test that the active copy of the same database refuses, or nil. The caller holds mu.
-func (w *Watch) addTestResult(f *Finding, t Target, refusal *storeTest) {
+// addTestResult updates f with the result of t's test message, if any. It's
+// only called for copies that pass their probe. If the database's active copy
+// is rejecting test messages, activeTest is that copy's test; otherwise it's
+// nil. w.mu must be held.
+func (w *Watch) addTestResult(f *Finding, t Target, activeTest *storeTest) {
 	test := w.tests[t.testKey()]
 	if test == nil {
 		return
 	}
-	// If both copies share the cause of the refusals, they recover together. So another copy has
-	// passed the test only if the active one has refused a message after that.
-	isConfirmed := refusal != nil && refusal.lastSent.After(test.since)
+	// Only report a passive copy's result if the active copy has rejected a
+	// message since. Otherwise the two may simply have recovered from a shared
+	// problem, such as a user database outage, and we'd fail over for nothing.
+	isConfirmed := activeTest != nil && activeTest.lastSent.After(test.since)
 	if t.Active || isConfirmed {
 		f.Test = test.result
 	}
-	hasFailed := t.Active && test.result == TestRefused
+	hasFailed := t.Active && test.result == TestRejected
 	hasNotRecovered := t.NeedsTest && test.result != TestStored
 	if hasFailed || hasNotRecovered {
 		f.Healthy = false
-		f.StoresNothing = true
+		f.Unwritable = true
 		f.For = mail.DurationOf(time.Since(test.since))
-		f.Text = mail.CleanText("test message not stored: "+test.text, textMax)
+		f.Text = mail.CleanText("test message not stored: "+test.text, maxTextLen)
 	}
 }

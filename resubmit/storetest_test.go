@@ -15,19 +15,19 @@ import (
 	"mailraft/internal/mail"
 )
 
-// testSite is a boundary whose members run a real Watch. Its copies answer, and treat test
-// messages as the test says.
+// testSite is a cluster whose members run a real Watch. The test controls how
+// each copy responds to probes and test messages.
 type testSite struct {
 	*testBoundary
-	mailbox string                // for test messages
-	results map[string]TestResult // by name of the copy; missing: it stores the message
-	stopped map[string]bool       // copies that do not answer
-	sent    map[string]int        // test messages, by name of the copy
+	mailbox string                // receives test messages
+	results map[string]TestResult // by copy name; copies without an entry store the message
+	stopped map[string]bool       // copies that don't respond to probes
+	sent    map[string]int        // test messages sent, by copy name
 	signs   map[mail.MemberID][]mail.StorageSign
 	stop    func()
 }
 
-// testHangs is a result for testSite: the copy never replies to the test message.
+// testHangs makes a testSite copy hang when it receives a test message.
 const testHangs TestResult = "hangs"
 
 func startSite(t *testing.T, others ...string) *testSite {
@@ -39,7 +39,8 @@ func startSite(t *testing.T, others ...string) *testSite {
 	return s
 }
 
-// start starts the members and a new term. They know nothing but the replicated state.
+// start starts the members and begins a new term. Only the replicated state
+// carries over from an earlier run.
 func (s *testSite) start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
@@ -95,7 +96,7 @@ func (s *testSite) test(ctx context.Context, t Target) (TestResult, string) {
 		return TestStored, "250 2.0.0 Saved"
 	case result == testHangs:
 		<-ctx.Done()
-		return TestRefused, "no reply in time"
+		return TestRejected, "no reply in time"
 	}
 	return result, "451 4.2.0 Internal error"
 }
@@ -106,7 +107,7 @@ func (s *testSite) change(f func()) {
 	f()
 }
 
-// setResult sets what copies do with test messages.
+// setResult sets how the named copies handle test messages.
 func (s *testSite) setResult(result TestResult, names ...string) {
 	s.change(func() {
 		for _, name := range names {
@@ -115,8 +116,8 @@ func (s *testSite) setResult(result TestResult, names ...string) {
 	})
 }
 
-// refuse lets copy a defer a member's mail for some mailboxes.
-func (s *testSite) refuse(member mail.MemberID, mailboxes ...string) {
+// deferMail makes member report that copy a has deferred mail for the given mailboxes.
+func (s *testSite) deferMail(member mail.MemberID, mailboxes ...string) {
 	s.change(func() {
 		s.signs[member] = nil
 		for _, mailbox := range mailboxes {
@@ -130,7 +131,8 @@ func (s *testSite) countSent(name string) (n int) {
 	return n
 }
 
-// expect compares the active copy and the dead ones, as in "b, dead: a".
+// expect checks which copy is active and which are dead. want has the form "b,
+// dead: a".
 func (s *testSite) expect(want string) {
 	s.t.Helper()
 	d := s.State().Databases[0]
@@ -145,12 +147,12 @@ func (s *testSite) expect(want string) {
 	}
 }
 
-func TestRefusalAtOneMemberLeadsToFailover(t *testing.T) {
+func TestDeferralSeenByOneMemberCausesFailover(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
 	}
 
-	for result, wait := range map[TestResult]time.Duration{TestRefused: 50 * time.Second, testHangs: 70 * time.Second} {
+	for result, wait := range map[TestResult]time.Duration{TestRejected: 50 * time.Second, testHangs: 70 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			s := startSite(t, "b")
 			sleep(time.Hour)
@@ -158,7 +160,7 @@ func TestRefusalAtOneMemberLeadsToFailover(t *testing.T) {
 				t.Fatalf("%d test messages were sent while all was well", n)
 			}
 			s.setResult(result, "a")
-			s.refuse(2, "anna")
+			s.deferMail(2, "anna")
 			sleep(failoverAfter)
 			s.expect("a, dead:")
 			if !s.manager.Suspicions()["DB1"].TestRefused {
@@ -177,8 +179,8 @@ func TestRefusalAtOneMemberLeadsToFailover(t *testing.T) {
 func TestCopyStaysFailedUntilItStoresATestMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startSite(t, "b")
-		s.setResult(TestRefused, "a")
-		s.refuse(1, "anna")
+		s.setResult(TestRejected, "a")
+		s.deferMail(1, "anna")
 		sleep(time.Minute)
 		s.restartMembers()
 		sleep(10 * time.Minute)
@@ -186,10 +188,10 @@ func TestCopyStaysFailedUntilItStoresATestMessage(t *testing.T) {
 
 		s.change(func() { s.stopped["a"] = true })
 		sleep(2 * time.Minute)
-		if s.State().Databases[0].Copies[0].StoresNothing {
+		if s.State().Databases[0].Copies[0].Unwritable {
 			t.Error("a copy that was stopped is said to answer")
 		}
-		s.setResult(TestUnclear, "a")
+		s.setResult(TestInconclusive, "a")
 		s.change(func() { s.stopped = map[string]bool{"b": true} })
 		sleep(10 * time.Minute)
 		s.expect("b, dead: a b")
@@ -204,17 +206,17 @@ func TestCopyStaysFailedUntilItStoresATestMessage(t *testing.T) {
 	})
 }
 
-func TestNoFailoverUnlessTheTestIsRefused(t *testing.T) {
+func TestNoFailoverUnlessTestMessageIsRejected(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
 	}
 
-	for _, result := range []TestResult{TestStored, TestUnclear} {
+	for _, result := range []TestResult{TestStored, TestInconclusive} {
 		synctest.Test(t, func(t *testing.T) {
 			s := startSite(t, "b")
 			s.setResult(result, "a")
 			for n := range 6 * 60 { // a stranger causes refusals for three hours
-				s.refuse(mail.MemberID(1+n%3), fmt.Sprint("user", n))
+				s.deferMail(mail.MemberID(1+n%3), fmt.Sprint("user", n))
 				sleep(30 * time.Second)
 			}
 			s.expect("a, dead:")
@@ -229,24 +231,25 @@ func TestBrokenMailboxDoesNotDelayAFailover(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startSite(t, "b")
 		for range 40 {
-			s.refuse(1, "broken")
+			s.deferMail(1, "broken")
 			sleep(30 * time.Second)
 		}
-		s.setResult(TestRefused, "a")
-		s.refuse(2, "anna", "bob")
+		s.setResult(TestRejected, "a")
+		s.deferMail(2, "anna", "bob")
 		sleep(time.Minute)
 		s.expect("b, dead: a")
 	})
 }
 
-// Both copies refuse everything while their user database is down. Whenever it returns, the members
-// must not conclude that only the passive copy works.
-func TestSharedCauseLeadsToNoFailover(t *testing.T) {
+// Both copies reject all mail while their shared user database is down. No
+// matter when it recovers, the members must not conclude that only the passive
+// copy works.
+func TestSharedFailureDoesNotCauseFailover(t *testing.T) {
 	for seconds := 100; seconds < 120; seconds++ {
 		synctest.Test(t, func(t *testing.T) {
 			s := startSite(t, "b")
-			s.setResult(TestRefused, "a", "b")
-			s.refuse(1, "anna", "bob")
+			s.setResult(TestRejected, "a", "b")
+			s.deferMail(1, "anna", "bob")
 			sleep(time.Duration(seconds) * time.Second)
 			s.expect("a, dead: a")
 			if got := s.stuck(); !strings.Contains(got, "b: has not stored the test message either") {
@@ -259,11 +262,11 @@ func TestSharedCauseLeadsToNoFailover(t *testing.T) {
 	}
 }
 
-func TestFailoverChoosesTheCopyThatStores(t *testing.T) {
+func TestFailoverChoosesWritableCopy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startSite(t, "b", "c")
-		s.setResult(TestRefused, "a", "b")
-		s.refuse(3, "anna")
+		s.setResult(TestRejected, "a", "b")
+		s.deferMail(3, "anna")
 		sleep(time.Minute)
 		s.expect("c, dead: a")
 	})
@@ -273,7 +276,7 @@ func TestSuspicionWithoutTestMailbox(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startSite(t, "b")
 		s.change(func() { s.mailbox = "" })
-		s.setResult(TestRefused, "a")
+		s.setResult(TestRejected, "a")
 		for _, step := range []struct {
 			sign mail.StorageSign
 			want string

@@ -9,67 +9,75 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Here the leader notices that the active copy of a mailbox database may have stopped storing mail.
-// Members report signs: when the copy last stored a delivery, and which ones it has refused since.
-// Refusals prove nothing, because one broken mailbox or a stranger can cause them. So they only make
-// the leader ask all members to send a test message (storetest.go), and that decides.
+// This file lets the leader notice that a database's active copy may have
+// stopped storing mail. Each member reports the last delivery that the copy
+// stored and any that it has rejected since (mail.StorageSign). Rejections
+// alone prove nothing, because a single broken mailbox or an untrusted sender
+// can cause them. They only prompt the leader to request test messages, which
+// settle the question (see storetest.go).
 //
-// Three things follow from refusals that are newer than the last stored delivery:
+// When a rejection is more recent than the last stored delivery:
 //
-//   - The database becomes a suspect (Suspects), which means that the members must send test messages. This
-//     ends when a member reports that its message was stored, or had an unclear result.
-//   - If a refusal is temporary, or the test message is refused, there is a Suspicion, which the status shows to
-//     the operator. Permanent refusals alone cause only a test.
-//   - The inquiry, the leader's record of both, starts a pause before the next test.
+//   - The database is listed in Suspects, which tells the members to send test
+//     messages. It's removed once a member reports that its message was stored
+//     or that the test was inconclusive.
+//   - If the rejection was temporary, or the test message is rejected too, a
+//     Suspicion is shown in the status report. Permanent rejections alone only
+//     trigger a test.
+//   - A backoff starts, which delays the next test.
 
-// The pause between two tests of an active copy doubles, so that strangers cannot cause many test messages.
+// Tests of an active copy back off exponentially, so that an untrusted sender
+// can't trigger a flood of test messages.
 const (
-	testPauseMin   = 15 * time.Second
-	testPauseMax   = 15 * time.Minute
-	testPauseReset = time.Hour // without a test, after which the pause is short again
+	minTestBackoff   = 15 * time.Second
+	maxTestBackoff   = 15 * time.Minute
+	testBackoffReset = time.Hour // the backoff resets after this long without a test
 )
 
-// Suspicion describes an active copy that has refused mail, and has stored none since then.
+// Suspicion describes an active copy that has rejected mail and hasn't stored
+// any since.
 type Suspicion struct {
-	Since            mail.Time // zero: there is no suspicion
-	Text             string    // the last refusal
-	SeveralMailboxes bool      // it has deferred the mail of several mailboxes
-	TestRefused      bool      // a majority of the members finds that it refuses the test message
+	Since            mail.Time // when the suspicion arose; zero if there is none
+	Text             string    // the most recent temporary rejection, or else the error from a failing vote
+	SeveralMailboxes bool      // mail was deferred for more than one mailbox
+	TestRefused      bool      // a majority of the observers report that it rejects the test message
 }
 
-// inquiry is what the leader remembers about the refusals of the active copy of a database.
-type inquiry struct {
+// storageCheck is the leader's record of whether a database's active copy is
+// storing mail. It starts afresh with each activation.
+type storageCheck struct {
 	Suspicion
 	activation uint64
-	storedAt   mail.Time // when the copy last stored a message, or was activated
-	testing    bool      // the members are asked to send a test message
-	// Refusals for one mailbox and for several have separate pauses, so that one broken mailbox does
-	// not delay the test after a failure of the whole server.
-	forOne, forSeveral testPause
+	storedAt   mail.Time // when the copy last stored a message or was activated
+	testing    bool      // members should be sending test messages
+	// Rejections for one mailbox and for several back off separately, so that
+	// one broken mailbox can't delay the test when the whole server fails.
+	oneMailbox, manyMailboxes testBackoff
 }
 
-type testPause struct {
-	last   time.Time // of a test
-	length time.Duration
+type testBackoff struct {
+	last  time.Time // when the last test started
+	delay time.Duration
 }
 
-// tryTest reports whether the pause is over. If it is, the next one begins.
-func (p *testPause) tryTest() bool {
+// tryTest reports whether a test may start now. If so, it starts the next
+// backoff period.
+func (p *testBackoff) tryTest() bool {
 	waited := time.Since(p.last)
-	if waited < p.length {
+	if waited < p.delay {
 		return false
 	}
 	p.last = time.Now()
-	p.length = min(2*p.length, testPauseMax)
-	if waited >= testPauseReset {
-		p.length = testPauseMin
+	p.delay = min(2*p.delay, maxTestBackoff)
+	if waited >= testBackoffReset {
+		p.delay = minTestBackoff
 	}
 	return true
 }
 
-// updateInquiry combines the signs of all members about the active copy of a database, and decides
-// whether the members test it.
-func (m *Manager) updateInquiry(s *State, d *Database) {
+// updateStorageCheck combines all members' delivery and test results for d's
+// active copy, and decides whether they should be testing it.
+func (m *Manager) updateStorageCheck(s *State, d *Database) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	active := d.copy(d.Active)
@@ -78,10 +86,10 @@ func (m *Manager) updateInquiry(s *State, d *Database) {
 		return
 	}
 
-	inq := m.inquiries[d.Name]
-	if inq == nil || inq.activation != d.Activation {
-		inq = &inquiry{activation: d.Activation, storedAt: d.Since}
-		m.inquiries[d.Name] = inq
+	check := m.storageChecks[d.Name]
+	if check == nil || check.activation != d.Activation {
+		check = &storageCheck{activation: d.Activation, storedAt: d.Since}
+		m.storageChecks[d.Name] = check
 	}
 
 	var signs []mail.StorageSign
@@ -93,43 +101,45 @@ func (m *Manager) updateInquiry(s *State, d *Database) {
 		if v.Test == TestStored {
 			signs = append(signs, mail.StorageSign{At: s.Now, Stored: true})
 		}
-		if v.Test == TestStored || v.Test == TestUnclear {
-			inq.testing = false
+		if v.Test == TestStored || v.Test == TestInconclusive {
+			check.testing = false
 		}
 	}
 
-	found := m.countVotes(s, d.Name, active, now)
-	inq.TestRefused = found.storesNothing
-	hasRefusals := inq.weighSigns(signs, s.Now)
-	inq.Text = cmp.Or(inq.Text, found.text)
+	tally := m.countVotes(s, d.Name, active, now)
+	check.TestRefused = tally.unwritable
+	hasRejections := check.applySigns(signs, s.Now)
+	check.Text = cmp.Or(check.Text, tally.text)
 
-	// Refusals start a test, unless it is too soon after the last one.
-	pause := &inq.forOne
-	if inq.SeveralMailboxes {
-		pause = &inq.forSeveral
+	// Start a test if there are rejections and the backoff has expired.
+	backoff := &check.oneMailbox
+	if check.SeveralMailboxes {
+		backoff = &check.manyMailboxes
 	}
-	if hasRefusals && !inq.testing {
-		inq.testing = pause.tryTest()
+	if hasRejections && !check.testing {
+		check.testing = backoff.tryTest()
 	}
 }
 
-// weighSigns updates the suspicion. It reports whether the copy has refused mail since it last stored some.
-func (inq *inquiry) weighSigns(signs []mail.StorageSign, now mail.Time) (hasRefusals bool) {
-	// Mail that was stored ends the suspicion, and makes all earlier refusals irrelevant.
+// applySigns updates the suspicion from the members' recent deliveries. It
+// reports whether the copy has rejected any mail since it last stored a
+// message.
+func (check *storageCheck) applySigns(signs []mail.StorageSign, now mail.Time) (hasRejections bool) {
+	// A successful delivery clears the suspicion and supersedes all earlier rejections.
 	for _, sign := range signs {
-		if sign.Stored && sign.At > inq.storedAt {
-			inq.storedAt = sign.At
-			inq.Since = 0
+		if sign.Stored && sign.At > check.storedAt {
+			check.storedAt = sign.At
+			check.Since = 0
 		}
 	}
 
 	deferred := map[string]bool{} // by mailbox
 	var latest mail.StorageSign
 	for _, sign := range signs {
-		if sign.Stored || sign.At < inq.storedAt {
+		if sign.Stored || sign.At < check.storedAt {
 			continue
 		}
-		hasRefusals = true
+		hasRejections = true
 		if sign.Permanent {
 			continue
 		}
@@ -139,32 +149,34 @@ func (inq *inquiry) weighSigns(signs []mail.StorageSign, now mail.Time) (hasRefu
 		}
 	}
 
-	inq.Text = mail.CleanText(latest.Text, textMax)
-	inq.SeveralMailboxes = len(deferred) > 1
-	if len(deferred) == 0 && !inq.TestRefused {
-		inq.Since = 0
-	} else if inq.Since == 0 {
-		inq.Since = now
+	check.Text = mail.CleanText(latest.Text, maxTextLen)
+	check.SeveralMailboxes = len(deferred) > 1
+	if len(deferred) == 0 && !check.TestRefused {
+		check.Since = 0
+	} else if check.Since == 0 {
+		check.Since = now
 	}
-	return hasRefusals
+	return hasRejections
 }
 
-// Suspects returns the sorted names of the databases whose active copy the members must test.
+// Suspects returns the sorted names of the databases whose active copy should
+// be sent test messages.
 func (m *Manager) Suspects() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	names := slices.Sorted(maps.Keys(m.inquiries))
-	return slices.DeleteFunc(names, func(name string) bool { return !m.inquiries[name].testing })
+	names := slices.Sorted(maps.Keys(m.storageChecks))
+	return slices.DeleteFunc(names, func(name string) bool { return !m.storageChecks[name].testing })
 }
 
-// Suspicions returns by database the active copies that seem to store no mail.
+// Suspicions returns the active copies that appear unable to store mail, keyed
+// by database name.
 func (m *Manager) Suspicions() map[string]Suspicion {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	all := map[string]Suspicion{}
-	for name, q := range m.inquiries {
-		if q.Since != 0 {
-			all[name] = q.Suspicion
+	for name, check := range m.storageChecks {
+		if check.Since != 0 {
+			all[name] = check.Suspicion
 		}
 	}
 	return all

@@ -9,7 +9,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// All members report suddenly that a copy has been failing for a day.
+// Every member suddenly claims that a copy has been failing for a day. That
+// must not trigger an immediate failover.
 func TestReportedDurationIsLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newTestBoundary(t, copies("b")...)
@@ -42,12 +43,12 @@ func TestHighestReportedPressure(t *testing.T) {
 				t.Errorf("%s: got %s because of %q, expected %s because of %q", name, level, reason, wantLevel, wantReason)
 			}
 		}
-		b.manager.RecordReport(8, nil, PressureOf(queue.Read(12)))
-		b.manager.RecordReport(9, nil, PressureOf(queue.Read(30)))
-		b.manager.RecordReport(7, nil, PressureOf(queue.Read(31)))
+		b.manager.RecordReport(8, nil, PressureOf(queue.Update(12)))
+		b.manager.RecordReport(9, nil, PressureOf(queue.Update(30)))
+		b.manager.RecordReport(7, nil, PressureOf(queue.Update(31)))
 		check("three members", High, "m7: queue: 31, high threshold is 20")
 		sleep(20 * time.Second)
-		b.manager.RecordReport(8, nil, PressureOf(queue.Read(12)))
+		b.manager.RecordReport(8, nil, PressureOf(queue.Update(12)))
 		sleep(20 * time.Second)
 		check("two reports are too old", Medium, "m8: queue: 12, medium threshold is 10")
 		sleep(20 * time.Second)

@@ -14,99 +14,108 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// To notice a dead copy of a database, every member probes all copies and reports its findings to the leader, which
-// decides about a failover by majority. This file is the member's part. It also says for how long each result has
-// lasted, because a copy counts as dead only after it has failed without interruption for the time failover-after.
+// This file is each member's side of failure detection. It probes every
+// database copy and reports the findings to the leader, which decides by
+// majority whether to fail over. Each finding includes how long the copy has
+// been in its current state, because a copy is only dead after failing
+// continuously for the failover-after setting.
 //
-// A probe only connects, so it misses a server that answers but stores no mail. For that case, a finding
-// also has signs, which tell whether the copy has stored or refused this member's latest deliveries, and the
-// result of a test message, if the leader has asked for one (storetest.go).
+// A probe only checks the connection, so it can't detect a server that responds
+// but can't store mail. To cover that case, a finding also carries the outcome
+// of this member's recent deliveries, and the result of a test message if the
+// leader requested one (see storetest.go).
 
 const (
-	intervalMin     = time.Second
-	intervalMax     = 5 * time.Second
-	intervalFailing = 4 * time.Second // so that mail flows within five seconds after a copy has returned
-	probesMax       = 256             // at once
-	textMax         = 200             // bytes of an error
-	textsMax        = 1000            // errors in one report
+	minInterval         = time.Second
+	maxInterval         = 5 * time.Second
+	maxFailingInterval  = 4 * time.Second // so that delivery resumes within five seconds of a recovery
+	maxConcurrentProbes = 256
+	maxTextLen          = 200  // bytes per error message
+	maxTextsPerReport   = 1000 // error messages and storage signs per report
 )
 
-// Interval returns the time between two probes of a copy, and between two reports to
-// the leader. It is a sixth of failover-after, but at least 1 s and at most 5 s.
-func Interval(failoverAfter time.Duration) time.Duration {
-	return min(max(failoverAfter/6, intervalMin), intervalMax)
+// ProbeInterval returns the time between probes of a copy, which is also the
+// time between reports to the leader. It's one sixth of failoverAfter, clamped
+// to between 1 and 5 seconds.
+func ProbeInterval(failoverAfter time.Duration) time.Duration {
+	return min(max(failoverAfter/6, minInterval), maxInterval)
 }
 
-// Timeout returns the timeout of one probe.
-func Timeout(failoverAfter time.Duration) time.Duration { return 2 * Interval(failoverAfter) }
+// ProbeTimeout returns the timeout for a single probe.
+func ProbeTimeout(failoverAfter time.Duration) time.Duration { return 2 * ProbeInterval(failoverAfter) }
 
-// Target is a copy to probe.
+// Target is a database copy to probe.
 type Target struct {
 	Database, Copy string
 	Addr           string
 	Active         bool
-	TestMailbox    string             // of the database; empty: no test messages are sent
-	NeedsTest      bool               // it is unhealthy until it stores a test message
-	Signs          []mail.StorageSign // of this member's deliveries to it
+	TestMailbox    string             // recipient of test messages; if empty, none are sent
+	NeedsTest      bool               // the copy is unhealthy until it stores a test message
+	Signs          []mail.StorageSign // outcomes of this member's recent deliveries to the copy
 }
 
-// Finding is what one member finds about one copy.
+// Finding is one member's assessment of one copy's health.
 type Finding struct {
 	Database string        `json:"database"`
 	Copy     string        `json:"copy"`
 	Addr     string        `json:"address"`
 	Healthy  bool          `json:"healthy"`
-	For      mail.Duration `json:"for"`            // how long this has been so without interruption
-	Text     string        `json:"text,omitempty"` // error of the last probe
+	For      mail.Duration `json:"for"`            // how long the copy has continuously been in this state
+	Text     string        `json:"text,omitempty"` // error from the last probe or test message
 
-	StoresNothing bool               `json:"stores_nothing,omitempty"` // it answers, but is unhealthy because of a test message
-	Test          TestResult         `json:"test,omitempty"`
-	Signs         []mail.StorageSign `json:"signs,omitempty"`
+	Unwritable bool               `json:"stores_nothing,omitempty"` // reachable, but unhealthy because it hasn't stored a test message
+	Test       TestResult         `json:"test,omitempty"`
+	Signs      []mail.StorageSign `json:"signs,omitempty"`
 }
 
-// Watch probes the copies of all databases from this member and reports its findings.
-// The exported fields must be set before Run.
+// Watch probes every database copy from this member and reports its findings to
+// the leader. Set the exported fields before calling Run. Its methods are safe
+// for concurrent use.
 type Watch struct {
-	// Targets returns the copies to probe, and failover-after.
+	// Targets returns the copies to probe and the current failover-after setting.
 	Targets func() ([]Target, time.Duration)
-	// Probe returns an error if no mail can be delivered to the address. It must end
-	// when ctx ends.
+	// Probe checks that the server at addr is available for delivery. It must
+	// return when ctx is done.
 	Probe func(ctx context.Context, addr string) error
-	// Test sends a test message to a copy, and returns the result and the reply. It must end when ctx ends.
+	// Test sends a test message to a copy, and returns the result and the
+	// server's reply. It must return when ctx is done.
 	Test func(ctx context.Context, t Target) (TestResult, string)
-	// Send sends the findings to the leader, and returns the databases whose active copy the leader wants to have tested.
-	Send func(ctx context.Context, found []Finding) (suspects []string, err error)
-	// Returned is called when an address answers a probe after it has failed one. It may be nil.
-	Returned func(addr string)
-	Logger   hclog.Logger
+	// Send reports findings to the leader, and returns the databases whose
+	// active copy the leader wants tested.
+	Send func(ctx context.Context, findings []Finding) (suspects []string, err error)
+	// OnRecover, if not nil, is called when a probe of addr succeeds after the
+	// previous one failed.
+	OnRecover func(addr string)
+	Logger    hclog.Logger
 
 	mu            sync.Mutex
 	targets       []Target
 	failoverAfter time.Duration
-	probers       map[string]*prober // by address, which several copies may share
+	probers       map[string]*prober // by address, since several copies may share one
 	tests         map[testKey]*storeTest
-	suspects      []string      // databases whose active copy the leader wants to have tested
-	slots         chan struct{} // one element per running probe
+	suspects      []string      // databases whose active copy the leader wants tested
+	slots         chan struct{} // semaphore that limits concurrent probes
 	sendNow       chan struct{}
 	work          sync.WaitGroup
 }
 
-// prober has the results for one address. Watch.mu guards it.
+// prober holds the probe state for one address. Its fields are guarded by Watch.mu.
 type prober struct {
-	addr     string
-	stop     context.CancelFunc
-	known    bool // there is a result
-	healthy  bool
-	since    time.Time // healthy has had its value since this time
-	lastTime time.Time // the last probe has ended at this time
-	text     string
+	addr      string
+	stop      context.CancelFunc
+	known     bool // the fields below hold a valid result
+	healthy   bool
+	since     time.Time // start of the current run of successes or failures
+	lastProbe time.Time // when the last probe finished
+	text      string
 }
 
-// Run probes and reports until ctx ends.
+// Run probes the targets and reports to the leader until ctx is canceled. It
+// waits for all probes and tests to stop before returning.
 func (w *Watch) Run(ctx context.Context) {
 	w.mu.Lock()
 	w.probers = map[string]*prober{}
-	w.slots = make(chan struct{}, probesMax)
+	w.slots = make(chan struct{}, maxConcurrentProbes)
 	w.sendNow = make(chan struct{}, 1)
 	w.tests = map[testKey]*storeTest{}
 	w.mu.Unlock()
@@ -117,18 +126,18 @@ func (w *Watch) Run(ctx context.Context) {
 
 	for ctx.Err() == nil {
 		interval := w.updateProbers(ctx)
-		begun := time.Now()
+		start := time.Now()
 		w.sendFindings(ctx, interval)
 		select {
-		case <-time.After(max(interval-time.Since(begun), intervalMin/10)):
-		case <-w.sendNow: // a finding has changed
+		case <-time.After(max(interval-time.Since(start), minInterval/10)):
+		case <-w.sendNow: // something changed, so report early
 		case <-ctx.Done():
 		}
 	}
 }
 
-// updateProbers starts to probe new addresses and stops to probe removed ones. It
-// returns the interval between reports.
+// updateProbers reloads the targets, and starts or stops probers and tests to
+// match. It returns the interval between reports.
 func (w *Watch) updateProbers(ctx context.Context) time.Duration {
 	targets, failoverAfter := w.Targets()
 	w.mu.Lock()
@@ -142,7 +151,7 @@ func (w *Watch) updateProbers(ctx context.Context) time.Duration {
 			probeCtx, stop := context.WithCancel(ctx)
 			p := &prober{addr: t.Addr, stop: stop}
 			w.probers[t.Addr] = p
-			w.work.Go(func() { w.probeRepeatedly(probeCtx, p) })
+			w.work.Go(func() { w.probeLoop(probeCtx, p) })
 		}
 	}
 
@@ -154,7 +163,7 @@ func (w *Watch) updateProbers(ctx context.Context) time.Duration {
 	}
 
 	w.updateTests(ctx)
-	return Interval(failoverAfter)
+	return ProbeInterval(failoverAfter)
 }
 
 func (w *Watch) sendFindings(ctx context.Context, timeout time.Duration) {
@@ -168,9 +177,9 @@ func (w *Watch) sendFindings(ctx context.Context, timeout time.Duration) {
 	}
 }
 
-// probeRepeatedly probes one address until ctx ends.
-func (w *Watch) probeRepeatedly(ctx context.Context, p *prober) {
-	failed := false // whether the last probe has failed
+// probeLoop probes one address until ctx is canceled.
+func (w *Watch) probeLoop(ctx context.Context, p *prober) {
+	failed := false // the previous probe failed
 	for ctx.Err() == nil {
 		w.mu.Lock()
 		failoverAfter := w.failoverAfter
@@ -182,56 +191,58 @@ func (w *Watch) probeRepeatedly(ctx context.Context, p *prober) {
 			return
 		}
 
-		begun := time.Now()
-		timeout := Timeout(failoverAfter)
-		limited, cancel := context.WithTimeout(ctx, timeout)
-		err := w.Probe(limited, p.addr)
+		start := time.Now()
+		timeout := ProbeTimeout(failoverAfter)
+		probeCtx, cancel := context.WithTimeout(ctx, timeout)
+		err := w.Probe(probeCtx, p.addr)
 		cancel()
 		<-w.slots
 		if ctx.Err() != nil {
 			return
 		}
 
-		took := time.Since(begun)
+		took := time.Since(start)
 		if took > 2*timeout {
-			// This process was stopped during the probe, so the result means nothing.
-			w.forgetResult(p)
+			// Overrunning the timeout by this much means that our own process
+			// was paused, so the result says nothing about the copy.
+			w.discardResult(p)
 			continue
 		}
 
-		w.recordResult(p, begun, err, failoverAfter)
-		if failed && err == nil && w.Returned != nil {
-			w.Returned(p.addr)
+		w.recordResult(p, start, err, failoverAfter)
+		if failed && err == nil && w.OnRecover != nil {
+			w.OnRecover(p.addr)
 		}
 		failed = err != nil
 
-		interval := Interval(failoverAfter)
+		interval := ProbeInterval(failoverAfter)
 		if failed {
-			interval = min(interval, intervalFailing)
+			interval = min(interval, maxFailingInterval)
 		}
-		await.Sleep(ctx, max(interval-took, Interval(failoverAfter)/4))
+		await.Sleep(ctx, max(interval-took, ProbeInterval(failoverAfter)/4))
 	}
 }
 
-func (w *Watch) forgetResult(p *prober) {
+func (w *Watch) discardResult(p *prober) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	p.known = false
 }
 
-// recordResult records the result of a probe. A failure counts from the beginning of the
-// probe, because the address has not answered since then.
-func (w *Watch) recordResult(p *prober, begun time.Time, err error, failoverAfter time.Duration) {
+// recordResult records the outcome of a probe. A failure is backdated to the
+// start of the probe, since the server hasn't responded since then.
+func (w *Watch) recordResult(p *prober, start time.Time, err error, failoverAfter time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
 	now := time.Now()
-	// After a long gap, as when this process was stopped, we do not know what the copy did meanwhile.
-	interrupted := now.Sub(p.lastTime) > 2*(Interval(failoverAfter)+Timeout(failoverAfter))
+	// Restart the timer after a long gap, such as when this process was paused,
+	// because we don't know how the copy behaved during it.
+	interrupted := now.Sub(p.lastProbe) > 2*(ProbeInterval(failoverAfter)+ProbeTimeout(failoverAfter))
 	if !p.known || interrupted || p.healthy != (err == nil) {
 		p.since = now
 		if err != nil {
-			p.since = begun
+			p.since = start
 		}
 		if p.known && err != nil && p.healthy {
 			w.Logger.Warn("copy is not responding", "address", p.addr, "error", err)
@@ -243,29 +254,30 @@ func (w *Watch) recordResult(p *prober, begun time.Time, err error, failoverAfte
 
 	p.known = true
 	p.healthy = err == nil
-	p.lastTime = now
+	p.lastProbe = now
 	p.text = ""
 	if err != nil {
-		p.text = mail.CleanText(err.Error(), textMax)
+		p.text = mail.CleanText(err.Error(), maxTextLen)
 	}
 }
 
-// SendNow sends the next report immediately. It does nothing unless Run is running.
+// SendNow triggers a report without waiting for the next interval. It has no
+// effect unless Run is in progress.
 func (w *Watch) SendNow() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	await.Signal(w.sendNow)
 }
 
-// Findings returns the current findings of this member, sorted by database and copy.
-// Copies that were not probed yet are missing.
+// Findings returns this member's current findings, sorted by database and copy.
+// It omits copies that don't have a probe result yet.
 func (w *Watch) Findings() []Finding {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	refusing := w.refusingTests()
+	rejected := w.rejectedTests()
 	texts := 0
-	found := []Finding{}
+	findings := []Finding{}
 	for _, t := range w.targets {
 		p := w.probers[t.Addr]
 		if p == nil || !p.known {
@@ -282,21 +294,21 @@ func (w *Watch) Findings() []Finding {
 		}
 		if p.healthy {
 			f.Signs = t.Signs
-			w.addTestResult(&f, t, refusing[t.Database])
+			w.addTestResult(&f, t, rejected[t.Database])
 		}
 
 		if f.Text != "" {
 			texts++
 		}
 		texts += len(f.Signs)
-		if texts > textsMax { // the report must fit into one request
+		if texts > maxTextsPerReport { // keep the report small enough for one request
 			f.Text, f.Signs = "", nil
 		}
-		found = append(found, f)
+		findings = append(findings, f)
 	}
 
-	slices.SortFunc(found, func(a, b Finding) int {
+	slices.SortFunc(findings, func(a, b Finding) int {
 		return cmp.Or(cmp.Compare(a.Database, b.Database), cmp.Compare(a.Copy, b.Copy))
 	})
-	return found
+	return findings
 }

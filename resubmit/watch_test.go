@@ -15,26 +15,26 @@ import (
 
 const failoverAfter = 30 * time.Second
 
-// testNetwork has the addresses that a Watch probes, and the leader that it reports to.
+// testNetwork fakes the addresses that a Watch probes and the leader it reports to.
 type testNetwork struct {
 	mu            sync.Mutex
 	targets       []Target
 	failoverAfter time.Duration
-	failing       map[string]error         // results of probes, by address
-	delay         map[string]time.Duration // duration of a probe, by address
+	failing       map[string]error         // probe errors, by address
+	delay         map[string]time.Duration // probe durations, by address
 	probed        map[string]int
 	reports       int
-	returned      []string // addresses for which Watch.Returned was called
+	returned      []string // addresses passed to Watch.OnRecover
 	lastReport    []Finding
 	sendErr       error
-	stopTime      time.Duration // if set, a probe takes this time and ignores its context
+	stopTime      time.Duration // if set, probes take this long and ignore their context
 }
 
 func startWatch(t *testing.T, targets ...Target) (*Watch, *testNetwork) {
 	n := &testNetwork{targets: targets, failoverAfter: failoverAfter, failing: map[string]error{}, delay: map[string]time.Duration{}, probed: map[string]int{}}
 	send := func(ctx context.Context, found []Finding) ([]string, error) { return nil, n.send(ctx, found) }
 	w := &Watch{Targets: n.listTargets, Probe: n.probe, Send: send, Logger: hclog.NewNullLogger()}
-	w.Returned = func(addr string) { n.set(func() { n.returned = append(n.returned, addr) }) }
+	w.OnRecover = func(addr string) { n.set(func() { n.returned = append(n.returned, addr) }) }
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan struct{})
 	go func() { w.Run(ctx); close(ended) }()
@@ -95,7 +95,7 @@ func (n *testNetwork) reportCount() int {
 	return n.reports
 }
 
-// report returns the last report as text, with one line for each finding.
+// report formats the last report, one finding per line.
 func (n *testNetwork) report() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -110,7 +110,7 @@ func (n *testNetwork) report() string {
 	return b.String()
 }
 
-// sleep lets virtual time pass, and waits for everything that happens until then.
+// sleep advances virtual time by d and waits for all other goroutines to block.
 func sleep(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
@@ -144,11 +144,11 @@ func TestWatchReportsChanges(t *testing.T) {
 	})
 }
 
-func TestReturnOfACopyIsPassedOnOnceWithinFiveSeconds(t *testing.T) {
+func TestOnRecoverIsCalledOnceWithinFiveSeconds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, n := startWatch(t, Target{Database: "DB1", Copy: "a", Addr: "lmtp://a"}, Target{Database: "DB1", Copy: "b", Addr: "lmtp://b"})
 		n.set(func() { n.failing["lmtp://a"] = errors.New("connection refused") })
-		sleep(intervalMax) // until just after the probe that fails
+		sleep(maxInterval) // until just after the probe that fails
 		n.set(func() { delete(n.failing, "lmtp://a") })
 		for _, wait := range []time.Duration{4500 * time.Millisecond, time.Minute} {
 			sleep(wait)
@@ -194,12 +194,12 @@ func TestWatchFollowsTheTargets(t *testing.T) {
 	})
 }
 
-// The copy accepts connections but never answers.
-func TestTimeoutCountsFromTheBeginningOfTheProbe(t *testing.T) {
+// The copy accepts connections but never responds.
+func TestTimeoutIsBackdatedToProbeStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, n := startWatch(t, Target{Database: "DB1", Copy: "a", Addr: "lmtp://a"}, Target{Database: "DB1", Copy: "b", Addr: "lmtp://b"})
 		n.set(func() { n.delay["lmtp://a"] = time.Hour })
-		sleep(failoverAfter + 3*Interval(failoverAfter))
+		sleep(failoverAfter + 3*ProbeInterval(failoverAfter))
 		if got := n.report(); !strings.HasPrefix(got, "DB1/a fails 40s context deadline exceeded\nDB1/b healthy 45s") {
 			t.Errorf("the report is %s", got)
 		}
@@ -253,7 +253,7 @@ func TestWatchKeepsCountingWithoutALeader(t *testing.T) {
 	})
 }
 
-func TestProbeOfAStoppedProcessIsIgnored(t *testing.T) {
+func TestProbeDuringProcessPauseIsIgnored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, n := startWatch(t, Target{Database: "DB1", Copy: "a", Addr: "lmtp://a"})
 		sleep(time.Minute)
@@ -270,10 +270,10 @@ func TestIntervalAndTimeout(t *testing.T) {
 		{time.Second, time.Second, 2 * time.Second}, {12 * time.Second, 2 * time.Second, 4 * time.Second},
 		{30 * time.Second, 5 * time.Second, 10 * time.Second}, {24 * time.Hour, 5 * time.Second, 10 * time.Second},
 	} {
-		if got := Interval(c.failoverAfter); got != c.interval {
+		if got := ProbeInterval(c.failoverAfter); got != c.interval {
 			t.Errorf("failover-after %v: the interval is %v, expected %v", c.failoverAfter, got, c.interval)
 		}
-		if got := Timeout(c.failoverAfter); got != c.timeout {
+		if got := ProbeTimeout(c.failoverAfter); got != c.timeout {
 			t.Errorf("failover-after %v: the timeout is %v, expected %v", c.failoverAfter, got, c.timeout)
 		}
 	}

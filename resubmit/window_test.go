@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-func TestSlowPiecesShrinkTheWindow(t *testing.T) {
+func TestSlowBatchesShrinkTheWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newTestRequests()
 		r.rate, r.deliver = 1_000_000, false
@@ -25,49 +25,49 @@ func TestSlowPiecesShrinkTheWindow(t *testing.T) {
 			r.set(func() { n = r.requests[1].Pending })
 			return n
 		}
-		if n := inFlight(); n < 10*windowMin {
+		if n := inFlight(); n < 10*minWindow {
 			t.Errorf("%d recipients in flight while the boundary is idle", n)
 		}
 		r.set(func() { r.commitTime = 50 * time.Millisecond })
-		if n := inFlight(); n > 2*windowMin || n == 0 {
+		if n := inFlight(); n > 2*minWindow || n == 0 {
 			t.Errorf("%d recipients in flight while the boundary is busy", n)
 		}
 		r.set(func() { r.commitTime = 5 * time.Millisecond })
-		if n := inFlight(); n < 10*windowMin {
+		if n := inFlight(); n < 10*minWindow {
 			t.Errorf("%d recipients in flight when the boundary is idle again", n)
 		}
 	})
 }
 
 func TestWindowAdaptsToASlowerDisk(t *testing.T) {
-	w, now := window{size: windowMin}, time.Now()
+	w, now := window{size: minWindow}, time.Now()
 	for range 10_000 {
-		w.recordPiece(5*time.Millisecond, now)
+		w.recordBatch(5*time.Millisecond, now)
 		now = now.Add(10 * time.Millisecond)
 	}
-	if w.size != windowMax {
+	if w.size != maxWindow {
 		t.Errorf("the window is %d on a fast disk", w.size)
 	}
 	for range 10_000 {
-		w.recordPiece(100*time.Millisecond, now)
+		w.recordBatch(100*time.Millisecond, now)
 		now = now.Add(100 * time.Millisecond)
 	}
-	if w.size != windowMax {
+	if w.size != maxWindow {
 		t.Errorf("the window is %d after a quarter of an hour on a slower disk", w.size)
 	}
 }
 
-func TestEverySlowPieceShrinksTheWindowWhileLatencyRises(t *testing.T) {
+func TestEverySlowBatchShrinksTheWindowWhileLatencyRises(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newTestRequests()
 		q := r.add(1, 1000)
 		d := NewDriver(r, nil, hclog.NewNullLogger())
 		d.window.size = 1024 - windowStep
-		d.paces[q.ID] = &pace{}
+		d.pacers[q.ID] = &pacer{}
 
 		for _, ms := range []time.Duration{5, 20, 50, 120, 300} {
 			r.commitTime = ms * time.Millisecond
-			d.paces[q.ID].foundNone = true // bypasses the rate limit
+			d.pacers[q.ID].lastBatchEmpty = true // bypasses the rate limit
 			if err := d.advance(t.Context(), &q.Request, time.Now()); err != nil {
 				t.Fatal(err)
 			}

@@ -16,30 +16,32 @@ import (
 	"mailraft/smtpd/wire"
 )
 
-// This file lets clients log in with SMTP AUTH (RFC 4954), which gives them the right to
-// send mail to domains that are not ours. Package wire conducts the dialogue. Here the
-// password is checked, and clients that guess passwords are slowed down.
+// This file implements SMTP AUTH (RFC 4954), which lets users log in to relay
+// mail to other domains. Package wire handles the protocol exchange. Here we
+// verify passwords, throttle brute-force attempts, and check which sender
+// addresses a user may use.
 
-// Users checks passwords. Authenticate returns users.ErrDenied if the name or the
-// password is wrong. Any other error means that the password could not be checked.
+// Users verifies passwords. Authenticate returns users.ErrDenied if the
+// username or password is wrong. Any other error means that the password
+// couldn't be checked, and results in a temporary failure.
 type Users interface {
 	Authenticate(context.Context, users.Login) (users.User, error)
 }
 
-// AuthPolicy says whether clients can or must authenticate. AUTH is never offered without
-// TLS.
+// AuthPolicy specifies whether a listener offers or requires authentication.
+// AUTH is only ever offered over TLS.
 type AuthPolicy int
 
-// The policies.
+// Authentication policies.
 const (
 	AuthOff      AuthPolicy = iota // AUTH is not offered
-	AuthMay                        // clients can authenticate, and may relay then
-	AuthRequired                   // mail is rejected before AUTH
+	AuthMay                        // AUTH is optional, and allows the client to relay
+	AuthRequired                   // MAIL is rejected until the client authenticates
 )
 
 var authPolicies = []string{"off", "may", "required"}
 
-// String returns the policy as in the configuration, such as may.
+// String returns the policy's name in the configuration file, such as "may".
 func (p AuthPolicy) String() string { return authPolicies[p] }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
@@ -48,33 +50,35 @@ func (p *AuthPolicy) UnmarshalText(b []byte) error {
 }
 
 const (
-	// authTime limits how long the check of a password can take.
-	authTime = 20 * time.Second
-	// deniedMax is the number of failed attempts after which a session is closed.
-	deniedMax = 3
+	// authTimeout limits how long a password check can take.
+	authTimeout = 20 * time.Second
+	// maxSessionAuthFailures is the number of failed logins that closes a session.
+	maxSessionAuthFailures = 3
 )
 
-// mechanisms are the offered mechanisms. LOGIN is for old clients that do not support
-// PLAIN.
+// mechanisms lists the SASL mechanisms we offer. LOGIN is for old clients that
+// don't support PLAIN.
 var mechanisms = []string{sasl.Plain, sasl.Login}
 
-// newExchange starts an authentication. A client that succeeds counts as one of our own in
-// the limit on open connections (Place), so strangers cannot push it out.
-func (s *Server) newExchange(c *wire.Conn, mechanism string) sasl.Server {
+// newSASLServer starts a SASL exchange. If it succeeds, the connection is
+// promoted to a known client (see isKnown), so untrusted clients can't evict
+// it.
+func (s *Server) newSASLServer(c *wire.Conn, mechanism string) sasl.Server {
 	cl := clientOf(c)
-	cl.method = mechanism
+	cl.authMechanism = mechanism
 	login := func(name, password string) error {
 		err := s.authenticate(cl, name, password)
 		if err == nil {
-			c.Place.SetKnown()
+			c.Slot.SetKnown()
 		}
 		return err
 	}
 	if mechanism == sasl.Login {
-		return &loginExchange{login: login}
+		return &loginServer{login: login}
 	}
 	return sasl.NewPlainServer(func(identity, name, password string) error {
-		// Acting for another user is not supported, and fails as a wrong password does.
+		// We don't support acting on behalf of another user. Make it fail the
+		// same way as a wrong password.
 		if identity != "" && identity != name {
 			password, name = "", ""
 		}
@@ -82,15 +86,16 @@ func (s *Server) newExchange(c *wire.Conn, mechanism string) sasl.Server {
 	})
 }
 
-// loginExchange is the mechanism LOGIN. It was never standardised
-// (draft-murchison-sasl-login): the server asks for the name, and then for the password.
-type loginExchange struct {
+// loginServer implements the nonstandard LOGIN mechanism
+// (draft-murchison-sasl-login), which prompts for the username and then the
+// password.
+type loginServer struct {
 	login func(name, password string) error
-	name  *string // nil until the client has sent the name
+	name  *string // nil until the client sends its username
 }
 
 // Next implements sasl.Server.
-func (x *loginExchange) Next(response []byte) (challenge []byte, done bool, err error) {
+func (x *loginServer) Next(response []byte) (challenge []byte, done bool, err error) {
 	switch {
 	case response == nil:
 		return []byte("Username:"), false, nil
@@ -101,21 +106,24 @@ func (x *loginExchange) Next(response []byte) (challenge []byte, done bool, err 
 	return nil, true, x.login(*x.name, string(response))
 }
 
-// authenticate checks a name and a password. It returns nil or a *mail.Reply:
+// authenticate verifies a username and password. It sets cl.user on success,
+// and otherwise returns a *mail.Reply:
 //
-//   - After too many failures from the client's address or network, the password is not checked.
-//   - If the password cannot be checked, the attempt does not count against the client.
-//   - A wrong name or password is counted, and the reply is delayed. The reply does not tell
-//     whether the name exists. After deniedMax such failures, it closes the connection.
+//   - If the client's address or network has failed too often, the password
+//     isn't checked at all.
+//   - If the password can't be checked, the attempt doesn't count as a failure.
+//   - Wrong credentials count as a failure and get a delayed reply, which
+//     doesn't reveal whether the user exists. After maxSessionAuthFailures of
+//     these, the reply also closes the connection.
 func (s *Server) authenticate(cl *client, name, password string) error {
 	network := customerNetwork(cl.ip)
-	attempt, ok := s.guesses.startAttempt(cl.network.String(), network.String(), name, time.Now())
+	attempt, ok := s.authThrottle.startAttempt(cl.network.String(), network.String(), name, time.Now())
 	if !ok {
 		s.stats.countAuth(authLimited)
 		return reply.AuthBlocked.Reply()
 	}
 
-	ctx, cancel := context.WithTimeout(s.ctx, authTime)
+	ctx, cancel := context.WithTimeout(s.ctx, authTimeout)
 	defer cancel()
 	user, err := s.cfg.Users.Authenticate(ctx, users.Login{
 		Name:     name,
@@ -126,47 +134,51 @@ func (s *Server) authenticate(cl *client, name, password string) error {
 	})
 	switch {
 	case err == nil:
-		s.guesses.recordSuccess(attempt, time.Now())
-		s.stats.countAuth(authOk)
+		s.authThrottle.recordSuccess(attempt, time.Now())
+		s.stats.countAuth(authOK)
 		cl.user = &user
 		s.log.Info("authenticated", "session", cl.session, "remote", cl.address, "user", user.Name)
 		return nil
 	case !errors.Is(err, users.ErrDenied):
-		s.guesses.withdrawAttempt(attempt)
-		s.stats.countAuth(authAway)
+		s.authThrottle.withdrawAttempt(attempt)
+		s.stats.countAuth(authUnavailable)
 		s.log.Error("cannot verify password", "session", cl.session, "error", err)
 		return reply.AuthUnavailable.Reply()
 	}
 
 	s.stats.countAuth(authDenied)
-	s.log.Info("authentication failed", "session", cl.session, "remote", cl.address, "user", mail.CleanText(name, heloMax))
-	await.Sleep(s.ctx, time.Duration(attempt.delays)*s.cfg.GuessDelay)
-	cl.denied++
-	if cl.denied >= deniedMax {
+	s.log.Info("authentication failed", "session", cl.session, "remote", cl.address, "user", mail.CleanText(name, maxNameLength))
+	await.Sleep(s.ctx, time.Duration(attempt.delayFactor)*s.cfg.AuthFailureDelay)
+	cl.authFailures++
+	if cl.authFailures >= maxSessionAuthFailures {
 		return reply.AuthDeniedRepeatedly.Reply()
 	}
 	return reply.AuthDenied.Reply()
 }
 
-// maySendAs reports whether the user may use address as the reverse-path. Allowed are the
-// user's address, and the entries of u.Senders: an address, "@domain" or "*". Case does not matter.
+// maySendAs reports whether u may use address as the envelope sender. It must
+// be the user's own address or match an entry in u.Senders, which can be an
+// address, "@domain" or "*". Matching is case-insensitive. domain is used to
+// qualify a bare username.
 func maySendAs(u *users.User, address, domain string) bool {
 	own := addressOf(u, domain)
 	isSame := func(s string) bool { return strings.EqualFold(mail.NormalizeAddress(s), address) }
-	at := strings.LastIndexByte(address, '@') // a quoted local part may contain another "@"
+	at := strings.LastIndexByte(address, '@') // a quoted local part can also contain "@"
 	return isSame(own) || slices.ContainsFunc(u.Senders, func(s string) bool {
 		isSameDomain := strings.HasPrefix(s, "@") && at >= 0 && strings.EqualFold(s, address[at:])
 		return s == "*" || isSame(s) || isSameDomain
 	})
 }
 
-// isOwnAddress reports whether the directory knows the sender as another address of the user.
+// isOwnAddress reports whether the directory lists sender as one of u's
+// addresses, such as an alias.
 func (s *Server) isOwnAddress(u *users.User, sender mail.Address) bool {
 	own, err := mail.ParseAddress(addressOf(u, s.cfg.DefaultDomain))
 	return err == nil && s.cfg.IsOwnAddress(own, sender)
 }
 
-// addressOf returns the name of a user, with domain appended if the name contains none.
+// addressOf returns u's username as an address, appending domain if it doesn't
+// have one.
 func addressOf(u *users.User, domain string) string {
 	if strings.Contains(u.Name, "@") {
 		return u.Name

@@ -18,8 +18,8 @@ import (
 	"mailraft/smtpd/users"
 )
 
-// Passwords must not appear in the log. This includes everything that a client sends
-// after a rejected AUTH command, because the client may go on with its password.
+// Passwords must never be logged. That covers everything a client sends after a
+// rejected AUTH command, since it may send its password anyway.
 func TestSecretsAreNotLogged(t *testing.T) {
 	b64 := func(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }
 	const secret = "0penSesame"
@@ -76,7 +76,7 @@ func TestAuthenticatedClientMayRelay(t *testing.T) {
 	if m := q.take()[0]; !m.Envelope.Relay || m.Trace.User != "anna" || m.Trace.Protocol != "ESMTPSA" {
 		t.Errorf("%+v", m)
 	}
-	if n := s.Counts().Auth; n[authOk] != 1 || len(n) != 1 {
+	if n := s.Counts().Auth; n[authOK] != 1 || len(n) != 1 {
 		t.Errorf("%v", n)
 	}
 }
@@ -98,7 +98,7 @@ func TestSessionEndsWhenItsPasswordIsChanged(t *testing.T) {
 func TestUserIsChargedUnlessItsHostIsExempt(t *testing.T) {
 	for exempt, want := range map[string]mail.Client{
 		"192.0.2.0/24": {Kind: mail.UserClient, Name: "anna"},
-		"127.0.0.0/8":  {Kind: mail.ListedClient, Name: "127.0.0.1"},
+		"127.0.0.0/8":  {Kind: mail.TrustedClient, Name: "127.0.0.1"},
 	} {
 		q := &queue{}
 		cfg := testConfig(q)
@@ -118,19 +118,20 @@ func TestUserIsChargedUnlessItsHostIsExempt(t *testing.T) {
 	}
 }
 
-// After too many failures, attempts from an address are rejected, but a stranger cannot lock
-// out a user everywhere. An address from which the user has logged in before has a count of its own.
-func TestGuesses(t *testing.T) {
-	var g guesses
+// An address is blocked after too many failures, but an attacker can't lock a
+// user out everywhere. Failures from an address where the user has previously
+// logged in are counted separately.
+func TestAuthThrottle(t *testing.T) {
+	var g authThrottle
 	now := time.Now()
 	known, ok := g.startAttempt("192.0.2.9", "192.0.2.0/24", "anna", now)
 	g.recordSuccess(known, now)
-	if !ok || known.delays != 1 {
+	if !ok || known.delayFactor != 1 {
 		t.Fatalf("first attempt: %v %+v", ok, known)
 	}
-	for i := range guessesMax {
+	for i := range maxAddressFailures {
 		x, ok := g.startAttempt("192.0.2.1", "192.0.2.0/24", "anna", now)
-		if want := min(i+1, guessDelays); !ok || x.delays != want {
+		if want := min(i+1, maxDelayFactor); !ok || x.delayFactor != want {
 			t.Fatalf("guess %d: %v %+v", i, ok, x)
 		}
 	}
@@ -148,23 +149,23 @@ func TestGuesses(t *testing.T) {
 			g.withdrawAttempt(x)
 		}
 	}
-	for range guessesMax { // the limit also holds for known addresses
+	for range maxAddressFailures { // the limit also holds for known addresses
 		g.startAttempt("192.0.2.9", "192.0.2.0/24", "anna", now)
 	}
 	if _, ok := g.startAttempt("192.0.2.9", "192.0.2.0/24", "anna", now); ok {
 		t.Error("the number of attempts from a known address is not limited")
 	}
-	if _, ok := g.startAttempt("192.0.2.1", "192.0.2.0/24", "anna", now.Add(guessWindow+time.Minute)); ok {
+	if _, ok := g.startAttempt("192.0.2.1", "192.0.2.0/24", "anna", now.Add(failureWindow+time.Minute)); ok {
 		t.Error("the failures were forgotten after one window")
 	}
-	if _, ok := g.startAttempt("192.0.2.1", "192.0.2.0/24", "anna", now.Add(2*guessWindow+time.Minute)); !ok {
+	if _, ok := g.startAttempt("192.0.2.1", "192.0.2.0/24", "anna", now.Add(2*failureWindow+time.Minute)); !ok {
 		t.Error("the failures still count after two windows")
 	}
 }
 
-// An IPv6 customer has thousands of /64 networks.
-func TestGuessesOfManyAddressesAreLimited(t *testing.T) {
-	var g guesses
+// A single IPv6 customer can have thousands of /64 networks.
+func TestAuthThrottleLimitsWholeNetwork(t *testing.T) {
+	var g authThrottle
 	now := time.Now()
 	known, _ := g.startAttempt("2001:db8:1:ffff::/64", "2001:db8:1::/48", "anna", now)
 	g.recordSuccess(known, now)
@@ -174,8 +175,8 @@ func TestGuessesOfManyAddressesAreLimited(t *testing.T) {
 			allowed++
 		}
 	}
-	if allowed != networkGuessesMax {
-		t.Errorf("%d guesses were allowed, want %d", allowed, networkGuessesMax)
+	if allowed != maxNetworkFailures {
+		t.Errorf("%d guesses were allowed, want %d", allowed, maxNetworkFailures)
 	}
 	if _, ok := g.startAttempt("2001:db8:2::/64", "2001:db8:2::/48", "anna", now); !ok {
 		t.Error("another network is blocked")
@@ -185,39 +186,39 @@ func TestGuessesOfManyAddressesAreLimited(t *testing.T) {
 	}
 }
 
-func TestGuessesMemoryIsLimited(t *testing.T) {
+func TestAuthThrottleMemoryIsLimited(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
 	}
 
-	var g guesses
+	var g authThrottle
 	now := time.Now()
-	for i := range 3 * guessesKept {
+	for i := range 3 * maxWindowKeys {
 		x, _ := g.startAttempt(fmt.Sprint(i), fmt.Sprint(i), fmt.Sprint("u", i), now)
 		if i%2 == 0 {
 			g.recordSuccess(x, now)
 		}
 	}
-	for _, n := range []int{len(g.fails.current), len(g.fails.previous), len(g.known.current), len(g.known.previous)} {
-		if n > guessesKept+2 {
+	for _, n := range []int{len(g.failures.current), len(g.failures.previous), len(g.known.current), len(g.known.previous)} {
+		if n > maxWindowKeys+2 {
 			t.Errorf("%d keys are kept", n)
 		}
 	}
 }
 
-// The reply to a wrong password is delayed. After too many failures, the password is not
-// checked.
-func TestGuessingIsSlow(t *testing.T) {
+// The reply to a wrong password is delayed. After too many failures, passwords
+// aren't checked at all.
+func TestPasswordGuessingIsSlow(t *testing.T) {
 	q := &queue{}
 	synctest.Test(t, func(t *testing.T) {
 		cfg := testConfig(q)
-		cfg.GuessDelay = 0
+		cfg.AuthFailureDelay = 0
 		s := newServer(cfg)
 		defer s.Close()
 		ip := netip.MustParseAddr("192.0.2.1")
 		cl := &client{ip: ip, network: clientNetwork(ip)}
 		begun := time.Now()
-		for i := range guessesMax {
+		for i := range maxAddressFailures {
 			if err := s.authenticate(cl, "anna", "guess"); err == nil {
 				t.Fatal(err)
 			}
@@ -230,7 +231,7 @@ func TestGuessingIsSlow(t *testing.T) {
 		n := q.logins
 		err := s.authenticate(cl, "anna", "secret")
 		if err == nil || err.Error() != reply.AuthBlocked.Reply().Error() || q.logins != n || s.Counts().Auth[authLimited] != 1 {
-			t.Errorf("guess %d: %v", guessesMax+1, err)
+			t.Errorf("guess %d: %v", maxAddressFailures+1, err)
 		}
 		go func() { time.Sleep(time.Minute); s.cancel() }()
 		begun = time.Now()

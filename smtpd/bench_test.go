@@ -28,7 +28,7 @@ func (discard) Commit(context.Context, mail.Submission) (mail.ID, error) {
 	return mail.ID{}, nil
 }
 
-// stockSession is a session of go-smtp without this package, for comparison.
+// stockSession is a plain go-smtp session, used as a baseline.
 type stockSession struct{}
 
 func (stockSession) Reset()                               {}
@@ -52,8 +52,8 @@ func stock(b *testing.B) string {
 	return l.Addr().String()
 }
 
-// BenchmarkReceive sends messages in a single session, to this server and to go-smtp
-// alone.
+// BenchmarkReceive sends messages over a single session, comparing this server
+// with plain go-smtp.
 func BenchmarkReceive(b *testing.B) {
 	for _, size := range []int{10 << 10, 75 << 10, 1 << 20} {
 		line := strings.Repeat("y", 74) + "\r\n"
@@ -86,7 +86,7 @@ func BenchmarkReceive(b *testing.B) {
 	}
 }
 
-// BenchmarkIdleSessions measures the memory of an idle session.
+// BenchmarkIdleSessions measures memory use per idle session.
 func BenchmarkIdleSessions(b *testing.B) {
 	const sessions = 2000
 	for b.Loop() {
@@ -109,7 +109,7 @@ func BenchmarkIdleSessions(b *testing.B) {
 	}
 }
 
-// heap returns the used memory, including stacks.
+// heap returns the memory in use, including stacks.
 func heap() uint64 {
 	runtime.GC()
 	var m runtime.MemStats

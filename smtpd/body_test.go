@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// go-smtp alone would not notice that CR CR LF "." CR LF ends a message.
+// On its own, go-smtp wouldn't recognize CR CR LF "." CR LF as the end of a message.
 func TestEndAfterBareCR(t *testing.T) {
 	q := &queue{}
 	_, addr := start(t, testConfig(q))
@@ -17,7 +17,7 @@ func TestEndAfterBareCR(t *testing.T) {
 	}
 }
 
-func TestBareInChunks(t *testing.T) {
+func TestBareLineEndingsInBDATChunks(t *testing.T) {
 	for _, tt := range []struct {
 		chunks []string
 		want   string

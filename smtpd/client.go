@@ -14,32 +14,32 @@ import (
 	"mailraft/smtpd/wire"
 )
 
-// client is what the server knows about the other end of a connection, across all its
-// messages. It is stored in wire.Conn.Owner. This file has the callbacks with which package
-// wire reports the life of a connection: the greeting, each rejection, and the end.
+// client holds the state of one connection that outlives individual messages.
+// It's stored in wire.Conn.Owner, where it's available to the callbacks that
+// package wire invokes on greeting, rejection and disconnect.
 type client struct {
-	listener *Listener
-	ip       netip.Addr     // zero if the client has no IP address
-	session  string         // session ID in logs and Received fields
-	address  string         // as in Received fields: "192.0.2.1" or "IPv6:…"
-	since    time.Time      // when it connected
-	envelope *mail.Envelope // of the present transaction; nil if there is none
+	listener    *Listener
+	ip          netip.Addr // zero if the client has no IP address
+	session     string     // session ID for logs and Received headers
+	address     string     // ip formatted for Received headers: "192.0.2.1" or "IPv6:…"
+	connectedAt time.Time
+	envelope    *mail.Envelope // current transaction's envelope, or nil
 
-	user   *users.User // nil if the client has not authenticated
-	method string      // AUTH mechanism
-	denied int         // failed authentications
+	user          *users.User // nil until the client authenticates
+	authMechanism string      // SASL mechanism
+	authFailures  int         // failed logins on this connection
 
-	certificate string // name in the certificate that allows the client to relay
+	certName string // name in the client certificate, if that grants relay access
 
-	network  netip.Prefix // the limits for one client apply to this network
-	exempt   bool         // the limits for one client do not apply
-	counted  bool         // included in Server.perClient
-	greeted  bool         // it has got the greeting 220, so it is included in Server.clients
-	messages int          // number of transactions
+	network  netip.Prefix // key for per-client limits; see clientNetwork
+	exempt   bool         // per-client limits don't apply
+	counted  bool         // counted in Server.perClient
+	greeted  bool         // got a 220 greeting, so counted in Server.clients
+	messages int          // transactions started
 }
 
-// greetClient returns nil if the client can get the greeting 220, or the reply that it
-// gets instead.
+// greetClient decides how to greet a client. It returns nil for the normal 220
+// greeting, or the rejection to send instead.
 func (s *Server) greetClient(c *wire.Conn) *mail.Reply {
 	cl := clientOf(c)
 	s.log.Debug("connected", "session", cl.session, "remote", cl.address,
@@ -54,15 +54,15 @@ func (s *Server) greetClient(c *wire.Conn) *mail.Reply {
 	return nil
 }
 
-// connectionClosed removes a connection from all counts. It is called once for each
-// accepted connection.
+// connectionClosed releases a connection's slot and updates the connection
+// counts. It's called once for each accepted connection.
 func (s *Server) connectionClosed(c *wire.Conn) {
-	c.Place.Leave()
+	c.Slot.Release()
 	cl := clientOf(c)
 	if cl == nil {
 		return
 	}
-	s.log.Debug("disconnected", "session", cl.session, "remote", cl.address, "took_ms", time.Since(cl.since).Milliseconds())
+	s.log.Debug("disconnected", "session", cl.session, "remote", cl.address, "took_ms", time.Since(cl.connectedAt).Milliseconds())
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -78,13 +78,14 @@ func (s *Server) connectionClosed(c *wire.Conn) {
 	}
 }
 
-// clientOf returns the client of a connection, or nil if it is not known yet.
+// clientOf returns c's client, or nil if identifyClient hasn't run yet.
 func clientOf(c *wire.Conn) *client {
 	cl, _ := c.Owner.(*client)
 	return cl
 }
 
-// checkReady returns an error if no transaction can start now.
+// checkReady returns an error if the server is draining or the member can't
+// currently accept mail.
 func (s *Server) checkReady() error {
 	if s.draining.Err() != nil {
 		return reply.Stopping.Reply()
@@ -92,20 +93,21 @@ func (s *Server) checkReady() error {
 	return s.cfg.Gate.Ready()
 }
 
-// commandMax is the number of bytes that are logged of a rejected command.
-const commandMax = 512
+// maxLoggedCommand is how many bytes of a rejected command are logged.
+const maxLoggedCommand = 512
 
-// pathMax is the number of bytes that are recorded of a rejected address (RFC 5321 §4.5.3.1.3).
-const pathMax = 256
+// maxRecordedPath is how many bytes of a rejected address are recorded. It's
+// the path length limit from RFC 5321 §4.5.3.1.3.
+const maxRecordedPath = 256
 
-// recordRejection counts and logs a reply with a code of 400 or above. It is called for
-// all replies, including those of go-smtp.
+// recordRejection counts and logs a 4xx or 5xx reply, including those generated
+// by go-smtp.
 func (s *Server) recordRejection(c *wire.Conn, stage string, code int, line string) {
 	s.stats.countRejection(stage, code)
 	if e, ok := reply.Find(line); ok && e.Limit != "" {
 		s.stats.countLimit(e.Limit)
 	}
-	args := []any{"stage", stage, "reply", line, "command", mail.CleanText(c.Command(), commandMax)}
+	args := []any{"stage", stage, "reply", line, "command", mail.CleanText(c.Command(), maxLoggedCommand)}
 	if cl := clientOf(c); cl != nil {
 		args = append(args, "session", cl.session, "remote", cl.address, "sender", cl.sender())
 		s.reportRejection(cl, stage, c.Command(), line)
@@ -113,15 +115,15 @@ func (s *Server) recordRejection(c *wire.Conn, stage string, code int, line stri
 	s.log.Info("rejected", args...)
 }
 
-// reportRejection calls Config.Rejected with the client and the known parts of its envelope,
-// so that an administrator can search for rejected mail.
+// reportRejection passes the client's details and as much of the envelope as we
+// know to Config.Rejected, so that administrators can search for rejected mail.
 func (s *Server) reportRejection(cl *client, stage, command, line string) {
 	var env mail.Envelope
 	if cl.envelope != nil {
 		env.ReversePath, env.Recipients = cl.envelope.ReversePath, cl.envelope.Recipients
 	}
 	path, _, ok := wire.SplitCommand(command)
-	path = mail.CleanText(path, pathMax) // the path may have been rejected because it is not an address
+	path = mail.CleanText(path, maxRecordedPath) // may be arbitrary text rather than a valid address
 	if ok && stage == wire.StageMail {
 		env.ReversePath = path
 	} else if ok && stage == wire.StageRcpt {
@@ -130,7 +132,8 @@ func (s *Server) reportRejection(cl *client, stage, command, line string) {
 	s.cfg.Rejected(mail.Trace{Address: cl.address, Session: cl.session, User: cl.userName()}, env, line)
 }
 
-// sender returns the reverse-path of the present transaction.
+// sender returns the current transaction's envelope sender, or "" outside a
+// transaction.
 func (cl *client) sender() string {
 	if cl.envelope == nil {
 		return ""
@@ -145,19 +148,20 @@ func newSessionID() string {
 	return hex.EncodeToString(b[:])
 }
 
-// ipAddress returns the IP address of a network address, without port and zone. It is zero if there is none.
+// ipAddress returns addr's IP address without the port or zone, or the zero
+// value if it has none.
 func ipAddress(addr net.Addr) netip.Addr {
 	ap, _ := netip.ParseAddrPort(addr.String())
 	return ap.Addr().Unmap().WithZone("")
 }
 
-// portOf returns the port of a network address, or 0 if there is none.
+// portOf returns addr's port, or 0 if it has none.
 func portOf(addr net.Addr) uint16 {
 	ap, _ := netip.ParseAddrPort(addr.String())
 	return ap.Port()
 }
 
-// traceAddress formats the address of a client for a Received field (RFC 5321 §4.1.3).
+// traceAddress formats a client's IP address for a Received header (RFC 5321 §4.1.3).
 func traceAddress(a netip.Addr) string {
 	switch {
 	case !a.IsValid():

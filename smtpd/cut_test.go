@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// A client can disconnect after any byte, in several ways. The message may be accepted
-// only if it was complete.
+// A client can disconnect after any byte, and in several ways. Only a complete
+// message may be accepted.
 func TestCutAnywhere(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
@@ -88,7 +88,8 @@ func cutPeer(t *testing.T, how, plain, implicit string) *peer {
 	return dial(t, plain)
 }
 
-// leave closes the connection, and returns what the client can still read.
+// leave disconnects as specified by how, and returns anything the client can
+// still read.
 func (p *peer) leave(how string) (rest string) {
 	defer p.Close()
 	switch c := p.Conn.(type) {
@@ -108,8 +109,8 @@ func (p *peer) leave(how string) (rest string) {
 	return p.rest()
 }
 
-// The connection ends after any byte of STARTTLS, or the handshake is invalid. No reply
-// may be sent in clear text after STARTTLS.
+// Whether the connection drops after any byte of STARTTLS or the handshake is
+// invalid, the server must not reply in plaintext after STARTTLS.
 func TestCutStartTLS(t *testing.T) {
 	q := &queue{}
 	s, plain, _ := startTLS(t, testConfig(q))
@@ -148,9 +149,9 @@ func (c *cutter) Write(p []byte) (int, error) {
 	return n, net.ErrClosed
 }
 
-// A TLS connection ends after any byte of its records, even inside the close_notify
-// alert. This must not be taken for the end of a message.
-func TestCutInsideRecords(t *testing.T) {
+// A TLS connection can drop at any byte of a record, even within the
+// close_notify alert. That must not be mistaken for the end of a message.
+func TestCutInsideTLSRecords(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
 	}
@@ -214,8 +215,8 @@ func TestCutInsideRecords(t *testing.T) {
 	}
 }
 
-// If the connection ends inside the PROXY header, the client gets no reply, and no
-// session is counted.
+// If the connection drops partway through the PROXY header, the server doesn't
+// reply or count a session.
 func TestCutProxyHeader(t *testing.T) {
 	for _, header := range []string{proxyHeader, "\r\n\r\n\x00\r\nQUIT\n\x21\x11\x00\x0c\xc0\x00\x02\x01\xc6\x33\x64\x02\x04\x01\x00\x19"} {
 		q := &queue{}

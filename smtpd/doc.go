@@ -1,16 +1,22 @@
-// Package smtpd is the SMTP server. It applies policy and limits, and passes each message
-// to a Queue while the client sends it. It replies 250 when the Queue has committed the
-// message.
+// Package smtpd implements mailraft's SMTP server. It enforces policy and
+// limits, streams each message to a [Queue], and replies 250 once the Queue has
+// committed it.
 //
-// The library go-smtp parses the commands. Package wire stands between it and the
-// network. It handles TLS, the framing of commands and the content of messages.
+// Create a [Server] with [New], then call [Server.Serve] for each port, passing
+// a [Listener] that defines the port's TLS, authentication and relay rules. To
+// follow a message through the code, start with session.go (MAIL and RCPT),
+// then receive.go (DATA and BDAT).
 //
-// The package knows neither Raft nor the store. It uses a Queue, which accepts messages,
-// a Directory, which knows the recipients, and a Gate, which knows whether this member
-// can accept mail at all. If one of them returns a *mail.Reply as an error, the client
-// gets exactly this reply. Any other error is logged, and the client gets a temporary
+// Commands are parsed by the go-smtp library. Package wire sits between go-smtp
+// and the network, and handles TLS, command framing and message content.
+//
+// The server is independent of Raft and storage, and relies on three interfaces
+// instead. A [Queue] accepts messages, a [Directory] validates recipients, and
+// a [Gate] reports whether this member can accept mail at all. If one of them
+// returns a 4xx or 5xx *mail.Reply as its error, that reply is sent to the
+// client unchanged. Any other error is logged, and the client gets a temporary
 // failure.
 //
-// The stored content has no Received field for this server. mail.Trace has its values,
-// and the field is added at delivery.
+// Our own Received header isn't part of the stored content. Its values are
+// saved in a mail.Trace, and the header is added on delivery.
 package smtpd

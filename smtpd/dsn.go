@@ -9,15 +9,15 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// A sender can say which delivery status notifications (DSN, RFC 3461) it wants, with
-// parameters of MAIL and RCPT. This file copies these parameters into the envelope, because
-// they are needed later, when the message is delivered or bounces.
+// Senders request delivery status notifications (DSNs, RFC 3461) using MAIL and
+// RCPT parameters. This file saves those parameters in the envelope, for use
+// when the message is delivered or bounces.
 //
-// go-smtp has already decoded the parameters, and has checked the values of NOTIFY. Package
-// wire has checked the length of ENVID and ORCPT.
+// By this point, go-smtp has decoded the parameters and validated NOTIFY, and
+// package wire has checked the length of ENVID and ORCPT.
 
-// readMailDSN stores the parameters RET and ENVID of a MAIL command (RFC 3461 §4.3 and
-// §4.4).
+// readMailDSN copies a MAIL command's RET and ENVID parameters into env (RFC
+// 3461 §4.3, §4.4).
 func readMailDSN(env *mail.Envelope, opts *smtp.MailOptions) {
 	env.EnvelopeID = opts.EnvelopeID
 	switch opts.Return {
@@ -28,8 +28,8 @@ func readMailDSN(env *mail.Envelope, opts *smtp.MailOptions) {
 	}
 }
 
-// readRecipientDSN returns the parameters NOTIFY and ORCPT of a RCPT command (RFC 3461
-// §4.1 and §4.2).
+// readRecipientDSN returns a RCPT command's NOTIFY and ORCPT parameters (RFC
+// 3461 §4.1, §4.2).
 func readRecipientDSN(opts *smtp.RcptOptions) (params mail.DSNParams, err error) {
 	words := make([]string, len(opts.Notify))
 	for i, w := range opts.Notify {
@@ -47,9 +47,9 @@ func readRecipientDSN(opts *smtp.RcptOptions) (params mail.DSNParams, err error)
 	return params, nil
 }
 
-// addRecipient adds a recipient and its DSN parameters. To keep the envelope small,
-// env.DSNParams stays empty until a recipient has parameters. From then on it has one
-// element for each recipient.
+// addRecipient appends a recipient and its DSN parameters to env. To keep
+// envelopes small, env.DSNParams is left empty until some recipient has
+// parameters. After that, it's parallel to env.Recipients.
 func addRecipient(env *mail.Envelope, address string, params mail.DSNParams) {
 	env.Recipients = append(env.Recipients, address)
 	if params.IsZero() && len(env.DSNParams) == 0 {

@@ -7,8 +7,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Many clients declare SMTPUTF8 and 8BITMIME without need. Their mail must still reach
-// servers without these extensions.
+// Many clients declare SMTPUTF8 and 8BITMIME unnecessarily. Their mail must
+// still reach servers that don't support these extensions.
 func TestUnusedExtensionsAreDropped(t *testing.T) {
 	both := mail.Envelope{ReversePath: "a@example.org", Recipients: []string{"b@example.test"}, UTF8: true, EightBit: true}
 	for _, c := range []struct {
@@ -39,9 +39,9 @@ func TestHeaderHas8Bit(t *testing.T) {
 		"X: " + strings.Repeat("a", 64<<10) + "\r\nY: ü\r\n": true,
 	} {
 		for cut := range 20 {
-			var h header
-			h.readPiece([]byte(text[:cut]))
-			h.readPiece([]byte(text[cut:]))
+			var h headerParser
+			h.feed([]byte(text[:cut]))
+			h.feed([]byte(text[cut:]))
 			h.finish()
 			if h.has8Bit != want {
 				t.Errorf("%.30q cut at %d: got %t, want %t", text, cut, h.has8Bit, want)

@@ -79,8 +79,8 @@ func (q *queue) Begin(context.Context, mail.Client) (Upload, error) {
 	return &upload{q: q}, nil
 }
 
-// Verify accepts recipients in example.org whose name does not begin with "no". If relay
-// is true, it also accepts all other domains.
+// Verify accepts recipients in example.org unless they start with "no". If
+// relay is true, it also accepts all other domains.
 func (q *queue) Verify(_ context.Context, a mail.Address, relay bool, _ mail.Client) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -173,12 +173,13 @@ var serverTLS = sync.OnceValue(func() *tls.Config {
 
 var clientTLS = &tls.Config{InsecureSkipVerify: true}
 
-// testConfig returns a configuration with a fake queue. Messages can have up to 1 MB.
+// testConfig returns a configuration with a fake queue and a message size limit
+// of 1 MB.
 func testConfig(q *queue) Config {
 	return Config{
 		Hostname: "mx.example.org", DefaultDomain: "example.org",
 		Queue: q, Directory: q, Gate: q, Users: q,
-		SizeMax: func() int64 { return 1 << 20 }, GuessDelay: time.Millisecond,
+		MaxSize: func() int64 { return 1 << 20 }, AuthFailureDelay: time.Millisecond,
 	}
 }
 
@@ -197,29 +198,30 @@ func startTLS(t testing.TB, cfg Config) (s *Server, plain, implicit string) {
 	return s, addrs[0], addrs[1]
 }
 
-// newServer creates a server. What the test has not set gets the default of package ingress, or does nothing.
+// newServer creates a server, filling in unset fields with no-ops or the
+// defaults from package ingress.
 func newServer(cfg Config) *Server {
-	l, times := &cfg.Limits, &cfg.Limits.Times
-	l.Sessions = cmp.Or(l.Sessions, 4096)
-	l.Commands = cmp.Or(l.Commands, 100)
-	l.Errors = cmp.Or(l.Errors, 50)
-	l.Recipients = cmp.Or(l.Recipients, 1000)
-	l.Hops = cmp.Or(l.Hops, 50)
-	l.OwnHops = cmp.Or(l.OwnHops, 5)
+	l, times := &cfg.Limits, &cfg.Limits.Timeouts
+	l.MaxSessions = cmp.Or(l.MaxSessions, 4096)
+	l.MaxCommands = cmp.Or(l.MaxCommands, 100)
+	l.MaxErrors = cmp.Or(l.MaxErrors, 50)
+	l.MaxRecipients = cmp.Or(l.MaxRecipients, 1000)
+	l.MaxHops = cmp.Or(l.MaxHops, 50)
+	l.MaxOwnHops = cmp.Or(l.MaxOwnHops, 5)
 	l.SessionsPerClient = cmp.Or(l.SessionsPerClient, 100)
-	l.Messages = cmp.Or(l.Messages, 1000)
-	l.RateMin = cmp.Or(l.RateMin, 100)
+	l.MessagesPerSession = cmp.Or(l.MessagesPerSession, 1000)
+	l.MinRate = cmp.Or(l.MinRate, 100)
 	times.Command = cmp.Or(times.Command, 5*time.Minute)
 	times.Block = cmp.Or(times.Block, 3*time.Minute)
 	times.Message = cmp.Or(times.Message, time.Hour)
 	times.Handshake = cmp.Or(times.Handshake, 30*time.Second)
 	times.Proxy = cmp.Or(times.Proxy, 5*time.Second)
 	cfg.Logger = cmp.Or(cfg.Logger, hclog.NewNullLogger())
-	if cfg.SizeMax == nil {
-		cfg.SizeMax = func() int64 { return 0 }
+	if cfg.MaxSize == nil {
+		cfg.MaxSize = func() int64 { return 0 }
 	}
-	if cfg.UserOfDetail == nil {
-		cfg.UserOfDetail = func(mail.Address) string { return "" }
+	if cfg.SubaddressUser == nil {
+		cfg.SubaddressUser = func(mail.Address) string { return "" }
 	}
 	if cfg.IsOwnAddress == nil {
 		cfg.IsOwnAddress = func(_, _ mail.Address) bool { return false }
@@ -230,7 +232,7 @@ func newServer(cfg Config) *Server {
 	return New(cfg)
 }
 
-// serve runs a server on loopback with a port for each of the listeners.
+// serve runs a server on loopback with one port per listener.
 func serve(t testing.TB, cfg Config, listeners ...Listener) (s *Server, addrs []string) {
 	t.Helper()
 	s = newServer(cfg)
@@ -283,9 +285,9 @@ func (p *peer) secure() *peer {
 	return &peer{t: p.t, Conn: tc, r: bufio.NewReader(tc)}
 }
 
-// send writes s. If s begins with EHLO, it waits for the reply before it sends the rest,
-// because a client may pipeline only then (RFC 2920). The reply can still be read
-// afterwards.
+// send writes s. If s starts with EHLO, send waits for the reply before writing
+// the rest, because a client may not pipeline until then (RFC 2920). The caller
+// can still read that reply.
 func (p *peer) send(s string) {
 	if rest, ok := strings.CutPrefix(s, hello); ok && rest != "" && !p.early {
 		p.send(hello)
@@ -295,7 +297,7 @@ func (p *peer) send(s string) {
 	_, _ = io.WriteString(p.Conn, s) // if the server has closed the connection, reading the reply fails
 }
 
-// reply reads a reply with all its lines.
+// reply reads a complete, possibly multiline, reply.
 func (p *peer) reply() string {
 	var all strings.Builder
 	for {
@@ -313,8 +315,8 @@ func (p *peer) reply() string {
 	}
 }
 
-// checkKnown fails the test if a reply is not in internal/mail/reply. The replies to EHLO and HELO
-// are not in it.
+// checkKnown fails the test if a reply isn't defined in internal/mail/reply.
+// Replies to EHLO and HELO are exempt.
 func (p *peer) checkKnown(line string) {
 	line = strings.TrimRight(line, "\r\n")
 	if _, ok := reply.Find(line); !ok && !helloReply.MatchString(line) && !strings.HasSuffix(line, milterReply) {
@@ -340,7 +342,7 @@ func (p *peer) cmd(line, want string) string {
 	return p.want(want)
 }
 
-// rest returns everything up to the end of the connection.
+// rest reads until the connection is closed and returns the data.
 func (p *peer) rest() string {
 	b, _ := io.ReadAll(p.r) // a reset also ends the connection
 	return string(b)

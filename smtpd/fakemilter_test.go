@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// milterReply ends the replies that scripts make milters give. These are not in
+// milterReply is the suffix of scripted milter replies, which aren't defined in
 // internal/mail/reply.
 const milterReply = " (filter)"
 
@@ -29,8 +29,8 @@ type fakeMilter struct {
 	conns map[net.Conn]bool
 }
 
-// rule makes the filter do something at a command of the given stage if its data contains
-// text.
+// rule makes the filter perform an action when it receives a command for the
+// given stage whose data contains text.
 type rule struct{ stage, text, do string }
 
 var stages = map[byte]string{'C': "connect", 'H': "helo", 'M': "mail", 'R': "rcpt", 'T': "data", 'L': "header", 'N': "eoh",
@@ -93,7 +93,8 @@ func (m *fakeMilter) session(c net.Conn) {
 	}
 }
 
-// silent maps stages to the protocol steps that mean that the filter does not reply.
+// silent maps each stage to the protocol flag that turns off the filter's reply
+// for that stage.
 var silent = map[string]uint32{"connect": 0x1000, "helo": 0x2000, "mail": 0x4000, "rcpt": 0x8000, "data": 0x10000,
 	"header": 0x80, "eoh": 0x40000, "body": 0x80000}
 
@@ -152,7 +153,8 @@ func (m *fakeMilter) command(c net.Conn, stage string, data []byte) bool {
 	return true
 }
 
-// change requests a change. word and rest are from the script.
+// change requests the message modification described by word and rest, which
+// come from the script.
 func (m *fakeMilter) change(c net.Conn, word, rest string) {
 	code, ok := map[string]byte{"add": 'h', "insert": 'i', "change": 'm', "from": 'e', "rcpt+": '+', "rcpt-": '-',
 		"quarantine": 'q', "body": 'b', "progress": 'p'}[word]
@@ -184,7 +186,7 @@ func (m *fakeMilter) send(c net.Conn, code byte, data string) {
 	_, _ = io.WriteString(c, string(b)+string(code)+data) // the server may have closed the connection
 }
 
-// seen returns the recorded commands of the given stages.
+// seen returns the commands recorded for the given stages.
 func (m *fakeMilter) seen(which string) string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -197,8 +199,9 @@ func (m *fakeMilter) seen(which string) string {
 	return strings.Join(out, " ")
 }
 
-// waitSeen waits until the recorded commands are as wanted, and forgets them. It has to
-// wait, because the filter may still be reading commands that it does not reply to.
+// waitSeen waits until the recorded commands match want, then clears them.
+// Waiting is necessary because the filter may still be reading commands that it
+// doesn't reply to.
 func (m *fakeMilter) waitSeen(which, want string) error {
 	for end := time.Now().Add(10 * time.Second); m.seen(which) != want; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {

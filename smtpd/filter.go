@@ -16,11 +16,13 @@ import (
 	"mailraft/smtpd/wire"
 )
 
-// Milters are external mail filters, such as a spam scanner or a DKIM signer. This file
-// connects an SMTP session with package milter: it describes the client and the sender to
-// the milters, and applies their changes of the envelope before the message is accepted.
+// This file connects SMTP sessions to milters, which are external mail filters
+// such as spam scanners and DKIM signers. It describes the client and sender to
+// them, and applies their envelope changes before the message is accepted.
+// Package milter implements the protocol.
 
-// startFilters starts a session with the milters of the listener.
+// startFilters starts a session with the listener's milters. It waits for the
+// client's reverse DNS lookup to finish.
 func (s *session) startFilters() *milter.Session {
 	cfg := &s.srv.cfg
 	info := milter.Client{
@@ -31,11 +33,12 @@ func (s *session) startFilters() *milter.Session {
 		DefaultDomain: cfg.DefaultDomain,
 		SpoolDir:      cfg.SpoolDir,
 	}
-	info.Name, info.NameFailed = s.name.await()
-	return milter.Begin(s.srv.ctx, s.client.listener.Milters, info)
+	info.Name, info.NameLookupFailed = s.name.await()
+	return milter.NewSession(s.srv.ctx, s.client.listener.Milters, info)
 }
 
-// filterMail passes an accepted MAIL command to the milters.
+// filterMail passes a MAIL command to the milters after it has passed our own
+// checks. The first call starts the milter session.
 func (s *session) filterMail(tx *transaction, opts *smtp.MailOptions) error {
 	if len(s.client.listener.Milters) == 0 {
 		return nil
@@ -44,29 +47,30 @@ func (s *session) filterMail(tx *transaction, opts *smtp.MailOptions) error {
 		s.filter = s.startFilters()
 	}
 	return s.filter.Mail(milter.Sender{
-		Helo:   mail.CleanText(s.helo(), heloMax),
-		TLS:    s.conn.TLS(),
-		Path:   tx.env.ReversePath,
-		Params: esmtpParameters(s.conn.Command()),
-		Size:   opts.Size,
-		User:   s.client.userName(),
-		Method: s.client.method,
-		Omit:   omittedFields(tx.isSubmitted()),
+		Helo:          mail.CleanText(s.helo(), maxNameLength),
+		TLS:           s.conn.TLS(),
+		Path:          tx.env.ReversePath,
+		Params:        esmtpParameters(s.conn.Command()),
+		Size:          opts.Size,
+		User:          s.client.userName(),
+		AuthMechanism: s.client.authMechanism,
+		Omit:          omittedFields(tx.isSubmitted()),
 	})
 }
 
-// parametersMax limits the parameters of a command that are passed to the milters.
-const parametersMax = 20
+// maxESMTPParameters limits how many of a command's parameters are passed to milters.
+const maxESMTPParameters = 20
 
-// esmtpParameters returns the parameters after the address of a MAIL or RCPT command.
+// esmtpParameters returns the parameters that follow the address in a MAIL or
+// RCPT command line.
 func esmtpParameters(line string) []string {
 	_, parameters, _ := wire.SplitCommand(line)
 	list := strings.Fields(parameters)
-	return list[:min(len(list), parametersMax)]
+	return list[:min(len(list), maxESMTPParameters)]
 }
 
-// changeEnvelope applies the envelope changes that the milters have requested. It returns
-// false if no recipient is left.
+// changeEnvelope applies the milters' sender and recipient changes to env, and
+// reports whether any recipients remain.
 func (s *session) changeEnvelope(ctx context.Context, env *mail.Envelope, r milter.Result) (bool, error) {
 	if r.SenderChanged {
 		env.ReversePath = r.Sender
@@ -80,13 +84,14 @@ func (s *session) changeEnvelope(ctx context.Context, env *mail.Envelope, r milt
 	return len(env.Recipients) > 0, nil
 }
 
-// changeRecipients applies the changes of one milter. A milter is set up by the administrator, so it
-// may add any recipient that one of our own clients could name, such as an archive in another domain.
+// changeRecipients applies one milter's recipient changes to env. Milters are
+// configured by the administrator, so they have relay permission and can add,
+// say, an archive address in another domain.
 //
-// A milter redirects a message by removing its recipients and adding others. If none of
-// the new recipients is acceptable, changeRecipients returns an error, because the message
-// would otherwise be lost.
-// Apart from that case, a recipient that is refused permanently or exceeds the limit is only logged.
+// If a new recipient is permanently rejected or exceeds the recipient limit, we
+// normally just log it. The exception is a redirect, where the milter removes
+// some recipients and adds others. If none of the new ones is accepted, the
+// message would be lost, so we return an error.
 func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, changes milter.RecipientChanges) error {
 	index := func(addr mail.Address) int {
 		return slices.IndexFunc(env.Recipients, func(other string) bool {
@@ -94,9 +99,9 @@ func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, chan
 		})
 	}
 
-	var removed bool  // the milter has removed a recipient
-	var added bool    // a recipient that the milter wants to add is in the envelope
-	var refused error // why the last new recipient was not added
+	var removed bool    // at least one recipient was removed
+	var added bool      // at least one new recipient is now in the envelope
+	var rejection error // most recent reason for skipping a new recipient
 	for _, addr := range changes.Removed {
 		if i := index(addr); i >= 0 {
 			removed = true
@@ -114,33 +119,33 @@ func (s *session) changeRecipients(ctx context.Context, env *mail.Envelope, chan
 		}
 		if err := s.checkAddedRecipient(ctx, env, addr); err != nil {
 			if !mail.IsPermanent(err) && !errors.Is(err, errTooManyRecipients) {
-				return err // the client will try again, and the recipient may be acceptable then
+				return err // defer the message; the recipient may be accepted on retry
 			}
 			s.srv.log.Warn("cannot add recipient requested by milter",
 				"milter", changes.Filter, "session", s.client.session, "message", s.filter.ID(),
 				"recipient", addr.String(), "reason", err.Error())
-			refused = err
+			rejection = err
 			continue
 		}
 
 		addRecipient(env, addr.String(), mail.DSNParams{})
-		env.Relay = true // the recipients of the client were verified with the rights of the client
+		env.Relay = true // safe: RCPT already checked the client's recipients against its own permissions
 		added = true
 	}
 
-	if removed && refused != nil && !added {
+	if removed && rejection != nil && !added {
 		return fmt.Errorf("milter %s replaced the recipients, but none of the new ones was accepted: %v",
-			changes.Filter, refused)
+			changes.Filter, rejection)
 	}
 	return nil
 }
 
 var errTooManyRecipients = errors.New("the message already has the maximum number of recipients")
 
-// checkAddedRecipient returns an error if mail for the recipient is not accepted.
+// checkAddedRecipient returns an error if a milter can't add addr to env.
 func (s *session) checkAddedRecipient(ctx context.Context, env *mail.Envelope, addr mail.Address) error {
 	switch {
-	case len(env.Recipients) >= s.srv.cfg.Limits.Recipients:
+	case len(env.Recipients) >= s.srv.cfg.Limits.MaxRecipients:
 		return errTooManyRecipients
 	case addr.UTF8() && !env.UTF8:
 		return reply.UTF8NotRequested.Reply()
@@ -148,8 +153,8 @@ func (s *session) checkAddedRecipient(ctx context.Context, env *mail.Envelope, a
 	return s.srv.cfg.Directory.Verify(ctx, addr, true, s.tx.charged)
 }
 
-// discardMessage counts and logs a message that is not stored because of a milter. It
-// returns a positive reply, because the client must not notice.
+// discardMessage counts and logs a message that a milter has discarded. It
+// returns a success reply, since the client isn't supposed to find out.
 func (s *session) discardMessage(env mail.Envelope, fields mail.Fields, by string, size int64) *mail.Reply {
 	s.srv.stats.increment(&s.srv.stats.Discarded)
 	s.srv.log.Info("discarded", "milter", by, "session", s.client.session,

@@ -6,59 +6,62 @@ import (
 	"time"
 )
 
-// This file protects SMTP AUTH against clients that guess passwords. Each failure delays the
-// next reply more, and after too many failures passwords are no longer checked.
+// This file protects SMTP AUTH against password guessing. Each failure
+// increases the delay before the next rejection, and after too many failures we
+// stop checking passwords altogether.
 
 const (
-	// guessWindow is the time for which a failed attempt is counted. The count is reset for
-	// a whole window at a time, so an attempt can count for up to twice this time.
-	guessWindow = 30 * time.Minute
-	// guessesMax is the number of failed attempts from an address after which passwords are not
-	// checked.
-	guessesMax = 20
-	// networkGuessesMax limits the failed attempts from a whole network (IPv4 /24 or IPv6
-	// /48), because one attacker may have all its addresses.
-	networkGuessesMax = 200
-	// guessesKept limits the memory: a window with more keys ends early.
-	guessesKept = 1 << 16
-	// guessDelays limits the delay of a negative reply, as a multiple of Config.GuessDelay.
-	guessDelays = 8
-	// knownWindow is the time for which a successful attempt is remembered.
+	// failureWindow is how long a failed login is counted. Counts expire a
+	// whole window at a time, so in practice it can be up to twice as long.
+	failureWindow = 30 * time.Minute
+	// maxAddressFailures is the number of failed logins that blocks an address.
+	maxAddressFailures = 20
+	// maxNetworkFailures is the number of failed logins that blocks a whole
+	// IPv4 /24 or IPv6 /48, since one attacker may control all of its
+	// addresses.
+	maxNetworkFailures = 200
+	// maxWindowKeys bounds memory use. A window ends early when it has this many keys.
+	maxWindowKeys = 1 << 16
+	// maxDelayFactor caps the delay after a failed login, as a multiple of
+	// Config.AuthFailureDelay.
+	maxDelayFactor = 8
+	// knownWindow is how long a successful login is remembered.
 	knownWindow = 24 * time.Hour
 )
 
-// guesses counts failed authentications for each address and each network, but not for each
-// user name: otherwise anybody could lock out a user.
+// authThrottle counts failed logins by IP address and by network. It doesn't
+// count by username alone, because that would let anyone lock a user out.
 //
-// Several users may share an address. So if a user has recently logged in from an address,
-// attempts by that user from there have a count of their own, and the failures of other
-// users do not block them.
-type guesses struct {
-	mu    sync.Mutex
-	fails tally // failed attempts by address, by network, or by pair of address and name
-	known tally // pairs of address and name with a successful attempt
+// Several users may share an address. Once a user has logged in from an
+// address, that pair of address and username gets its own count, so other
+// people's failures won't block it.
+type authThrottle struct {
+	mu       sync.Mutex
+	failures windowCounter // failed logins by address, network, or address and username
+	known    windowCounter // successful logins by address and username
 }
 
-// attempt is an authentication in progress. It counts as failed until the result is known.
-// Otherwise, a client could exceed the limit with simultaneous attempts.
+// attempt is a login in progress. It counts as a failure until the result is
+// known, so that a client can't exceed the limit by guessing in parallel.
 type attempt struct {
-	keys   []string // keys in guesses.fails that count the attempt
-	pair   string   // key for the address together with the name
-	known  bool     // the user has recently logged in from the address
-	delays int      // delay of the reply if it fails, as a multiple of Config.GuessDelay
+	keys        []string // keys that were incremented in authThrottle.failures
+	pair        string   // key for this address and username
+	known       bool     // the user has recently logged in from this address
+	delayFactor int      // delay on failure, as a multiple of Config.AuthFailureDelay
 }
 
-// startAttempt counts an attempt as failed, in advance. It returns false if there were too many
-// failures before. address is that of the client (for IPv6 its /64), and network is the /24 or /48
-// around it.
-func (g *guesses) startAttempt(address, network, name string, now time.Time) (a attempt, ok bool) {
-	name = name[:min(len(name), heloMax)] // no user has a longer name
-	name = strings.ToLower(name)          // Dovecot may ignore the case
+// startAttempt provisionally records a failed login, or returns false if the
+// client is blocked. address is the client's IPv4 address or IPv6 /64, and
+// network is the enclosing /24 or /48. Unless the credentials turn out to be
+// wrong, the caller must follow up with recordSuccess or withdrawAttempt.
+func (g *authThrottle) startAttempt(address, network, name string, now time.Time) (a attempt, ok bool) {
+	name = name[:min(len(name), maxNameLength)] // longer than any real username
+	name = strings.ToLower(name)                // Dovecot may treat usernames as case-insensitive
 	a.pair = "pair " + address + " " + name
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.fails.rotate(now, guessWindow)
+	g.failures.rotate(now, failureWindow)
 	g.known.rotate(now, knownWindow)
 
 	networkKey := "network " + network
@@ -68,21 +71,22 @@ func (g *guesses) startAttempt(address, network, name string, now time.Time) (a 
 		a.keys = []string{a.pair}
 	}
 
-	failed := g.fails.count(a.keys[0]) // from the address, or by the known user from there
-	isNetworkBlocked := !a.known && g.fails.count(networkKey) >= networkGuessesMax
-	if failed >= guessesMax || isNetworkBlocked {
+	failed := g.failures.count(a.keys[0]) // for the address, or for the pair if it's known
+	isNetworkBlocked := !a.known && g.failures.count(networkKey) >= maxNetworkFailures
+	if failed >= maxAddressFailures || isNetworkBlocked {
 		return a, false
 	}
 
 	for _, key := range a.keys {
-		g.fails.add(key, 1)
+		g.failures.add(key, 1)
 	}
-	a.delays = min(failed+1, guessDelays)
+	a.delayFactor = min(failed+1, maxDelayFactor)
 	return a, true
 }
 
-// recordSuccess remembers that the user has logged in from the address.
-func (g *guesses) recordSuccess(a attempt, now time.Time) {
+// recordSuccess withdraws the attempt's provisional failure, and records that
+// the user has logged in from this address.
+func (g *authThrottle) recordSuccess(a attempt, now time.Time) {
 	g.withdrawAttempt(a)
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -90,38 +94,39 @@ func (g *guesses) recordSuccess(a attempt, now time.Time) {
 	g.known.add(a.pair, 1)
 }
 
-// withdrawAttempt reverses startAttempt, for an attempt that has not failed.
-func (g *guesses) withdrawAttempt(a attempt) {
+// withdrawAttempt undoes the provisional failure recorded by startAttempt.
+func (g *authThrottle) withdrawAttempt(a attempt) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, key := range a.keys {
-		g.fails.add(key, -1)
+		g.failures.add(key, -1)
 	}
 }
 
-// tally counts keys in two time windows: the current one and the previous one. Old counts
-// expire with their window, so the keys need no timestamps.
-type tally struct {
+// windowCounter counts events by key over the current and previous time
+// windows. Counts expire along with their window, which avoids storing a
+// timestamp for each key.
+type windowCounter struct {
 	current, previous map[string]int
 	since             time.Time // start of the current window
 }
 
-// rotate starts a new window if the current one has ended or is full.
-func (t *tally) rotate(now time.Time, window time.Duration) {
+// rotate starts a new window if the current one has expired or is full.
+func (t *windowCounter) rotate(now time.Time, window time.Duration) {
 	switch age := now.Sub(t.since); {
 	case t.current == nil || age >= 2*window:
-		*t = tally{current: map[string]int{}, since: now}
-	case age >= window || len(t.current) >= guessesKept:
-		*t = tally{current: map[string]int{}, previous: t.current, since: now}
+		*t = windowCounter{current: map[string]int{}, since: now}
+	case age >= window || len(t.current) >= maxWindowKeys:
+		*t = windowCounter{current: map[string]int{}, previous: t.current, since: now}
 	}
 }
 
-func (t *tally) count(key string) int { return t.current[key] + t.previous[key] }
+func (t *windowCounter) count(key string) int { return t.current[key] + t.previous[key] }
 
-// add changes the count of a key in the current window. n may be negative. The count does
-// not become negative: if the window has changed since the key was added, it is already
-// forgotten.
-func (t *tally) add(key string, n int) {
+// add adds n, which may be negative, to key's count in the current window. The
+// count never drops below zero. The previous window isn't affected, so an
+// increment can't be undone there after a rotation.
+func (t *windowCounter) add(key string, n int) {
 	t.current[key] += n
 	if t.current[key] <= 0 {
 		delete(t.current, key)

@@ -9,10 +9,10 @@ import (
 	"mailraft/smtpd/wire"
 )
 
-// handshakeLog decides which failed TLS handshakes are logged. Anybody can make
-// handshakes fail, so the number of lines is limited for each client and for all
-// clients together. The first limit alone would not stop a flood from many addresses,
-// and with the second alone one client could hide the failures of all others.
+// handshakeLog rate-limits log messages about failed TLS handshakes, which
+// anyone can trigger. It needs both a per-client and a global limit. The first
+// keeps one client from crowding out everyone else's failures, and the second
+// stops a flood from many addresses.
 type handshakeLog struct{ perClient, all *limit.Limiter }
 
 func newHandshakeLog() handshakeLog {
@@ -22,14 +22,14 @@ func newHandshakeLog() handshakeLog {
 	}
 }
 
-// allow reports whether a failure of a client in network is logged.
+// allow reports whether to log a failure from the given client network.
 func (l handshakeLog) allow(network netip.Prefix, now time.Time) bool {
 	return l.perClient.Allow(network, now) && l.all.Allow(netip.Prefix{}, now)
 }
 
-// handshakeFailed counts a failed TLS handshake, and logs it if the limits allow.
-// Without the log line an administrator could not find out why a sender's mail
-// does not arrive: the client gets no SMTP reply, and has sent no command about mail.
+// handshakeFailed counts a failed TLS handshake and logs it, subject to rate
+// limits. The client never gets as far as MAIL or an SMTP rejection, so this
+// log line is the administrator's only clue as to why its mail isn't arriving.
 func (s *Server) handshakeFailed(c *wire.Conn, listener net.Addr, err error) {
 	s.stats.increment(&s.stats.TLSErrors)
 	cl := clientOf(c)

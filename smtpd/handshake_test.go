@@ -12,8 +12,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// handshakeServer offers TLS in both ways and writes its log to the returned buffer,
-// which may be read after Close.
+// handshakeServer starts a server that offers both STARTTLS and implicit TLS.
+// It logs to the returned buffer, which is safe to read after Close.
 func handshakeServer(t *testing.T) (s *Server, log *bytes.Buffer, plain, implicit string) {
 	t.Helper()
 	log = &bytes.Buffer{}
@@ -74,7 +74,7 @@ func TestFailedHandshakesDoNotFloodTheLog(t *testing.T) {
 }
 
 // Load balancers connect every few seconds to see whether the port is open.
-func TestHealthCheckIsNoFailedHandshake(t *testing.T) {
+func TestHealthCheckIsNotAFailedHandshake(t *testing.T) {
 	s, log, _, implicit := handshakeServer(t)
 	for _, linger := range []int{-1, 0} { // closed with FIN, and with RST
 		p := dialRaw(t, implicit)
@@ -110,7 +110,7 @@ func TestHandshakeLogLimits(t *testing.T) {
 	}
 }
 
-func TestUnlistedProxyIsToldSoOnAPortWithImplicitTLS(t *testing.T) {
+func TestUnlistedProxyGetsErrorReplyOnImplicitTLSPort(t *testing.T) {
 	_, _, _, implicit := handshakeServer(t)
 	p := dialRaw(t, implicit)
 	p.send("PROXY UNKNOWN\r\n")

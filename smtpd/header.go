@@ -8,32 +8,34 @@ import (
 	"mailraft/internal/mail"
 )
 
-// fieldMax limits the value of a field, because mail.Fields are part of the Raft log entry.
-const fieldMax = 998
+// maxFieldLength is how many bytes of a header field's value we keep. It's
+// limited because mail.Fields is stored in the Raft log.
+const maxFieldLength = 998
 
-// header reads the header of a message while the message arrives, because the server never
-// has the whole message in memory. It buffers one field. It has three tasks:
+// headerParser parses a message's header as it streams in. The server never
+// holds a whole message in memory, so the parser only buffers one field at a
+// time. It:
 //
-//   - collect Message-ID, Date and Subject, so that the queue can be listed and searched
-//     without reading the content;
-//   - count the Received fields, to detect mail loops;
-//   - find what must be corrected when the content is read (see overlay).
-type header struct {
+//   - extracts Message-ID, Date and Subject, so the queue can be listed and
+//     searched without reading message content
+//   - counts Received fields to detect mail loops
+//   - works out which fixes to apply when the message is read (see overlay)
+type headerParser struct {
 	fields   mail.Fields
-	hops     int                    // Received fields
-	isMember func(host string) bool // reports whether a host is a server of our cluster; may be nil
-	ownHops  int                    // Received fields that these servers wrote
-	has8Bit  bool                   // the header has bytes above 127
+	hops     int                    // number of Received fields
+	isMember func(host string) bool // reports whether host is a cluster member; may be nil
+	ownHops  int                    // number of Received fields added by cluster members
+	has8Bit  bool                   // the header contains non-ASCII bytes
 
 	scan    mail.FieldScanner
-	omitted int64 // bytes of fields that are left out
+	omitted int64 // total size in bytes of the fields to omit
 
-	name string // name of the present field, in lower case; empty if there is none
-	text []byte // value of the present field, unfolded and cut to fieldMax
+	name string // current field's name in lowercase, or ""
+	text []byte // current field's value, unfolded and truncated to maxFieldLength
 }
 
-// readPiece reads the next piece of the message. It ignores the body.
-func (h *header) readPiece(p []byte) {
+// feed parses the next chunk of the message. The body is ignored.
+func (h *headerParser) feed(p []byte) {
 	for h.scan.InHeader() && len(p) > 0 {
 		var kind mail.FieldPart
 		var part []byte
@@ -42,14 +44,15 @@ func (h *header) readPiece(p []byte) {
 	}
 }
 
-// finish is called at the end of the message, which may have no body.
-func (h *header) finish() {
+// finish must be called at the end of the message. It completes the last field
+// if the message has no body.
+func (h *headerParser) finish() {
 	h.addPart(h.scan.End())
 	h.endField()
 }
 
-// addPart adds a part of the header, which may be an incomplete field.
-func (h *header) addPart(kind mail.FieldPart, part []byte) {
+// addPart processes one part returned by the scanner. A field may span several parts.
+func (h *headerParser) addPart(kind mail.FieldPart, part []byte) {
 	switch kind {
 	case mail.PartNone:
 		return
@@ -69,32 +72,34 @@ func (h *header) addPart(kind mail.FieldPart, part []byte) {
 
 	h.has8Bit = h.has8Bit || has8Bit(part)
 	part = bytes.TrimRight(part, "\r\n")
-	h.text = append(h.text, part[:min(len(part), fieldMax-len(h.text))]...)
+	h.text = append(h.text, part[:min(len(part), maxFieldLength-len(h.text))]...)
 }
 
-// overlay returns the changes of the header that are applied whenever the content is read.
-// The overlay leaves out omittedFields, and inserts an empty line between header and body if
-// there is none. Without that line, the text would become part of the header as soon as a field
-// is put on top. It also adds the given fields. The result is nil if nothing must be changed.
-func (h *header) overlay(added string) *mail.Overlay {
+// overlay returns the header fixes to apply whenever the stored message is
+// read, or nil if none are needed. The overlay removes omittedFields and
+// prepends added, which must consist of complete fields. It also inserts the
+// blank line before the body if that's missing. Otherwise, prepending a field
+// would turn the body text into part of the header.
+func (h *headerParser) overlay(added string) *mail.Overlay {
 	if !h.scan.Unseparated && h.omitted == 0 && added == "" {
 		return nil
 	}
-	o := mail.Overlay{Omit: h.scan.Omit, Added: added, Grown: int64(len(added)) - h.omitted}
+	o := mail.Overlay{Omit: h.scan.Omit, Added: added, SizeDelta: int64(len(added)) - h.omitted}
 	if h.scan.Unseparated {
-		o.Grown += int64(len("\r\n"))
+		o.SizeDelta += int64(len("\r\n"))
 	}
 	return &o
 }
 
-// omittedFields returns the names of the header fields that are left out of a message.
+// omittedFields returns the names of the header fields to strip from a message:
 //
-//   - Return-Path is written by the server that makes the final delivery (RFC 5321 §4.4).
-//   - StampField and ResubmitField are written by mailraft to identify a message. With them,
-//     a sender could make a message pass for another one.
-//   - Bcc, Resent-Bcc and Content-Length are removed only from mail that our own clients
-//     submit. Many mail programs rely on the server to hide the blind
-//     recipients. Mail from outside keeps these fields, because they may be signed.
+//   - Return-Path is added on final delivery (RFC 5321 §4.4).
+//   - StampField and ResubmitField are how mailraft identifies a message. A
+//     sender could forge them to pass one message off as another.
+//   - Bcc, Resent-Bcc and Content-Length are only stripped from mail submitted
+//     by our own clients, many of which rely on the server to hide Bcc
+//     recipients. Other mail keeps them, since they may be covered by a
+//     signature.
 func omittedFields(isSubmitted bool) []string {
 	names := []string{"Return-Path", mail.StampField, mail.ResubmitField}
 	if isSubmitted {
@@ -103,21 +108,23 @@ func omittedFields(isSubmitted bool) []string {
 	return names
 }
 
-// endField records the value of the present field, which is complete.
-func (h *header) endField() {
+// endField processes the current field once it's complete.
+func (h *headerParser) endField() {
 	keep := func(s *string) {
-		if *s == "" { // if a field is repeated, the first one is used
-			*s = mail.CleanText(string(h.text), fieldMax)
+		if *s == "" { // the first occurrence wins
+			*s = mail.CleanText(string(h.text), maxFieldLength)
 		}
 	}
 
 	switch h.name {
 	case "received":
 		h.hops++
-		// Postfix and Dovecot on the host of a member write its name too, but no queue ID of ours.
+		// The hostname alone isn't enough, because Postfix and Dovecot on a
+		// member's host use it too. Only our own Received fields also have a
+		// mailraft queue ID.
 		words := strings.Fields(string(h.text))
-		_, notOurs := mail.ParseID(findClause(words, "id"))
-		if notOurs == nil && h.isMember != nil && h.isMember(findClause(words, "by")) {
+		_, idErr := mail.ParseID(receivedClause(words, "id"))
+		if idErr == nil && h.isMember != nil && h.isMember(receivedClause(words, "by")) {
 			h.ownHops++
 		}
 	case "message-id":
@@ -133,8 +140,9 @@ func (h *header) endField() {
 	h.name = ""
 }
 
-// findClause returns the word after a keyword of a Received field, or "" if there is none.
-func findClause(words []string, keyword string) string {
+// receivedClause returns the word that follows keyword in a Received field, or
+// "" if there is none.
+func receivedClause(words []string, keyword string) string {
 	for i, w := range words[:max(len(words)-1, 0)] {
 		if strings.EqualFold(w, keyword) {
 			return strings.TrimRight(words[i+1], ";")
@@ -143,8 +151,8 @@ func findClause(words []string, keyword string) string {
 	return ""
 }
 
-// toASCII replaces other characters by "?". Replies must be ASCII unless the client uses
-// SMTPUTF8 (RFC 6531 §3.7.4).
+// toASCII replaces non-ASCII characters with "?". Replies must be ASCII unless
+// the client uses SMTPUTF8 (RFC 6531 §3.7.4).
 func toASCII(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r >= 0x80 {
@@ -154,8 +162,8 @@ func toASCII(s string) string {
 	}, s)
 }
 
-// has8Bit reports whether p contains a byte above 127. It tests eight bytes at a time,
-// because it runs over the content of every message.
+// has8Bit reports whether p contains a non-ASCII byte. It checks eight bytes at
+// a time because it runs over the content of every message.
 func has8Bit(p []byte) bool {
 	for len(p) >= 8 {
 		if binary.LittleEndian.Uint64(p)&0x8080808080808080 != 0 {

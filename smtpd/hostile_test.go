@@ -14,9 +14,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// hostile is the connection of a client that sends an initial text, and then repeats
-// another text at regular intervals. It never reads. It needs no goroutine and no file
-// descriptor.
+// hostile is a fake connection from a client that sends some initial text,
+// repeats another string at regular intervals, and never reads. It doesn't need
+// a goroutine or a file descriptor.
 type hostile struct {
 	from  net.IP
 	again string        // repeated text
@@ -84,10 +84,10 @@ func (h *hostile) SetDeadline(t time.Time) error    { return h.SetReadDeadline(t
 func (h *hostile) LocalAddr() net.Addr              { return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 25} }
 func (h *hostile) RemoteAddr() net.Addr             { return &net.TCPAddr{IP: h.from, Port: 1025} }
 
-// Ten thousand hostile clients connect at the same time, each from its own address. Some
-// are silent, some send a byte now and then, some repeat a command, and some send an
-// endless header. Their memory must be limited, and all of them must be disconnected in
-// the end.
+// Ten thousand hostile clients connect simultaneously, each from its own
+// address. They variously stay silent, trickle bytes, repeat a command or send
+// an endless header. Memory use must stay bounded, and all of them must
+// eventually be disconnected.
 func TestHostileSessions(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
@@ -102,13 +102,13 @@ func TestHostileSessions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cfg := testConfig(&queue{})
 		cfg.Queue = sink{}
-		cfg.SizeMax = func() int64 { return 1 << 30 }
-		cfg.Limits.Sessions, cfg.Limits.EarlyTalkers = 2*sessions, true
+		cfg.MaxSize = func() int64 { return 1 << 30 }
+		cfg.Limits.MaxSessions, cfg.Limits.AllowEarlyTalkers = 2*sessions, true
 		s := newServer(cfg)
 		l := &pipes{conns: make(chan net.Conn), done: make(chan struct{})}
 		served := make(chan error)
 		go func() { served <- s.Serve(l, Listener{}) }()
-		before := inUse()
+		before := memoryInUse()
 		for i := range sessions {
 			h := &hostile{from: net.IPv4(10, 1, byte(i>>8), byte(i)), moved: make(chan struct{})}
 			h.pending, h.again, h.every = kinds[i%len(kinds)].pending, kinds[i%len(kinds)].again, kinds[i%len(kinds)].every
@@ -119,7 +119,7 @@ func TestHostileSessions(t *testing.T) {
 		if n := s.Counts().Open; n != sessions {
 			t.Errorf("%d sessions are open", n)
 		}
-		took := (inUse() - before) / sessions
+		took := (memoryInUse() - before) / sessions
 		t.Logf("a session uses %d bytes on average", took)
 		if took > 48<<10 { // a quarter of them has a message buffer of 64 KiB
 			t.Errorf("a session uses %d bytes on average", took)
@@ -134,8 +134,9 @@ func TestHostileSessions(t *testing.T) {
 	})
 }
 
-// A few clients use all sessions for messages that never end, and connect again at once when
-// they lose one. Other clients must still be able to send mail.
+// A few clients tie up every session with endless messages, and reconnect
+// immediately when they're dropped. Other clients must still be able to send
+// mail.
 func TestSlowMessagesDoNotKeepOthersOut(t *testing.T) {
 	const sessions = 400
 	trickle, refused := hello+envelope+"DATA\r\nSubject: ", hello+bdat(1<<30, "")
@@ -151,7 +152,7 @@ func TestSlowMessagesDoNotKeepOthersOut(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			q := &queue{}
 			cfg := testConfig(q)
-			cfg.Limits.Sessions = sessions
+			cfg.Limits.MaxSessions = sessions
 			virtualServer(t, cfg, Listener{Role: c.role}, func(t *testing.T, _ *Server, l *pipes) {
 				connect := func(i int) {
 					l.conns <- &hostile{from: c.from(i), pending: c.start, again: strings.Repeat("x", 6000), every: time.Minute, moved: make(chan struct{})}
@@ -176,7 +177,7 @@ func TestSlowMessagesDoNotKeepOthersOut(t *testing.T) {
 	}
 }
 
-func inUse() int64 {
+func memoryInUse() int64 {
 	runtime.GC()
 	runtime.GC() // twice, because pools are emptied in two steps
 	var m runtime.MemStats

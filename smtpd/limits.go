@@ -14,47 +14,47 @@ import (
 	"mailraft/smtpd/wire"
 )
 
-// Limits keep a few clients from using up the server's connections and memory, and from
-// probing for valid addresses. This file checks them in the order of a session: at the
-// connection, at MAIL and at RCPT.
+// Limits keeps abusive clients from exhausting the server's connections and
+// memory, or harvesting valid addresses. The limits are checked on connect, at
+// MAIL and at RCPT.
 //
-// Package ingress has the defaults. A negative number means no limit, except for the fields that
-// are marked "required": these must have a limit.
+// Package ingress supplies the defaults. A negative count or a zero rate means
+// no limit, but fields marked "required" must be positive.
 type Limits struct {
-	Sessions   int // open connections; required
-	Commands   int // commands that do not advance a message
-	Errors     int // rejected commands since the last accepted message
-	Recipients int // recipients of a message; required
-	Hops       int // Received fields, to stop mail loops; required
-	OwnHops    int // Received fields that servers of our own cluster wrote; required
+	MaxSessions   int // concurrent connections; required
+	MaxCommands   int // commands that don't make progress on a message
+	MaxErrors     int // rejected commands since the last accepted message
+	MaxRecipients int // recipients per message; required
+	MaxHops       int // Received fields, for loop detection; required
+	MaxOwnHops    int // Received fields added by cluster members; required
 
-	// Limits for one client, which is an IPv4 address or an IPv6 /64 network.
+	// The following limits apply per client, meaning an IPv4 address or an IPv6 /64.
 
-	SessionsPerClient int        // open connections
-	Messages          int        // messages in one session
-	ConnectionRate    limit.Rate // no limit if it is zero
-	MessageRate       limit.Rate
-	RecipientRate     limit.Rate
-	// UnknownRate limits the recipients that do not exist. It applies to an IPv4 /24 or
-	// IPv6 /64 network.
-	UnknownRate limit.Rate
+	SessionsPerClient  int // concurrent connections
+	MessagesPerSession int // transactions per connection
+	ConnectionRate     limit.Rate
+	MessageRate        limit.Rate
+	RecipientRate      limit.Rate
+	// UnknownRecipientRate limits attempts to send to nonexistent recipients.
+	// It applies per IPv4 /24 or IPv6 /64.
+	UnknownRecipientRate limit.Rate
 
-	// Exempt are networks to which GreetDelay and the limits for one client do not apply.
+	// Exempt lists networks that aren't subject to GreetDelay or the per-client limits.
 	Exempt []netip.Prefix
 
-	// GreetDelay is the time before the greeting. A client that sends something during
-	// this time is rejected. If it is 0, a client is rejected only if it has sent
-	// something before the greeting is ready.
+	// GreetDelay is how long to wait before sending the greeting. A client that
+	// talks during this time is rejected. If it's zero, we only reject clients
+	// whose input has already arrived when the greeting is ready.
 	GreetDelay time.Duration
-	// EarlyTalkers allows clients to send before the greeting, and before the reply to EHLO.
-	EarlyTalkers bool
+	// AllowEarlyTalkers lets clients send without waiting for the greeting or
+	// the EHLO reply.
+	AllowEarlyTalkers bool
 
-	RateMin int64 // lowest average speed of a message, in bytes per second
-	Times   wire.Timeouts
+	MinRate  int64 // minimum average transfer rate for a message, in bytes per second
+	Timeouts wire.Timeouts
 }
 
-// rates limit how fast each client can connect, start messages, add recipients, and name
-// recipients that do not exist.
+// rates holds the rate limiters that enforce the corresponding fields of Limits.
 type rates struct{ connections, messages, recipients, unknown *limit.Limiter }
 
 func newRates(l Limits) rates {
@@ -62,19 +62,20 @@ func newRates(l Limits) rates {
 		connections: limit.New(l.ConnectionRate),
 		messages:    limit.New(l.MessageRate),
 		recipients:  limit.New(l.RecipientRate),
-		unknown:     limit.New(l.UnknownRate),
+		unknown:     limit.New(l.UnknownRecipientRate),
 	}
 }
 
-// customerNetwork returns the network that one customer of a provider may have: an IPv4 /24 or
-// an IPv6 /48.
+// customerNetwork returns the block around addr that an ISP might assign to a
+// single customer: an IPv4 /24 or IPv6 /48.
 func customerNetwork(addr netip.Addr) netip.Prefix { return networkOf(addr, 24, 48) }
 
-// clientNetwork returns the network to which the limits for one client apply. For IPv6
-// this is a /64, because a single host usually has all its addresses.
+// clientNetwork returns the key for per-client limits: an IPv4 address or an
+// IPv6 /64. A single host usually controls a whole /64.
 func clientNetwork(addr netip.Addr) netip.Prefix { return networkOf(addr, 32, 64) }
 
-// networkOf returns the network of a given size that contains a. It is zero if a is zero.
+// networkOf masks a to the prefix length for its address family. It returns the
+// zero Prefix if a is zero.
 func networkOf(a netip.Addr, bitsIPv4, bitsIPv6 int) netip.Prefix {
 	if a.Is6() {
 		return netip.PrefixFrom(a, bitsIPv6).Masked()
@@ -82,65 +83,68 @@ func networkOf(a netip.Addr, bitsIPv4, bitsIPv6 int) netip.Prefix {
 	return netip.PrefixFrom(a, bitsIPv4).Masked()
 }
 
-// isKnown reports whether a client is known, which means that it may use the share of
-// Limits.Sessions that is reserved for our own users and servers. All other clients are
-// strangers. Known are exempt and relay networks, and every client of a port other than the MX port,
-// even before it has authenticated. That is safe, because a client that sends no mail can
-// always be disconnected to make room for another client.
+// isKnown reports whether a client may use the connection slots reserved for
+// our own users and servers. This includes exempt networks, relay networks, and
+// any client of a non-MX listener. All other clients are untrusted.
+//
+// It's safe to include non-MX clients before they authenticate, because a
+// client that isn't sending mail can always be evicted to free its slot.
 func (s *Server) isKnown(addr net.Addr, listener *Listener) bool {
 	return listener.Role != MX || containsAddr(s.cfg.Limits.Exempt, addr) || containsAddr(listener.RelayNetworks, addr)
 }
 
-// admitConnection returns the reply for a connection that exceeds the total limit, or
-// nil. It is called before anything else is done for a connection. Load balancers count as
-// known until they have told the address of the client.
+// admitConnection enforces Limits.MaxSessions, and is the first check on a new
+// connection. It returns nil or the rejection to send. A load balancer's
+// connection counts as known until the PROXY header reveals the real client.
 func (s *Server) admitConnection(c *wire.Conn, listener *Listener) *mail.Reply {
 	known := s.isKnown(c.RemoteAddr(), listener) || containsAddr(listener.ProxyFrom, c.RemoteAddr())
-	if !s.reservePlace(c, known) {
+	if !s.acquireSlot(c, known) {
 		return s.rejectConnection(c.RemoteAddr(), reply.Busy)
 	}
 	s.stats.increment(&s.stats.Connections)
 	return nil
 }
 
-// reservePlace gives the connection a place, which is the right to be one of the
-// Limits.Sessions open connections. If no place is free, the connection that wastes the most
-// time loses its place. reservePlace returns false if no place can be taken.
-func (s *Server) reservePlace(c *wire.Conn, known bool) bool {
-	c.Place.Leave()
-	c.Place = s.places.Enter(known, c.Revoke)
+// acquireSlot assigns c one of the Limits.MaxSessions connection slots,
+// releasing any that it already holds. If none is free, the connection that has
+// wasted the most time is evicted. It returns false if no slot can be freed.
+func (s *Server) acquireSlot(c *wire.Conn, known bool) bool {
+	c.Slot.Release()
+	c.Slot = s.slots.Acquire(known, c.Revoke)
 	if !known {
-		c.Place.SetNetwork(customerNetwork(ipAddress(c.RemoteAddr())))
+		c.Slot.SetNetwork(customerNetwork(ipAddress(c.RemoteAddr())))
 	}
-	return c.Place != nil
+	return c.Slot != nil
 }
 
-// identifyClient is called when the address of the client is known. It returns the reply
-// if the client exceeds one of its limits, or nil.
+// identifyClient creates c's client and enforces the per-client connection
+// limits. It's called once the client's real address is known, and returns nil
+// or the rejection to send.
 func (s *Server) identifyClient(c *wire.Conn, listener *Listener) *mail.Reply {
 	addr := c.RemoteAddr()
 	ip := ipAddress(addr)
 	cl := &client{
-		ip:       ip,
-		listener: listener,
-		session:  newSessionID(),
-		address:  traceAddress(ip),
-		since:    time.Now(),
-		network:  clientNetwork(ip),
-		exempt:   !ip.IsValid() || containsAddr(s.cfg.Limits.Exempt, addr), // without an address, nothing can be counted
+		ip:          ip,
+		listener:    listener,
+		session:     newSessionID(),
+		address:     traceAddress(ip),
+		connectedAt: time.Now(),
+		network:     clientNetwork(ip),
+		exempt:      !ip.IsValid() || containsAddr(s.cfg.Limits.Exempt, addr), // per-client limits need an address
 	}
 	c.Owner = cl
 
-	// A stranger behind a load balancer was admitted as known, and now needs an ordinary place.
-	wronglyKnown := c.Place.IsKnown() && !s.isKnown(addr, listener)
-	if wronglyKnown && !s.reservePlace(c, false) {
+	// A connection from a load balancer is admitted as known. If the real
+	// client turns out to be untrusted, it has to switch to an unreserved slot.
+	wronglyKnown := c.Slot.IsKnown() && !s.isKnown(addr, listener)
+	if wronglyKnown && !s.acquireSlot(c, false) {
 		return s.rejectConnection(addr, reply.Busy)
 	}
 
 	if cl.exempt {
 		return nil
 	}
-	if !s.rates.connections.Allow(cl.network, cl.since) {
+	if !s.rates.connections.Allow(cl.network, cl.connectedAt) {
 		return s.rejectConnection(addr, reply.ConnectionRate)
 	}
 
@@ -157,8 +161,8 @@ func (s *Server) identifyClient(c *wire.Conn, listener *Listener) *mail.Reply {
 	return nil
 }
 
-// rejectConnection counts and logs a connection that gets a negative reply instead of the
-// greeting.
+// rejectConnection counts and logs a rejected connection, and returns the reply
+// to send in place of the greeting.
 func (s *Server) rejectConnection(addr net.Addr, e *reply.Entry) *mail.Reply {
 	r := e.Reply()
 	s.stats.countRejection("connect", r.Code)
@@ -167,8 +171,8 @@ func (s *Server) rejectConnection(addr net.Addr, e *reply.Entry) *mail.Reply {
 	return r
 }
 
-// proxyFailed counts and logs a load balancer that has sent no valid PROXY header. It
-// ignores connections without any data, which are health checks.
+// proxyFailed counts and logs a missing or invalid PROXY header. Connections
+// that close without sending anything are health checks, and are ignored.
 func (s *Server) proxyFailed(from net.Addr, err error) {
 	if err == io.EOF {
 		return
@@ -185,13 +189,14 @@ func (s *Server) greetDelay(c *wire.Conn) time.Duration {
 	return s.cfg.Limits.GreetDelay
 }
 
-// checkMessageLimits returns an error if the client has sent too many messages. The
-// attempt counts for the message rate, even if the transaction fails later.
+// checkMessageLimits returns an error if the client has sent too many messages
+// or is sending them too fast. The attempt counts toward the rate limit even if
+// the transaction later fails.
 func (s *Server) checkMessageLimits(cl *client) error {
 	if cl.exempt {
 		return nil
 	}
-	if most := s.cfg.Limits.Messages; most > 0 && cl.messages >= most {
+	if maxMessages := s.cfg.Limits.MessagesPerSession; maxMessages > 0 && cl.messages >= maxMessages {
 		return reply.TooManyMessages.Reply()
 	}
 	if !s.rates.messages.Allow(cl.network, time.Now()) {
@@ -200,21 +205,21 @@ func (s *Server) checkMessageLimits(cl *client) error {
 	return nil
 }
 
-// Most of the memory of a session is used by its recipients: a thousand of them use half a
-// megabyte. So their total is limited. The limit does not apply to the first 100 recipients of
-// a message, which every server must accept (RFC 5321 §4.5.3.1.8).
+// Recipients account for most of a session's memory, at about half a megabyte
+// per thousand, so we cap the total across all sessions. A message's first 100
+// recipients are always allowed, as RFC 5321 §4.5.3.1.8 requires.
 const (
-	recipientsGuaranteed = 100      // in each transaction
-	recipientsMemory     = 64 << 20 // bytes, for all sessions
-	recipientCost        = 200      // bytes, without the texts
+	guaranteedRecipients = 100      // per transaction
+	maxRecipientMemory   = 64 << 20 // bytes, across all sessions
+	recipientOverhead    = 200      // bytes per recipient, excluding its strings
 )
 
-// reserveMemory reserves memory for the latest RCPT command of a transaction. textBytes is the
-// size of its strings. A repeated recipient counts again, because go-smtp stores it
-// again.
+// reserveMemory accounts for the memory used by tx's latest RCPT command, whose
+// strings take up textBytes. It returns an error if that would exceed the cap.
+// Duplicate recipients count too, because go-smtp stores each one.
 func (s *Server) reserveMemory(tx *transaction, textBytes int) error {
-	cost := int64(recipientCost + textBytes)
-	if tx.rcptCount > recipientsGuaranteed && s.recipientBytes.Load()+cost > recipientsMemory {
+	cost := int64(recipientOverhead + textBytes)
+	if tx.rcptCount > guaranteedRecipients && s.recipientBytes.Load()+cost > maxRecipientMemory {
 		return reply.TooManyRecipients.Reply()
 	}
 	tx.memory += cost
@@ -222,8 +227,8 @@ func (s *Server) reserveMemory(tx *transaction, textBytes int) error {
 	return nil
 }
 
-// checkRecipientRate counts a recipient. It returns an error if the client adds
-// recipients too fast.
+// checkRecipientRate counts a recipient toward the client's rate limit, and
+// returns an error if it's exceeded.
 func (s *Server) checkRecipientRate(cl *client) error {
 	if !cl.exempt && !s.rates.recipients.Allow(cl.network, time.Now()) {
 		return reply.RecipientRate.Reply()
@@ -231,23 +236,25 @@ func (s *Server) checkRecipientRate(cl *client) error {
 	return nil
 }
 
-// unknownWaitMax is the longest delay of a reply to RCPT, see slowUnknown.
-const unknownWaitMax = 30 * time.Second
+// maxTarpitDelay is the longest that tarpitRecipient delays a reply.
+const maxTarpitDelay = 30 * time.Second
 
-// slowUnknown delays the reply to RCPT if the client's network has named too many recipients that
-// do not exist, so that a stranger cannot quickly find out the names of a domain by trying them.
-// Recipients that exist wait too, because a quick reply would give them away. err is the rejection
-// of the recipient or nil, and accepted is the number of recipients that the transaction has so far.
+// tarpitRecipient slows down directory harvesting by delaying RCPT replies once
+// the client's network has tried too many unknown recipients. Valid recipients
+// are delayed too, since a quick reply would give them away.
 //
-// If the delay would be too long, slowUnknown returns a reply that closes the connection. But if
-// the transaction has an accepted recipient, it waits for the longest delay instead: the network
-// may belong to a large provider, and its other customers must be able to send their mail.
+// err is the result of checking the recipient, and accepted is the number of
+// recipients in the transaction so far. The result is normally err. If an
+// unknown recipient's delay would exceed maxTarpitDelay, the result is a reply
+// that closes the connection, unless the transaction already has a valid
+// recipient. In that case we cap the delay instead, because the network may
+// belong to a large provider whose other customers still need to get through.
 //
-// The limit does not apply to clients that may relay, because they include gateways that
-// send the mail of many senders.
-func (s *Server) slowUnknown(c *wire.Conn, cl *client, accepted int, err error) error {
+// Clients that are allowed to relay aren't limited, as they include gateways
+// that carry mail from many senders.
+func (s *Server) tarpitRecipient(c *wire.Conn, cl *client, accepted int, err error) error {
 	network := networkOf(cl.ip, 24, 64)
-	wait := s.rates.unknown.Backlog(network, time.Now()) // for a recipient that exists
+	wait := s.rates.unknown.Backlog(network, time.Now()) // the delay for a valid recipient
 	r, isReply := errors.AsType[*mail.Reply](err)
 	isUnknown := isReply && r.Enhanced == reply.NoMailbox.Enhanced
 	isLimited := isUnknown || wait > 0
@@ -256,23 +263,23 @@ func (s *Server) slowUnknown(c *wire.Conn, cl *client, accepted int, err error) 
 	}
 
 	if isUnknown {
-		switch turn, ok := s.rates.unknown.Delay(network, time.Now(), unknownWaitMax); {
+		switch delay, ok := s.rates.unknown.Delay(network, time.Now(), maxTarpitDelay); {
 		case ok:
-			wait = turn
+			wait = delay
 		case accepted == 0:
 			err = reply.UnknownRate.Reply()
 		default:
-			wait = unknownWaitMax
+			wait = maxTarpitDelay
 		}
 	}
 
 	if wait > 0 {
 		s.stats.countLimit(reply.UnknownRate.Limit)
-		// The connection may lose its place during the delay. Otherwise clients could fill all
-		// places by naming unknown recipients.
-		c.Place.SetServing(false)
+		// Allow the connection to be evicted while it waits. Otherwise an
+		// attacker could tie up every slot by trying unknown recipients.
+		c.Slot.SetServing(false)
 		await.Sleep(s.ctx, wait)
-		c.Place.SetServing(true)
+		c.Slot.SetServing(true)
 	}
 	return err
 }

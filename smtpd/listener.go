@@ -13,39 +13,42 @@ import (
 	"mailraft/smtpd/wire"
 )
 
-// Listener configures a port: its purpose, and the rights of its clients. One Server serves
-// several ports with different rules, such as port 25 for strangers and port 587 for our users.
+// Listener defines the policy for one port. A Server can serve several ports
+// with different policies, such as port 25 for the internet and port 587 for
+// our own users.
 type Listener struct {
 	Role Role
 	TLS  TLSPolicy
 
-	// Milters are the mail filters that check each message, in this order.
+	// Milters are the mail filters to run on each message, in order.
 	Milters []*milter.Filter
 
-	// Certificate returns the TLS configuration for the next connection. It may be nil
-	// only if TLS is TLSOff. While it returns nil, TLS is not available.
+	// Certificate returns the TLS configuration for a new connection, or nil if
+	// TLS is currently unavailable. It's required unless TLS is TLSOff.
 	Certificate func() *tls.Config
 
-	// RelayNetworks are networks whose clients may send to domains that are not ours.
-	// A stranger in one of these networks could use the server as an open relay.
+	// RelayNetworks lists networks whose clients may relay to other domains
+	// without authenticating. Including an untrusted host makes the server an
+	// open relay for it.
 	RelayNetworks []netip.Prefix
 
-	// RelayClient reports whether the certificate of a client allows it to relay, and the
-	// name of that client. It may be nil.
+	// RelayClient reports whether a client's TLS certificate allows it to
+	// relay, and if so returns the client's name. It may be nil.
 	RelayClient func(tls.ConnectionState) (name string, ok bool)
 
 	Auth AuthPolicy
-	// SenderCheck restricts users to their own sender addresses.
+	// SenderCheck restricts authenticated users to their own envelope sender addresses.
 	SenderCheck bool
-	// ProxyFrom are the networks of front ends and load balancers. Each connection from them must
-	// begin with a PROXY header, version 1 or 2. Other connections must not.
+	// ProxyFrom lists the networks of frontends and load balancers. Connections
+	// from these networks must start with a PROXY protocol header (version 1 or
+	// 2), and all other connections must not.
 	ProxyFrom []netip.Prefix
 }
 
-// Role is the purpose of a listener.
+// Role specifies what a listener is used for.
 type Role int
 
-// The roles.
+// Listener roles.
 const (
 	MX         Role = iota // port 25: mail for our domains, from anyone
 	Submission             // ports 587 and 465 (RFC 6409, RFC 8314): mail from our users
@@ -54,7 +57,7 @@ const (
 
 var roles = []string{"mx", "submission", "internal"}
 
-// String returns the role as in the configuration, such as mx.
+// String returns the role's name in the configuration file, such as "mx".
 func (r Role) String() string { return roles[r] }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
@@ -62,20 +65,21 @@ func (r *Role) UnmarshalText(b []byte) error {
 	return parseChoice(r, b, roles, "a role; must be mx, submission or internal")
 }
 
-// TLSPolicy says whether clients can or must use TLS. The lowest version is TLS 1.2.
+// TLSPolicy specifies whether a listener offers or requires TLS. The minimum
+// version is TLS 1.2.
 type TLSPolicy int
 
-// The policies.
+// TLS policies.
 const (
 	TLSOff      TLSPolicy = iota // STARTTLS is not offered
-	TLSMay                       // STARTTLS is offered
-	TLSRequired                  // mail is rejected before STARTTLS (RFC 3207 §4)
-	TLSImplicit                  // connections begin with TLS (RFC 8314 §3)
+	TLSMay                       // STARTTLS is optional
+	TLSRequired                  // mail is rejected until the client uses STARTTLS (RFC 3207 §4)
+	TLSImplicit                  // connections start with a TLS handshake (RFC 8314 §3)
 )
 
 var tlsPolicies = []string{"off", "may", "required", "implicit"}
 
-// String returns the policy as in the configuration, such as may.
+// String returns the policy's name in the configuration file, such as "may".
 func (p TLSPolicy) String() string { return tlsPolicies[p] }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
@@ -83,7 +87,8 @@ func (p *TLSPolicy) UnmarshalText(b []byte) error {
 	return parseChoice(p, b, tlsPolicies, "a TLS policy; must be off, may, required or implicit")
 }
 
-// parseChoice sets v to the position of text in names. The error for any other text ends with want.
+// parseChoice sets *v to the index of text in names. If text isn't listed, it
+// returns an error that uses want to describe the valid values.
 func parseChoice[T ~int](v *T, text []byte, names []string, want string) error {
 	i := slices.Index(names, string(text))
 	if i < 0 {
@@ -93,30 +98,33 @@ func parseChoice[T ~int](v *T, text []byte, names []string, want string) error {
 	return nil
 }
 
-// mayRelay reports whether the client may send to domains that are not ours. If the client's
-// certificate is the reason, mayRelay stores its name in cl.certificate, and lets the
-// connection count as one of our own in the limit on open connections.
+// mayRelay reports whether the client may send mail to other domains. If the
+// permission comes from its TLS certificate, mayRelay also sets cl.certName and
+// promotes the connection to a known client (see isKnown).
 func (cl *client) mayRelay(c *wire.Conn) bool {
 	if cl.user != nil {
 		return true
 	}
 	if state := c.TLS(); cl.listener.RelayClient != nil && state != nil {
 		if name, ok := cl.listener.RelayClient(*state); ok {
-			cl.certificate = name
-			c.Place.SetKnown()
+			cl.certName = name
+			c.Slot.SetKnown()
 			return true
 		}
 	}
 	return containsAddr(cl.listener.RelayNetworks, c.RemoteAddr())
 }
 
-// containsAddr reports whether addr is an IP address in one of the networks.
+// containsAddr reports whether addr's IP address is in any of the networks.
 func containsAddr(networks []netip.Prefix, addr net.Addr) bool {
-	a := ipAddress(addr) // no network contains the zero address
+	a := ipAddress(addr) // zero for a non-IP address, which matches nothing
 	return slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
-// Serve accepts connections from l until Close is called, and applies the rules of port.
+// Serve accepts connections on l and handles them according to port's policy.
+// It blocks until [Server.Close] is called and then returns nil, unless l fails
+// first. If the server is already closed, it closes l and returns
+// net.ErrClosed.
 func (s *Server) Serve(l net.Listener, port Listener) error {
 	if !s.beginServing() {
 		l.Close()
@@ -131,39 +139,39 @@ func (s *Server) Serve(l net.Listener, port Listener) error {
 	return fmt.Errorf("serve SMTP on %s: %w", l.Addr(), err)
 }
 
-// wireConfig returns the configuration for the connections of a listener.
+// wireConfig translates a listener's policy and the server's limits into a wire.Config.
 func (s *Server) wireConfig(port Listener, local net.Addr) wire.Config {
 	limits := &s.cfg.Limits
 	cfg := wire.Config{
-		Domain:          s.cfg.Hostname,
-		DefaultDomain:   s.cfg.DefaultDomain,
-		ASCII:           s.cfg.ASCII,
-		SizeMax:         s.cfg.SizeMax,
-		Draining:        s.draining,
-		Closing:         s.ctx,
-		TLSRequired:     port.TLS == TLSRequired,
-		Timeouts:        limits.Times,
-		RateMin:         limits.RateMin,
-		ErrorsMax:       limits.Errors,
-		CommandsMax:     limits.Commands,
-		EarlyTalkers:    limits.EarlyTalkers,
-		GreetDelay:      s.greetDelay,
-		ProxyFrom:       func(addr net.Addr) bool { return containsAddr(port.ProxyFrom, addr) },
-		ProxyFailed:     s.proxyFailed,
-		MayForward:      func(addr net.Addr) bool { return containsAddr(port.RelayNetworks, addr) },
-		HandshakeFailed: func(c *wire.Conn, err error) { s.handshakeFailed(c, local, err) },
-		Admit:           func(c *wire.Conn) *mail.Reply { return s.admitConnection(c, &port) },
-		Identify:        func(c *wire.Conn) *mail.Reply { return s.identifyClient(c, &port) },
-		Greet:           s.greetClient,
-		Refused:         s.recordRejection,
-		Closed:          s.connectionClosed,
+		Domain:            s.cfg.Hostname,
+		DefaultDomain:     s.cfg.DefaultDomain,
+		DisableSMTPUTF8:   s.cfg.ASCII,
+		MaxSize:           s.cfg.MaxSize,
+		Draining:          s.draining,
+		Closing:           s.ctx,
+		TLSRequired:       port.TLS == TLSRequired,
+		Timeouts:          limits.Timeouts,
+		MinRate:           limits.MinRate,
+		MaxErrors:         limits.MaxErrors,
+		MaxCommands:       limits.MaxCommands,
+		AllowEarlyTalkers: limits.AllowEarlyTalkers,
+		GreetDelay:        s.greetDelay,
+		ProxyFrom:         func(addr net.Addr) bool { return containsAddr(port.ProxyFrom, addr) },
+		ProxyFailed:       s.proxyFailed,
+		MayForward:        func(addr net.Addr) bool { return containsAddr(port.RelayNetworks, addr) },
+		HandshakeFailed:   func(c *wire.Conn, err error) { s.handshakeFailed(c, local, err) },
+		Admit:             func(c *wire.Conn) *mail.Reply { return s.admitConnection(c, &port) },
+		Identify:          func(c *wire.Conn) *mail.Reply { return s.identifyClient(c, &port) },
+		Greet:             s.greetClient,
+		Rejected:          s.recordRejection,
+		Closed:            s.connectionClosed,
 	}
 
 	if port.TLS != TLSOff {
 		cfg.TLS = port.Certificate
 	}
 	if port.Auth != AuthOff {
-		cfg.Mechanisms, cfg.Auth = mechanisms, s.newExchange
+		cfg.Mechanisms, cfg.Auth = mechanisms, s.newSASLServer
 	}
 	return cfg
 }

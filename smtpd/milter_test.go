@@ -17,21 +17,21 @@ import (
 	"mailraft/smtpd/milter"
 )
 
-// milterSteps has the state of the script steps that are about milters:
+// milterSteps holds the state for the milter-related script steps:
 //
-//	F: name option=value…        adds a milter to the listener. Must come before all other steps. The options
-//	                             are steps (protocol steps, a number), away (policy), size and timeout
-//	X: name stage "text" action  makes the milter do this at commands of the stage that contain the text
-//	N: name stages "…" "…"       the commands of these stages, or of all, since the last N step
-//	K: name                      stops the milter
-//	W: "…" "…"                   for the last message: the results of the milters, and the reason for quarantine
+//	F: name option=value…        add a milter to the listener; must precede all other steps. The options
+//	                             are steps (numeric protocol flags), away (policy), size and timeout
+//	X: name stage "text" action  make the milter perform action on this stage's commands that contain text
+//	N: name stages "…" "…"       expect these commands since the last N step, for the given stages or all
+//	K: name                      stop the milter
+//	W: "…" "…"                   expect these milter results and quarantine reason for the last message
 type milterSteps struct {
 	fakes map[string]*fakeMilter
 	list  []*milter.Filter
 	last  message
 }
 
-// milters starts the milters of the F steps.
+// milters starts the milters declared by the script's F steps.
 func (s *script) milters(text string) []*milter.Filter {
 	s.fakes = map[string]*fakeMilter{}
 	for line := range strings.SplitSeq(text, "\n") {
@@ -50,10 +50,10 @@ func (s *script) milters(text string) []*milter.Filter {
 			case "away":
 				err = cfg.WhenAway.UnmarshalText([]byte(value))
 			case "size":
-				cfg.SizeMax, err = strconv.ParseInt(value, 10, 64)
+				cfg.MaxSize, err = strconv.ParseInt(value, 10, 64)
 			case "timeout":
-				cfg.Command, err = time.ParseDuration(value)
-				cfg.Content = cfg.Command
+				cfg.CommandTimeout, err = time.ParseDuration(value)
+				cfg.ContentTimeout = cfg.CommandTimeout
 			default:
 				err = errors.New("no such option")
 			}
@@ -73,7 +73,7 @@ func (s *script) milters(text string) []*milter.Filter {
 	return s.list
 }
 
-// milterStep runs a step. It returns false if the step is not about milters.
+// milterStep runs a step. It returns false if op isn't a milter step.
 func (s *script) milterStep(op, arg string) (bool, error) {
 	name, rest, _ := strings.Cut(arg, " ")
 	fake := s.fakes[name]
@@ -117,7 +117,8 @@ func quotedAll(list []string) (out []string) {
 	return out
 }
 
-// delivered returns the message as it is delivered, with the changes of the milters.
+// delivered returns the message as it would be delivered, with the milters'
+// changes applied.
 func (m *message) delivered() (string, error) {
 	b, err := io.ReadAll(m.Overlay.Apply(bytes.NewReader([]byte(m.body))))
 	if want := m.Overlay.Size(int64(len(m.body))); err == nil && int64(len(b)) != want {
@@ -126,7 +127,8 @@ func (m *message) delivered() (string, error) {
 	return string(b), err
 }
 
-// A discarded message is counted. The reply has its ID in the logs of the filter.
+// A discarded message is counted, and the reply includes the ID under which the
+// filter logs it.
 func TestDiscard(t *testing.T) {
 	fake := newFakeMilter(t, 0)
 	fake.rules = []rule{{"end", "", "discard"}}
@@ -153,7 +155,7 @@ func TestDiscard(t *testing.T) {
 	}
 }
 
-// Filters get the macros that they use for their decisions.
+// Filters receive the macros that they base their decisions on.
 func TestMacros(t *testing.T) {
 	fake := newFakeMilter(t, 0)
 	f, err := milter.New(milter.Config{Name: "a", Address: "inet:" + fake.l.Addr().String()})
@@ -185,8 +187,9 @@ func TestMacros(t *testing.T) {
 	}
 }
 
-// The filters get a message only at its end. Until then, it takes space on the disk, too.
-func TestClientWithoutShareCannotFillSpool(t *testing.T) {
+// Filters only receive a message once it's complete. Until then it is spooled,
+// which also uses disk space.
+func TestClientOverItsShareCannotFillSpool(t *testing.T) {
 	f, err := milter.New(milter.Config{Name: "f", Address: "inet:" + newFakeMilter(t, 0).l.Addr().String()})
 	if err != nil {
 		t.Fatal(err)

@@ -10,11 +10,14 @@ import (
 	"time"
 )
 
-// Spam filters distrust a client without a host name, so this file looks the name up, for the filters and
-// for the Received field. The owner of an address can put any name into its PTR record. Therefore the name
-// counts only if it leads back to the address. The lookup runs beside the session, and only filters wait for it.
+// This file looks up the client's hostname for the Received header and for spam
+// filters, which distrust clients that don't have one. An address's owner can
+// put anything in its PTR record, so we use forward-confirmed reverse DNS: the
+// name only counts if it resolves back to the same address.
+//
+// The lookup runs in the background, and only mail filters wait for it.
 
-// Resolver looks up host names and addresses. *net.Resolver implements it.
+// A Resolver performs forward and reverse DNS lookups. *net.Resolver implements it.
 type Resolver interface {
 	LookupAddr(ctx context.Context, addr string) ([]string, error)
 	LookupNetIP(ctx context.Context, network, host string) ([]netip.Addr, error)
@@ -22,19 +25,22 @@ type Resolver interface {
 
 const nameTimeout = 5 * time.Second
 
-// lookupsMax limits the running lookups. Each holds a socket, even after its client has left, so the limits
-// for connections do not bound them.
-const lookupsMax = 1024
+// maxLookups limits concurrent lookups. The connection limits aren't enough,
+// because a lookup keeps its socket open even after the client disconnects.
+const maxLookups = 1024
 
-// nameLookup is the search for the name of one client. A nil nameLookup has found no name.
+// nameLookup is a background lookup of one client's hostname. A nil *nameLookup
+// behaves like a finished lookup that found nothing.
 type nameLookup struct {
-	done   chan struct{} // closed when the other fields are set
-	name   string        // empty if there is no confirmed name
-	failed bool          // the resolver gave no answer, so the client may have a name
+	done   chan struct{} // closed once name and failed are set
+	name   string        // empty if there's no confirmed name
+	failed bool          // DNS error or timeout, so the client may still have a name
 }
 
-// lookUpName starts to look up the name of a client. It returns nil for a client on this host.
-func (s *Server) lookUpName(addr netip.Addr) *nameLookup {
+// startNameLookup starts looking up addr's hostname. It returns nil if lookups
+// are disabled or addr isn't a global unicast address, as with a client on
+// localhost.
+func (s *Server) startNameLookup(addr netip.Addr) *nameLookup {
 	if s.cfg.Resolver == nil || !addr.IsGlobalUnicast() {
 		return nil
 	}
@@ -53,16 +59,17 @@ func (s *Server) lookUpName(addr netip.Addr) *nameLookup {
 		}
 
 		var err error
-		l.name, err = findConfirmedName(ctx, s.cfg.Resolver, addr)
+		l.name, err = lookupConfirmedName(ctx, s.cfg.Resolver, addr)
 		dnsErr, ok := errors.AsType[*net.DNSError](err)
-		isAbsent := ok && dnsErr.IsNotFound
-		l.failed = err != nil && !isAbsent
+		notFound := ok && dnsErr.IsNotFound
+		l.failed = err != nil && !notFound
 	}()
 	return l
 }
 
-// findConfirmedName returns the first name of addr if this name has the address, and otherwise "".
-func findConfirmedName(ctx context.Context, r Resolver, addr netip.Addr) (string, error) {
+// lookupConfirmedName returns the first name in addr's PTR records if it
+// resolves back to addr, and "" otherwise.
+func lookupConfirmedName(ctx context.Context, r Resolver, addr netip.Addr) (string, error) {
 	names, err := r.LookupAddr(ctx, addr.String())
 	if len(names) == 0 {
 		return "", err
@@ -78,7 +85,7 @@ func findConfirmedName(ctx context.Context, r Resolver, addr netip.Addr) (string
 	return strings.TrimSuffix(names[0], "."), nil
 }
 
-// await waits for the end of the lookup, and returns its result.
+// await blocks until the lookup finishes and returns its result.
 func (l *nameLookup) await() (name string, failed bool) {
 	if l == nil {
 		return "", false
@@ -87,7 +94,7 @@ func (l *nameLookup) await() (name string, failed bool) {
 	return l.name, l.failed
 }
 
-// peek returns the name if it is known by now, and otherwise "".
+// peek returns the hostname without blocking, or "" if it isn't available yet.
 func (l *nameLookup) peek() string {
 	if l == nil {
 		return ""

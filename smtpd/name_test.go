@@ -15,8 +15,9 @@ import (
 	"mailraft/smtpd/milter"
 )
 
-// fakeResolver gives every address the name mx.client.example, which leads back to 192.0.2.7 only. But 192.0.2.9
-// has no name, the lookup of 192.0.2.10 fails, and that of 192.0.2.11 gets no answer.
+// fakeResolver reverse-resolves addresses to mx.client.example, which only
+// resolves back to 192.0.2.7. There are three exceptions: 192.0.2.9 has no
+// name, the lookup for 192.0.2.10 fails, and the one for 192.0.2.11 hangs.
 type fakeResolver struct{}
 
 func (fakeResolver) LookupAddr(ctx context.Context, addr string) ([]string, error) {
@@ -36,7 +37,7 @@ func (fakeResolver) LookupNetIP(context.Context, string, string) ([]netip.Addr, 
 	return []netip.Addr{netip.MustParseAddr("::ffff:192.0.2.7")}, nil
 }
 
-func TestClientOfProxyGetsConfirmedName(t *testing.T) {
+func TestProxiedClientGetsForwardConfirmedName(t *testing.T) {
 	fake := newFakeMilter(t, 0)
 	fake.rules = []rule{{"rcpt", "trap", "reject"}}
 	f, err := milter.New(milter.Config{Name: "f", Address: "inet:" + fake.l.Addr().String()})
@@ -51,7 +52,7 @@ func TestClientOfProxyGetsConfirmedName(t *testing.T) {
 		{address: "192.0.2.7", name: "mx.client.example", refusal: "550 5.7.1"},
 		{address: "192.0.2.8", refusal: "550 5.7.1"},
 		{address: "192.0.2.9", refusal: "550 5.7.1"},
-		{address: "192.0.2.10", refusal: reply.FilterLacksName.Reply("Rejected").String()},
+		{address: "192.0.2.10", refusal: reply.FilterNoHostname.Reply("Rejected").String()},
 	} {
 		p := dialRaw(t, addrs[0])
 		p.send("PROXY TCP4 " + c.address + " 192.0.2.1 4000 25\r\n")
@@ -74,11 +75,11 @@ func TestClientOfProxyGetsConfirmedName(t *testing.T) {
 	}
 }
 
-func TestSilentResolverDelaysOnlyFilters(t *testing.T) {
+func TestUnresponsiveResolverOnlyDelaysFilters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServer(Config{Resolver: fakeResolver{}})
 		begun := time.Now()
-		lookup := s.lookUpName(netip.MustParseAddr("192.0.2.11"))
+		lookup := s.startNameLookup(netip.MustParseAddr("192.0.2.11"))
 		lookup.peek()
 		if waited := time.Since(begun); waited != 0 {
 			t.Errorf("the Received field waited %v", waited)
@@ -92,7 +93,7 @@ func TestSilentResolverDelaysOnlyFilters(t *testing.T) {
 	})
 }
 
-// countingResolver counts the questions for names.
+// countingResolver counts reverse lookups.
 type countingResolver struct {
 	fakeResolver
 	asked atomic.Int64
@@ -107,24 +108,24 @@ func TestRunningLookupsAreLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		resolver := &countingResolver{}
 		s := newServer(Config{Resolver: resolver})
-		for range lookupsMax {
-			s.lookUpName(netip.MustParseAddr("192.0.2.11"))
+		for range maxLookups {
+			s.startNameLookup(netip.MustParseAddr("192.0.2.11"))
 		}
 		synctest.Wait()
 		client := netip.MustParseAddr("192.0.2.7")
 		time.Sleep(time.Second)
-		waiting := s.lookUpName(client)
+		waiting := s.startNameLookup(client)
 		synctest.Wait()
-		if asked := resolver.asked.Load(); asked != lookupsMax {
-			t.Errorf("the resolver got %d questions, want %d", asked, lookupsMax)
+		if asked := resolver.asked.Load(); asked != maxLookups {
+			t.Errorf("the resolver got %d questions, want %d", asked, maxLookups)
 		}
 		if name, _ := waiting.await(); name == "" {
 			t.Error("the client has no name, although the other lookups have ended in time")
 		}
-		for range lookupsMax {
+		for range maxLookups {
 			s.lookups <- struct{}{}
 		}
-		if _, failed := s.lookUpName(client).await(); !failed {
+		if _, failed := s.startNameLookup(client).await(); !failed {
 			t.Error("a client that was not looked up counts as one without a name")
 		}
 	})
@@ -133,7 +134,7 @@ func TestRunningLookupsAreLimited(t *testing.T) {
 func TestLoopbackClientIsNotLookedUp(t *testing.T) {
 	s := newServer(Config{Resolver: fakeResolver{}})
 	for _, addr := range []string{"127.0.0.9", "::1"} {
-		if s.lookUpName(netip.MustParseAddr(addr)) != nil {
+		if s.startNameLookup(netip.MustParseAddr(addr)) != nil {
 			t.Errorf("%s is looked up", addr)
 		}
 	}

@@ -15,45 +15,48 @@ import (
 	"mailraft/smtpd/wire"
 )
 
-// This file takes a message from the client to the queue. The reply 250 makes this server
-// responsible for the message, so it is sent only after the queue has committed the message,
-// or if a mail filter has discarded it on purpose.
+// This file receives a message's content and hands it to the queue. A 250 reply
+// makes us responsible for the message, so we only send one after the queue has
+// committed it or a mail filter has deliberately discarded it.
 
-// Data implements smtp.Session. It receives a message that is sent by DATA or BDAT. The
-// content comes from package wire instead of go-smtp, so the reader is not used.
+// Data implements smtp.Session, for both DATA and BDAT. It ignores go-smtp's
+// reader and gets the content from package wire instead.
 func (s *session) Data(io.Reader) error {
-	done, err := s.receiveMessage(s.conn.Begin())
+	resp, err := s.receiveMessage(s.conn.Begin())
 	if err != nil {
-		done = s.srv.replyFor("message", s.client, err)
+		resp = s.srv.replyFor("message", s.client, err)
 	}
-	return smtpError(done)
+	return smtpError(resp)
 }
 
-// receiveMessage stores the message in the queue while the client sends it, and returns
-// the reply if it is committed or discarded. With mail filters, the message is stored after they have
-// changed it, so that the members have the content that will be delivered.
+// receiveMessage streams m to the queue, and returns the success reply once it
+// has been committed or discarded. If there are mail filters, the message is
+// spooled first and uploaded with their changes, so that members store what
+// will actually be delivered.
 //
-// Nothing may be accepted that is incomplete. So Commit is called only after copyMessage
-// has reached the end of the message. After any error before that, the upload is aborted.
+// A truncated message must never be accepted. We only call Commit after
+// copyMessage has seen the end of the message, and any earlier error aborts the
+// upload.
 func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
-	begun := time.Now()
+	receiveStart := time.Now()
 	up, err := s.srv.cfg.Queue.Begin(s.srv.ctx, s.tx.charged)
 	if err != nil {
 		return nil, fmt.Errorf("start upload to the queue: %w", err)
 	}
-	aborted := true
-	defer func() { // also after a panic
-		if aborted {
+	shouldAbort := true
+	defer func() { // deferred so that it also covers panics
+		if shouldAbort {
 			up.Abort()
 		}
 	}()
 
-	// The filters may refuse the message before its content is read.
+	// Give the filters a chance to reject the message before we read its content.
 	if err := s.filter.Data(); err != nil {
 		return nil, err
 	}
 
-	// Filters may change the message, so it is inspected twice then: as it arrives, and as it is stored.
+	// Filters can modify the message, so if there are any, we inspect it twice:
+	// once as it arrives and again as it's stored.
 	stored := s.newInspector(up)
 	arriving := stored
 	if s.filter != nil {
@@ -63,7 +66,7 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 		return nil, err
 	}
 
-	ended := time.Now()
+	receiveEnd := time.Now()
 	missing := s.completeFields(&arriving.fields)
 	verdict, err := s.filter.End(missing)
 	if err != nil {
@@ -85,39 +88,41 @@ func (s *session) receiveMessage(m *wire.Message) (*mail.Reply, error) {
 		return s.discardMessage(s.tx.copyEnvelope(), arriving.fields, by, m.Size()), nil
 	}
 
-	// With filters, the upload has got nothing so far. Store the message as they have left it.
+	// With filters, nothing has been uploaded yet. Upload their final version
+	// of the message.
 	if s.filter != nil {
 		if err := s.filter.CopyMessage(stored); err != nil {
 			return nil, err
 		}
-		missing = nil // the fields are in the content now
+		missing = nil // already included in the filtered content
 	}
 
 	sub.Fields = stored.fields
 	sub.Overlay = stored.overlay(strings.Join(missing, ""))
-	dropUnusedExtensions(&sub.Envelope, stored.has8Bit, stored.body8Bit)
+	dropUnusedExtensions(&sub.Envelope, stored.has8Bit, stored.message8Bit)
 
-	if took := time.Since(ended); took > filterTimeMax {
+	if took := time.Since(receiveEnd); took > maxFilterTime {
 		return nil, fmt.Errorf("mail filters took %v after the end of the message, "+
 			"so the client may have timed out; it must resend the message", took)
 	}
 
-	aborted = false // from here on, only Commit decides on the message
-	started := time.Now()
+	shouldAbort = false // Commit determines the outcome from here on
+	commitStart := time.Now()
 	id, err := up.Commit(s.srv.ctx, sub)
-	s.srv.stats.countCommit(time.Since(started))
+	s.srv.stats.countCommit(time.Since(commitStart))
 	if err != nil {
 		return nil, fmt.Errorf("commit message: %w", err)
 	}
 
 	s.srv.stats.countReceived(m.Size())
 	s.logReceived(id, sub, "size", m.Size(),
-		"took_ms", time.Since(begun).Milliseconds(), "commit_ms", time.Since(started).Milliseconds())
+		"took_ms", time.Since(receiveStart).Milliseconds(), "commit_ms", time.Since(commitStart).Milliseconds())
 	return reply.Queued.Reply(id), nil
 }
 
-// completeFields fills in the Date and Message-ID that one of our own clients has left out (RFC 6409
-// §8.2, §8.3), because other servers reject mail without them. It returns the fields to add to the header.
+// completeFields generates a Date and Message-ID for submitted mail that
+// doesn't have them (RFC 6409 §8.2, §8.3), since other servers may reject it
+// otherwise. It updates fields and returns the header lines to add.
 func (s *session) completeFields(fields *mail.Fields) (missing []string) {
 	if !s.tx.isSubmitted() {
 		return nil
@@ -133,17 +138,18 @@ func (s *session) completeFields(fields *mail.Fields) (missing []string) {
 	return missing
 }
 
-// filterTimeMax limits the time between the end of a message and its commit. It is
-// slightly more than the 9 minutes that a filter can use at most. Clients wait for ten
-// minutes (RFC 5321 §4.5.3.2.6). If a message were accepted after the client has given
-// up, the client would send it again, and it would arrive twice.
-const filterTimeMax = 9*time.Minute + 30*time.Second
+// maxFilterTime limits the time from the end of a message to the start of its
+// commit. It's just over the 9 minutes that a filter is allowed, and under the
+// 10 minutes that clients wait (RFC 5321 §4.5.3.2.6). If we accepted a message
+// after the client had timed out, the client would resend it and cause a
+// duplicate.
+const maxFilterTime = 9*time.Minute + 30*time.Second
 
 func (s *session) logReceived(id mail.ID, sub mail.Submission, more ...any) {
 	args := append([]any{"id", id.String(), "session", sub.Trace.Session, "message_id", sub.Fields.MessageID,
 		"sender", sub.Envelope.ReversePath, "recipients", len(sub.Envelope.Recipients),
 		"remote", sub.Trace.Address, "protocol", sub.Trace.Protocol, "user", sub.Trace.User}, more...)
-	if s.filter != nil { // the ID of the message in the logs of the filters, and their results
+	if s.filter != nil { // include the ID that the filters log, and what they changed
 		args = append(args, "message", s.filter.ID(), "filtered", strings.Join(sub.Filtered, "; "))
 	}
 	if sub.Quarantine != "" {
@@ -152,8 +158,9 @@ func (s *session) logReceived(id mail.ID, sub mail.Submission, more ...any) {
 	s.srv.log.Info("received", args...)
 }
 
-// chargedSpool collects a message for the filters. The client is charged for these bytes, because it could
-// otherwise fill the disk with messages that it never ends.
+// chargedSpool writes a message to the filters' spool and counts the bytes
+// toward the client's share of disk space. Otherwise a client could fill the
+// disk with messages that it never finishes.
 type chargedSpool struct {
 	filter io.Writer
 	up     Upload
@@ -169,34 +176,36 @@ func (c chargedSpool) Write(p []byte) (int, error) {
 	return c.filter.Write(p)
 }
 
-// inspector passes a message on to the upload or to the filters, and examines it on the way.
+// inspector is an io.Writer that parses a message's header and checks for 8-bit
+// data, while passing the message through to the upload or the filters.
 type inspector struct {
-	header
-	next     io.Writer
-	limits   *Limits
-	body8Bit bool // the message has a byte above 127
+	headerParser
+	next        io.Writer
+	limits      *Limits
+	message8Bit bool // any part of the message, including the header, is non-ASCII
 }
 
 func (s *session) newInspector(next io.Writer) *inspector {
-	head := header{isMember: s.srv.cfg.Own, scan: mail.FieldScanner{Omit: omittedFields(s.tx.isSubmitted())}}
-	return &inspector{header: head, next: next, limits: &s.srv.cfg.Limits}
+	head := headerParser{isMember: s.srv.cfg.IsMember, scan: mail.FieldScanner{Omit: omittedFields(s.tx.isSubmitted())}}
+	return &inspector{headerParser: head, next: next, limits: &s.srv.cfg.Limits}
 }
 
-// Write implements io.Writer. It refuses a message that is in a loop.
+// Write implements io.Writer. It rejects the message if it has too many
+// Received fields, which indicates a mail loop.
 func (in *inspector) Write(p []byte) (int, error) {
-	in.body8Bit = in.body8Bit || has8Bit(p)
-	in.readPiece(p)
-	if in.hops > in.limits.Hops {
+	in.message8Bit = in.message8Bit || has8Bit(p)
+	in.feed(p)
+	if in.hops > in.limits.MaxHops {
 		return 0, reply.TooManyHops.Reply()
 	}
-	if in.ownHops > in.limits.OwnHops {
+	if in.ownHops > in.limits.MaxOwnHops {
 		return 0, reply.TooManyOwnHops.Reply()
 	}
 	return in.next.Write(p)
 }
 
-// copyMessage copies the message while the client sends it. It returns nil only if the client
-// has sent the complete message.
+// copyMessage streams m to the inspector. It returns nil only if the whole
+// message was received.
 func copyMessage(to *inspector, m *wire.Message) error {
 	for {
 		p, err := m.Next()
@@ -213,50 +222,52 @@ func copyMessage(to *inspector, m *wire.Message) error {
 	}
 }
 
-// dropUnusedExtensions removes the SMTPUTF8 and 8BITMIME declarations of the client if
-// the message does not need them. Many mail libraries declare both whenever a server
-// offers them. Without the declarations, the message can also be delivered to servers
-// without these extensions. header8Bit and body8Bit report whether there are bytes above 127
-// in the header, and in the whole message.
-func dropUnusedExtensions(env *mail.Envelope, header8Bit, body8Bit bool) {
+// dropUnusedExtensions clears env's SMTPUTF8 and 8BITMIME flags if the message
+// doesn't need them, so that it can be delivered to servers without those
+// extensions. Many mail libraries declare both whenever they're offered.
+// header8Bit and message8Bit indicate non-ASCII bytes in the header and
+// anywhere in the message, respectively.
+func dropUnusedExtensions(env *mail.Envelope, header8Bit, message8Bit bool) {
 	address8Bit := !mail.IsASCII(env.ReversePath + strings.Join(env.Recipients, ""))
 	env.UTF8 = env.UTF8 && (header8Bit || address8Bit)
-	env.EightBit = env.EightBit && body8Bit
+	env.EightBit = env.EightBit && message8Bit
 }
 
-// replyFor returns the reply for an error. No other function turns errors into replies.
-// An unexpected error is logged, and the client gets a temporary failure without details.
+// replyFor converts err to an SMTP reply, and is the only place where that
+// happens. Unexpected errors are logged, and the client gets a generic
+// temporary failure.
 func (s *Server) replyFor(stage string, cl *client, err error) *mail.Reply {
 	var r *mail.Reply
 	switch {
 	case errors.As(err, &r) && (r.Temporary() || r.Permanent()):
 		return r
 	case errors.Is(err, wire.ErrTooLarge):
-		return reply.TooLarge.Reply(s.cfg.SizeMax())
+		return reply.TooLarge.Reply(s.cfg.MaxSize())
 	case errors.Is(err, wire.ErrSlow):
 		return reply.MessageTimeout.Reply()
 	case errors.Is(err, wire.ErrLost), errors.Is(err, wire.ErrAborted):
-		return reply.ConnectionLost.Reply() // the client does not get it
+		return reply.ConnectionLost.Reply() // never reaches the client
 	}
 	s.log.Error("unexpected error, replied with a temporary failure", "stage", stage, "session", cl.session, "error", err)
 	return reply.TemporaryFailure.Reply()
 }
 
-// smtpError converts a reply for go-smtp. The error must not be wrapped, because go-smtp
-// replies 554 to an error of any other type.
+// smtpError converts r, which may be a success reply, to the form that go-smtp
+// expects. Don't wrap the result, because go-smtp replies 554 to any other type
+// of error.
 func smtpError(r *mail.Reply) error {
 	return &smtp.SMTPError{
 		Code:         r.Code,
 		EnhancedCode: parseEnhancedCode(r),
-		Message:      mail.CleanText(toASCII(r.Text), replyMax),
+		Message:      mail.CleanText(toASCII(r.Text), maxReplyText),
 	}
 }
 
-// replyMax keeps a reply line below the limit of RFC 5321 §4.5.3.1.5.
-const replyMax = 450
+// maxReplyText keeps reply lines within the 512-byte limit of RFC 5321 §4.5.3.1.5.
+const maxReplyText = 450
 
-// parseEnhancedCode returns the enhanced status code of a reply (RFC 3463). If it is
-// invalid or does not match the reply code, the result is X.0.0.
+// parseEnhancedCode returns r's enhanced status code (RFC 3463). It falls back
+// to X.0.0 if the code is invalid or its class doesn't match r.Code.
 func parseEnhancedCode(r *mail.Reply) smtp.EnhancedCode {
 	code := smtp.EnhancedCode{r.Code / 100, 0, 0}
 	if enhanced, _, isValid := mail.CutEnhanced(r.Code, r.Enhanced); isValid {

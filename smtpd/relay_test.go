@@ -38,9 +38,9 @@ func (d relayDirectory) Verify(_ context.Context, a mail.Address, relay bool, _ 
 	return directory.Verify(d, a, relay)
 }
 
-// tricks are recipients that have turned other servers into open relays, with the reply
-// to a client that may not relay. 250 means that the recipient is really one of our
-// mailboxes, or in a relay domain.
+// tricks lists recipient addresses that have turned other servers into open
+// relays, along with the expected reply to a client that may not relay. A 250
+// means that the recipient really is one of our mailboxes or in a relay domain.
 var tricks = []struct{ to, want string }{
 	{"<victim@evil.example>", "550 5.7.1"},
 	{"victim@evil.example", "550 5.7.1"},
@@ -101,8 +101,9 @@ func (noUsers) Authenticate(context.Context, users.Login) (users.User, error) {
 	return users.User{}, users.ErrDenied
 }
 
-// strangers returns listeners at which the test client has no right to relay.
-func strangers() map[string]Listener {
+// nonRelayingListeners returns listeners on which the test client isn't allowed
+// to relay.
+func nonRelayingListeners() map[string]Listener {
 	elsewhere := []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"), netip.MustParsePrefix("::1/128")}
 	return map[string]Listener{
 		"mx":       {},
@@ -115,13 +116,14 @@ func strangers() map[string]Listener {
 	}
 }
 
-// A client without the right to relay can only send to our own domains and to relay
-// domains. In relay domains, it cannot use a local part that names another destination.
+// A client without relay permission can only send to our own domains and relay
+// domains. For a relay domain, it can't use a local part that routes to another
+// destination.
 func TestNeverAnOpenRelay(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
 	}
-	for name, d := range strangers() {
+	for name, d := range nonRelayingListeners() {
 		for _, from := range []string{"", "a@b.example", "bob@corp.example", "victim@evil.example", "postmaster@[127.0.0.1]"} {
 			t.Run(name+" from "+from, func(t *testing.T) { tryToRelay(t, d, from) })
 		}
@@ -198,7 +200,7 @@ func TestRelayClient(t *testing.T) {
 	}
 }
 
-// A client in a relay network may relay, and the envelope has this right.
+// A client in a relay network may relay, and the envelope records that permission.
 func TestRelayNetworks(t *testing.T) {
 	for _, role := range []Role{MX, Internal} {
 		q := &queue{}
@@ -214,7 +216,8 @@ func TestRelayNetworks(t *testing.T) {
 	}
 }
 
-// Postfix accepts senders that RFC 5321 forbids, and could never pass their mail on.
+// Postfix accepts senders that RFC 5321 forbids. If we rejected them, it could
+// never hand their mail over.
 func TestForwardedMailWithABrokenSenderGetsTheNullSender(t *testing.T) {
 	q := &queue{}
 	_, addrs := serve(t, testConfig(q), Listener{RelayNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
@@ -232,7 +235,8 @@ func TestForwardedMailWithABrokenSenderGetsTheNullSender(t *testing.T) {
 	}
 }
 
-// Postfix has already completed the header of mail from its program sendmail, and may have signed it.
+// Postfix has already added any missing headers to mail submitted with
+// sendmail, and may have signed them.
 func TestForwardedMailFromSendmailKeepsItsHeader(t *testing.T) {
 	q := &queue{}
 	_, addrs := serve(t, testConfig(q), Listener{RelayNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
@@ -247,7 +251,8 @@ func TestForwardedMailFromSendmailKeepsItsHeader(t *testing.T) {
 	}
 }
 
-// Only a relay network can name the client and the queue ID that it has seen, and only for one message.
+// Only a relay network can use XFORWARD to pass on the original client and
+// queue ID, and they only apply to one message.
 func TestXForward(t *testing.T) {
 	q := &queue{}
 	_, addrs := serve(t, testConfig(q), Listener{}, Listener{RelayNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})

@@ -17,7 +17,7 @@ import (
 )
 
 func TestEveryErrorIsAReply(t *testing.T) {
-	s := newServer(Config{SizeMax: func() int64 { return 10 }})
+	s := newServer(Config{MaxSize: func() int64 { return 10 }})
 	for _, tt := range []struct {
 		err  error
 		want string
@@ -54,7 +54,7 @@ func TestEveryErrorIsAReply(t *testing.T) {
 		}
 	}
 	long := smtpError(mail.Replyf(450, "4.0.0", "%s", strings.Repeat("é", 1000))).(*smtp.SMTPError)
-	if len(long.Message) > replyMax {
+	if len(long.Message) > maxReplyText {
 		t.Errorf("the reply has %d characters", len(long.Message))
 	}
 }
@@ -111,10 +111,10 @@ func TestHeader(t *testing.T) {
 		{"behind a long field", "X: " + strings.Repeat(long+"\r\n ", 40) + "\r\nSubject: s\r\n", mail.Fields{Subject: "s"}, 0},
 	} {
 		for _, step := range []int{1, 7, 1 << 20} {
-			var h header
+			var h headerParser
 			for text := []byte(tt.text); len(text) > 0; {
 				n := min(step, len(text))
-				h.readPiece(text[:n])
+				h.feed(text[:n])
 				text = text[n:]
 			}
 			h.finish()

@@ -18,25 +18,25 @@ import (
 	"mailraft/internal/mail"
 )
 
-// TestScripts runs the dialogues of testdata/smtp. Each line is a step:
+// TestScripts runs the SMTP dialogues in testdata/smtp. Each line is a step:
 //
 //	# comment
-//	C: text      the client sends text and CRLF
-//	R: text      the client sends raw text with the escapes of Go
-//	Z: n         the client sends n bytes
-//	H: n [id]    the client sends n Received fields
-//	A: text      the client sends text in base64 and CRLF; \0 is NUL
-//	S: text      the next reply line begins with text; "closed" means that the connection ends
-//	S* code      the next reply has the code and any number of lines
-//	TLS          the client starts a TLS handshake
-//	NEW          the client opens another connection; the others stay open
-//	L: role tls [auth] [check]      configures the listener; must come first; default mx may
-//	V: name value                   changes a setting of the server; must come before the first connection
-//	Q: part code enhanced text      from now on, this part of the fake queue returns the error: begin, write,
-//	                                commit, verify, ready or users. Without a text, it works again
-//	M: sender -> recipients "body"  the next message in the queue, as it is delivered, but without our Received
-//	                                field; "none" means that there is none. DSN parameters come before the
-//	                                body, as {ENVID RET; NOTIFY ORCPT; …}
+//	C: text      send text followed by CRLF
+//	R: text      send raw text, interpreting Go escape sequences
+//	Z: n         send n bytes
+//	H: n [id]    send n Received headers
+//	A: text      send base64-encoded text followed by CRLF; \0 is NUL
+//	S: text      expect a reply line starting with text; "closed" expects a disconnect
+//	S* code      expect a reply with this code and any number of lines
+//	TLS          start a TLS handshake
+//	NEW          open another connection, leaving the others open
+//	L: role tls [auth] [check]      configure the listener; must come first; defaults to "mx may"
+//	V: name value                   change a server setting; must precede the first connection
+//	Q: part code enhanced text      make part of the fake queue (begin, write, commit, verify, ready or
+//	                                users) return this error from now on. Omit the text to clear it
+//	M: sender -> recipients "body"  expect the next queued message, as delivered but without our Received
+//	                                header, or "none" for no message. DSN parameters precede the body,
+//	                                as {ENVID RET; NOTIFY ORCPT; …}
 func TestScripts(t *testing.T) {
 	files, err := filepath.Glob("../testdata/smtp/*.txt")
 	if err != nil || len(files) == 0 {
@@ -79,7 +79,7 @@ type script struct {
 	milterSteps
 }
 
-// listener returns the listener of the L step.
+// listener returns the listener configured by the L step.
 func (s *script) listener(text string) Listener {
 	d := Listener{TLS: TLSMay, Certificate: serverTLS, ProxyFrom: s.proxies}
 	if s.lost {
@@ -206,8 +206,7 @@ func (s *script) expectMessage(want string) error {
 	return nil
 }
 
-// completed matches the fields that the server adds, because they are different in each
-// run.
+// completed matches the headers added by the server, which differ on every run.
 var completed = regexp.MustCompile(`(?m)^(Date|Message-ID): (?:\w{3}, \d\d \w{3} \d{4} \d\d:\d\d:\d\d [+-]\d{4}|<[0-9a-f]{16}@mx\.example\.org>)\r\n`)
 
 // parameters returns the DSN parameters of the envelope (RFC 3461).
@@ -229,25 +228,25 @@ func (s *script) setting(arg string) (err error) {
 	number := func(n *int) { *n, err = strconv.Atoi(value) }
 	switch name {
 	case "recipients-max":
-		number(&l.Recipients)
+		number(&l.MaxRecipients)
 	case "count-details":
-		s.cfg.UserOfDetail = func(a mail.Address) string { return strings.Split(a.Local, "+")[0] }
+		s.cfg.SubaddressUser = func(a mail.Address) string { return strings.Split(a.Local, "+")[0] }
 	case "alias":
 		s.cfg.IsOwnAddress = func(user, sender mail.Address) bool { return user.Local == "anna" && sender.Local == value }
 	case "sessions-max":
-		number(&l.Sessions)
+		number(&l.MaxSessions)
 	case "sessions-per-client":
 		number(&l.SessionsPerClient)
 	case "messages-per-session":
-		number(&l.Messages)
+		number(&l.MessagesPerSession)
 	case "commands-max":
-		number(&l.Commands)
+		number(&l.MaxCommands)
 	case "errors-max":
-		number(&l.Errors)
+		number(&l.MaxErrors)
 	case "hops-max":
-		number(&l.Hops)
+		number(&l.MaxHops)
 	case "own":
-		s.cfg.Own = func(host string) bool { return host == value }
+		s.cfg.IsMember = func(host string) bool { return host == value }
 	case "connection-rate":
 		l.ConnectionRate, err = limit.ParseRate(value)
 	case "message-rate":
@@ -255,11 +254,11 @@ func (s *script) setting(arg string) (err error) {
 	case "recipient-rate":
 		l.RecipientRate, err = limit.ParseRate(value)
 	case "unknown-recipient-rate":
-		l.UnknownRate, err = limit.ParseRate(value)
+		l.UnknownRecipientRate, err = limit.ParseRate(value)
 	case "greet-delay":
 		l.GreetDelay, err = time.ParseDuration(value)
 	case "early-talkers":
-		l.EarlyTalkers = true
+		l.AllowEarlyTalkers = true
 	case "exempt":
 		l.Exempt = []netip.Prefix{netip.MustParsePrefix(value)}
 	case "proxy-from":

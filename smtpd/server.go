@@ -17,121 +17,131 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file has the Server and the interfaces that keep it independent of Raft and storage.
-
-// Queue accepts messages. Begin is called before the client may send the content. When
-// the server closes, ctx is canceled, and Write and Commit must return.
+// A Queue stores incoming messages. Begin starts an upload on behalf of client,
+// and is called before the client is invited to send the content. ctx is
+// canceled when the server closes, at which point the upload's Write and Commit
+// must return.
 type Queue interface {
 	Begin(ctx context.Context, client mail.Client) (Upload, error)
 }
 
-// Upload is a message that is being received. Either Commit or Abort is called, exactly
-// once and as the last method. The result of Commit is valid even if the client has
-// disconnected. Write must not keep the slice. The caller leaves those fields of the
-// submission empty that say where the content is stored: the Upload sets them.
+// An Upload receives one message. The server writes the content and then calls
+// either Commit or Abort, exactly once. Write must not retain the slice it's
+// given.
+//
+// Commit's result stands even if the client has disconnected. The Upload is
+// responsible for filling in the Submission fields that say where the content
+// is stored.
 type Upload interface {
 	io.Writer
 	Commit(context.Context, mail.Submission) (mail.ID, error)
 	Abort()
 }
 
-// Charger is an Upload that limits the disk space of its client.
+// Charger is an optional interface for an [Upload] that limits each client's
+// disk usage.
 type Charger interface {
-	// Charge counts bytes that the message takes on the disk outside of the upload. It returns an error
-	// if the client must wait for space.
+	// Charge accounts for disk space that the message uses outside the upload,
+	// such as in the filter spool. It returns an error if the client has to
+	// wait for space to free up.
 	Charge(bytes int) error
 }
 
-// Directory decides whether mail for a recipient is accepted. If not, Verify returns a
-// *mail.Reply. If relay is true, the client may also send to domains that are not ours.
+// A Directory validates recipients. Verify returns nil to accept rcpt, or a
+// *mail.Reply to reject it. If relay is true, the client may also send to other
+// domains.
 type Directory interface {
 	Verify(ctx context.Context, rcpt mail.Address, relay bool, client mail.Client) error
 }
 
-// Gate reports whether this member can accept mail. It is asked when a client connects,
-// and at each MAIL command.
+// A Gate controls whether this member accepts mail. Ready is called when a
+// client connects and at each MAIL command, and returns an error to turn the
+// client away.
 type Gate interface {
 	Ready() error
 }
 
 // Config configures a Server.
 type Config struct {
-	Hostname      string // name of this server, used in replies and in Received fields
-	DefaultDomain string // domain of addresses without one, such as <postmaster>; default Hostname
-	ASCII         bool   // do not offer SMTPUTF8 (RFC 6531)
+	Hostname      string // this server's name in replies and Received headers
+	DefaultDomain string // appended to unqualified addresses such as <postmaster>; defaults to Hostname
+	ASCII         bool   // don't offer SMTPUTF8 (RFC 6531)
 
 	Queue     Queue
 	Directory Directory
 	Gate      Gate
-	Users     Users // checks passwords; may be nil if no listener offers AUTH
+	Users     Users // may be nil if no listener offers AUTH
 
-	// UserOfDetail returns the user of a recipient user+detail if the mailbox may store a message once for each
-	// detail, and otherwise "".
-	UserOfDetail func(mail.Address) string
+	// SubaddressUser returns the base user of a user+detail recipient if the
+	// mailbox may store a separate copy of the message for each subaddress.
+	// Otherwise it returns "".
+	SubaddressUser func(mail.Address) string
 
-	// IsOwnAddress reports whether a sender is another address of a user, such as an alias.
+	// IsOwnAddress reports whether sender belongs to user, for example as an alias.
 	IsOwnAddress func(user, sender mail.Address) bool
 
-	Resolver Resolver // finds the names of clients; nil if they are not looked up
-	SpoolDir string   // has large messages while milters check them; default os.TempDir()
+	Resolver Resolver // looks up client hostnames; nil disables lookups
+	SpoolDir string   // holds large messages during filtering; defaults to os.TempDir()
 
-	// Own reports whether a host in a Received field is a member of our cluster, so that mail
-	// loops are detected early. It may be nil.
-	Own func(host string) bool
+	// IsMember reports whether a host named in a Received header is a cluster
+	// member, which lets us detect mail loops early. It may be nil.
+	IsMember func(host string) bool
 
-	// Rejected is called before each reply with a code of 400 or above. The reply
-	// waits for it. Empty fields of the envelope are unknown.
+	// Rejected is called synchronously before each 4xx or 5xx reply, except
+	// when a connection limit turns a client away as soon as it connects.
+	// Envelope fields that aren't known are left empty.
 	Rejected func(client mail.Trace, e mail.Envelope, reply string)
 
-	GuessDelay time.Duration // delay of the reply for each failed authentication; default 1s
+	AuthFailureDelay time.Duration // reply delay added by each failed login; defaults to 1s
 
-	SizeMax func() int64 // largest message, in bytes; no limit if it returns 0
+	MaxSize func() int64 // returns the message size limit in bytes, or 0 for none
 
 	Limits Limits
 
 	Logger hclog.Logger
 }
 
-// Server is an SMTP server with any number of listeners.
+// A Server is an SMTP server. It can serve any number of listeners, which share
+// its limits and queue.
 type Server struct {
 	cfg            Config
 	log            hclog.Logger
 	smtp           *smtp.Server
 	stats          stats
 	rates          rates
-	places         *limit.Places // limits the open connections
-	recipientBytes atomic.Int64  // memory used by the recipients of all open transactions
-	lookups        chan struct{} // has a value for each running lookup of a client's name
+	slots          *limit.Slots  // enforces Limits.MaxSessions
+	recipientBytes atomic.Int64  // memory used by recipients in all open transactions
+	lookups        chan struct{} // semaphore for hostname lookups
 
-	guesses      guesses
+	authThrottle authThrottle
 	handshakeLog handshakeLog
 
-	ctx           context.Context // context of all listeners, connections and uploads; canceled by Close
+	ctx           context.Context // for all listeners, connections and uploads; canceled by Close
 	cancel        context.CancelFunc
 	draining      context.Context // canceled by Drain
 	startDraining context.CancelFunc
-	serving       sync.WaitGroup // number of running accept loops
+	serving       sync.WaitGroup // running accept loops
 
 	mu         sync.Mutex
-	perClient  map[netip.Prefix]int // accepted connections of each client that is not exempt
-	clients    int                  // connections that got the greeting 220
-	clientLeft chan struct{}        // wakes Drain
+	perClient  map[netip.Prefix]int // open connections per non-exempt client; guarded by mu
+	clients    int                  // open connections that got a 220 greeting; guarded by mu
+	clientLeft chan struct{}        // wakes Drain when clients is decremented
 }
 
-// New creates a server without listeners.
+// New returns a new Server. Call [Server.Serve] to start accepting connections.
 func New(cfg Config) *Server {
-	cfg.GuessDelay = cmp.Or(cfg.GuessDelay, time.Second)
+	cfg.AuthFailureDelay = cmp.Or(cfg.AuthFailureDelay, time.Second)
 	cfg.DefaultDomain = cmp.Or(cfg.DefaultDomain, cfg.Hostname)
 
-	reserved := cfg.Limits.Sessions / 4 // for our own users and servers
+	reserved := cfg.Limits.MaxSessions / 4 // slots for our own users and servers; see isKnown
 	s := &Server{
 		cfg:          cfg,
 		log:          cfg.Logger,
 		perClient:    map[netip.Prefix]int{},
 		stats:        stats{Counts: newCounts()},
 		rates:        newRates(cfg.Limits),
-		places:       limit.NewPlaces(cfg.Limits.Sessions, reserved),
-		lookups:      make(chan struct{}, lookupsMax),
+		slots:        limit.NewSlots(cfg.Limits.MaxSessions, reserved),
+		lookups:      make(chan struct{}, maxLookups),
 		handshakeLog: newHandshakeLog(),
 		clientLeft:   make(chan struct{}, 1),
 	}
@@ -140,15 +150,16 @@ func New(cfg Config) *Server {
 
 	s.smtp = smtp.NewServer(smtp.BackendFunc(s.newSession))
 	s.smtp.Domain = cfg.Hostname
-	s.smtp.MaxLineLength = 0     // package wire limits commands; this limit would apply to messages, too
-	s.smtp.EnableSMTPUTF8 = true // parseSender rejects it if it is not offered
+	s.smtp.MaxLineLength = 0     // go-smtp would apply this to messages too; package wire limits commands
+	s.smtp.EnableSMTPUTF8 = true // parseSender rejects it if cfg.ASCII is set
 	s.smtp.EnableDSN = true
-	// go-smtp only logs panics and errors of Accept.
+	// go-smtp only logs panics and Accept errors, so use the error level.
 	s.smtp.ErrorLog = s.log.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Error})
 	return s
 }
 
-// beginServing counts a new accept loop. It returns false if the server is closed.
+// beginServing registers an accept loop with s.serving. It returns false if the
+// server is closed.
 func (s *Server) beginServing() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -159,9 +170,11 @@ func (s *Server) beginServing() bool {
 	return true
 }
 
-// Drain closes the server to new work and waits until all open transactions have ended.
-// Connections without a transaction are closed. New connections and transactions get the
-// reply 421, so the listeners stay open. Draining cannot be undone. Only one goroutine may wait in Drain.
+// Drain stops accepting new mail and waits for open transactions to finish. It
+// returns an error if ctx is done first. Idle connections are closed. The
+// listeners stay open, but new connections and transactions get a 421 reply.
+//
+// Draining can't be undone. Drain must not be called concurrently.
 func (s *Server) Drain(ctx context.Context) error {
 	s.startDraining()
 	for {
@@ -179,17 +192,18 @@ func (s *Server) Drain(ctx context.Context) error {
 	}
 }
 
-// Close closes all listeners and connections, and cancels commits in progress. It returns
-// when all goroutines of the server have ended.
+// Close closes all listeners and connections and cancels any commits in
+// progress. It waits for the server's goroutines to exit, and always returns
+// nil.
 func (s *Server) Close() error {
 	s.mu.Lock()
-	s.cancel() // under the lock, so that no accept loop begins from now on
+	s.cancel() // under the lock, so that beginServing can't race with Wait below
 	s.mu.Unlock()
-	// Shutdown waits for the goroutines of all connections. The accept loops must have ended
-	// before, because they start new ones.
+	// Wait for the accept loops first, so that they can't start new connections
+	// while Shutdown is waiting for the existing ones.
 	s.serving.Wait()
 	if err := s.smtp.Shutdown(context.Background()); err != nil && err != smtp.ErrServerClosed {
-		s.log.Debug("error closing SMTP listeners at shutdown", "error", err) // Serve has closed them
+		s.log.Debug("error closing SMTP listeners at shutdown", "error", err) // Serve already closed them
 	}
 	return nil
 }

@@ -21,7 +21,7 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// TestMain checks that all servers have ended their goroutines.
+// TestMain checks that no server leaks goroutines.
 func TestMain(m *testing.M) {
 	before := runtime.NumGoroutine()
 	code := m.Run()
@@ -39,7 +39,7 @@ func TestMain(m *testing.M) {
 	os.Exit(1)
 }
 
-func TestForeignClient(t *testing.T) {
+func TestPythonClient(t *testing.T) {
 	python, err := exec.LookPath("python3")
 	if err != nil {
 		t.Skip("no python3")
@@ -96,8 +96,9 @@ func TestRecipientLimit(t *testing.T) {
 	}
 }
 
-// The memory of recipients is counted, and the count is close to the real use. If the
-// limit is exceeded, a message can still have a hundred recipients.
+// The server tracks the memory used by recipients, and its estimate is close to
+// the actual use. A message can still have 100 recipients even when the memory
+// limit is exceeded.
 func TestMemoryOfRecipients(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
@@ -111,25 +112,25 @@ func TestMemoryOfRecipients(t *testing.T) {
 		peers[i].send(hello + "MAIL FROM:<a@b.example>\r\n")
 		peers[i].want("250", "250")
 	}
-	before := inUse()
+	before := memoryInUse()
 	for _, p := range peers {
 		for i := range recipients {
 			p.send(fmt.Sprintf("RCPT TO:<%s%04d@example.org> ORCPT=rfc822;%s@x\r\n", strings.Repeat("u", 60), i, strings.Repeat("o", 480)))
 			p.want("250")
 		}
 	}
-	took, counted := inUse()-before, s.recipientBytes.Load()
+	took, counted := memoryInUse()-before, s.recipientBytes.Load()
 	if t.Logf("%d recipients use %d bytes each, of which %d are counted", sessions*recipients, took/sessions/recipients,
 		counted/sessions/recipients); took > 3*counted/2 {
 		t.Errorf("%d bytes are used, but only %d are counted", took, counted)
 	}
-	s.recipientBytes.Add(recipientsMemory)
+	s.recipientBytes.Add(maxRecipientMemory)
 	p := peers[0]
 	p.send("RSET\r\nMAIL FROM:<a@b.example>\r\n")
 	p.want("250", "250")
-	for i := range recipientsGuaranteed + 5 { // a repeated recipient uses memory, too
+	for i := range guaranteedRecipients + 5 { // a repeated recipient uses memory, too
 		p.send("RCPT TO:<again@example.org>\r\n")
-		if i < recipientsGuaranteed {
+		if i < guaranteedRecipients {
 			p.want("250")
 		} else {
 			p.want("452 4.5.3")
@@ -138,7 +139,7 @@ func TestMemoryOfRecipients(t *testing.T) {
 	p.send("DATA\r\nx\r\n.\r\n")
 	p.want("354", "250")
 	s.Close()
-	if n := s.recipientBytes.Load() - recipientsMemory; n != 0 {
+	if n := s.recipientBytes.Load() - maxRecipientMemory; n != 0 {
 		t.Errorf("%d bytes are counted after all clients have disconnected", n)
 	}
 }
@@ -170,13 +171,13 @@ func TestTooManyErrors(t *testing.T) {
 	}
 }
 
-// If all sessions are in use, a new client takes the place of the one that has sent no
-// message for longest. A session that receives a message stays open if it is the only one of
-// its network.
-func TestIdleSessionGivesWay(t *testing.T) {
+// When all sessions are in use, a new client evicts the one that has gone
+// longest without sending a message. A session that is receiving a message
+// isn't evicted if it's the only one from its network.
+func TestIdleSessionIsEvicted(t *testing.T) {
 	q := &queue{}
 	cfg := testConfig(q)
-	cfg.Limits.Sessions = 4 // one of them is reserved
+	cfg.Limits.MaxSessions = 4 // one of them is reserved
 	s, addrs := serve(t, cfg, Listener{}, Listener{Role: Submission})
 	dialFrom := func(ip string) *peer {
 		t.Helper()
@@ -199,19 +200,19 @@ func TestIdleSessionGivesWay(t *testing.T) {
 	idle.send(hello + "MAIL FROM:<a@b.example>\r\nNOOP\r\n")
 	idle.want("250", "250", "250")
 	fourth := dialFrom("127.0.4.1")
-	idle.want(reply.Replaced.Reply().String(), "!closed")
+	idle.want(reply.Evicted.Reply().String(), "!closed")
 
 	startMessage(late)
 	startMessage(fourth)
 	dialRaw(t, addrs[0]).want(reply.Busy.Reply().String(), "!closed")
 	user := dial(t, addrs[1])
 	dial(t, addrs[1])
-	user.want(reply.Replaced.Reply().String(), "!closed")
+	user.want(reply.Evicted.Reply().String(), "!closed")
 	for _, p := range []*peer{sending, late, fourth} {
 		p.send("x\r\n.\r\n")
 		p.want("250")
 	}
-	if got := s.Shortage(); got.Closed != 2 || got.Refused != 1 || s.Counts().Open != 4 {
+	if got := s.Shortage(); got.Evicted != 2 || got.Rejected != 1 || s.Counts().Open != 4 {
 		t.Errorf("%+v with %d open sessions, want 2 closed, 1 refused and 4 open", got, s.Counts().Open)
 	}
 }
@@ -224,8 +225,8 @@ func TestSessionsPerClient(t *testing.T) {
 	dialRaw(t, addr).want("421 4.7.0 Too many connections from your address")
 }
 
-// When the server drains, connections without a transaction are closed at once. Open
-// transactions are completed, and no new ones are accepted.
+// Draining immediately closes connections that aren't in a transaction. Open
+// transactions can finish, but new ones are rejected.
 func TestDrain(t *testing.T) {
 	q := &queue{hold: make(chan struct{}), committing: make(chan struct{}, 2)}
 	s, addr := start(t, testConfig(q))
@@ -265,7 +266,7 @@ func TestDrain(t *testing.T) {
 	}
 }
 
-func TestDrainGivesUp(t *testing.T) {
+func TestDrainTimesOut(t *testing.T) {
 	virtual(t, &queue{}, func(t *testing.T, s *Server, l *pipes) {
 		p := l.dial(t)
 		p.send(hello + envelope)
@@ -283,7 +284,7 @@ func TestDrainGivesUp(t *testing.T) {
 	})
 }
 
-// Close waits neither for clients nor for the queue.
+// Close doesn't wait for clients or the queue.
 func TestClose(t *testing.T) {
 	for _, state := range []string{"", hello, hello + envelope, hello + envelope + "DATA\r\nab", hello + envelope + bdat(9, "") + "ab",
 		hello + envelope + bdat(2, "") + "ab", hello + envelope + bdat(9, " LAST") + "ab", hello + envelope + "DATA\r\nab\r\n.\r\n"} {
@@ -305,7 +306,7 @@ func TestClose(t *testing.T) {
 }
 
 // A message is accepted even if the client disconnects during the commit.
-func TestGoneDuringCommit(t *testing.T) {
+func TestDisconnectDuringCommit(t *testing.T) {
 	q := &queue{hold: make(chan struct{}), committing: make(chan struct{}, 1)}
 	s, addr := start(t, testConfig(q))
 	p := dial(t, addr)
@@ -366,7 +367,7 @@ func TestTraceAndLog(t *testing.T) {
 	}
 	n := s.Counts()
 	if n.Open != 0 || n.Connections != 1 || n.Sessions != 1 || n.Received != 1 || n.Bytes != int64(len(m.body)) ||
-		n.Commit.Total != 1 || n.Rejects[Reject{"other", 500}] != 1 {
+		n.Commit.Total != 1 || n.Rejections[Rejection{"other", 500}] != 1 {
 		t.Errorf("%+v", n)
 	}
 }

@@ -12,45 +12,49 @@ import (
 	"mailraft/smtpd/wire"
 )
 
-// session decides which senders and recipients this server accepts from one client, and
-// collects them in the envelope. receive.go then stores the message in the queue. go-smtp
-// creates the session at the first EHLO or HELO, and calls it from a single goroutine.
+// session implements go-smtp's Session interface for one client. It validates
+// MAIL and RCPT commands and builds the envelope. See receive.go for what
+// happens at DATA.
+//
+// go-smtp creates the session at the first EHLO or HELO, and calls it from a
+// single goroutine.
 type session struct {
 	srv    *Server
 	conn   *wire.Conn
 	client *client
-	helo   func() string   // returns the name that the client gave in EHLO or HELO
-	filter *milter.Session // nil before the first MAIL, and if the listener has no milters (external mail filters)
-	name   *nameLookup     // of the client
+	helo   func() string   // returns the client's EHLO or HELO name
+	filter *milter.Session // nil before the first MAIL, or if the listener has no mail filters
+	name   *nameLookup     // the client's hostname
 	tx     *transaction    // nil outside a transaction
 }
 
-// transaction has the data of the MAIL and RCPT commands.
+// transaction holds the state of one mail transaction, starting at MAIL.
 type transaction struct {
-	env         mail.Envelope
-	charged     mail.Client // for the disk space and the questions that the transaction needs
-	isForwarded bool        // see wire.Conn
-	forwarded   mail.Forwarded
-	accepted    map[string]bool // recipients
-	details     map[string]int  // number of accepted details for each user, see countDetail
-	rcptCount   int             // RCPT commands, including rejected ones
-	memory      int64           // bytes that its recipients add to Server.recipientBytes
+	env          mail.Envelope
+	charged      mail.Client // who is charged for disk space and recipient lookups
+	isForwarded  bool        // the client is an upstream server that used XFORWARD
+	forwarded    mail.Forwarded
+	accepted     map[string]bool // set of accepted recipients
+	subaddresses map[string]int  // accepted subaddresses per user; see countSubaddress
+	rcptCount    int             // RCPT commands, including rejected ones
+	memory       int64           // this transaction's share of Server.recipientBytes
 }
 
-// isSubmitted reports whether the mail comes from one of our own clients, which are those that may relay, and not from a
-// server in front of us that passes on the mail of others.
+// isSubmitted reports whether the message originates from one of our own
+// clients, meaning one that's allowed to relay. This excludes mail that an
+// upstream server is forwarding for others.
 func (tx *transaction) isSubmitted() bool { return tx.env.Relay && !tx.isForwarded }
 
-// rcptFactorMax limits the RCPT commands of a transaction, as a multiple of the recipient
-// limit. Recipients above that limit are rejected one by one. A client that still does
-// not stop is disconnected.
-const rcptFactorMax = 10
+// maxRcptFactor limits a transaction's RCPT commands to this multiple of
+// Limits.MaxRecipients. Excess recipients are rejected individually at first,
+// but a client that keeps going is disconnected.
+const maxRcptFactor = 10
 
 func (s *Server) newSession(c *smtp.Conn) (smtp.Session, error) {
 	conn := c.Conn().(*wire.Conn)
 	s.stats.increment(&s.stats.Sessions)
 	cl := clientOf(conn)
-	return &session{srv: s, conn: conn, client: cl, helo: c.Hostname, name: s.lookUpName(cl.ip)}, nil
+	return &session{srv: s, conn: conn, client: cl, helo: c.Hostname, name: s.startNameLookup(cl.ip)}, nil
 }
 
 // Mail implements smtp.Session.
@@ -67,8 +71,8 @@ func (s *session) Mail(from string, opts *smtp.MailOptions) error {
 	return nil
 }
 
-// beginTransaction checks a MAIL command. It returns a *mail.Reply as the error if the
-// command is rejected.
+// beginTransaction validates a MAIL command and returns the new transaction. A
+// rejection is returned as a *mail.Reply.
 func (s *session) beginTransaction(from string, opts *smtp.MailOptions) (*transaction, error) {
 	if s.tx != nil {
 		return nil, reply.Nested.Reply()
@@ -83,26 +87,27 @@ func (s *session) beginTransaction(from string, opts *smtp.MailOptions) (*transa
 	tx.env.EightBit = opts.Body == smtp.Body8BitMIME
 	tx.env.UTF8 = opts.UTF8
 	tx.env.Relay = s.client.mayRelay(s.conn)
-	tx.charged = s.client.findCharged(tx.env.Relay)
+	tx.charged = s.client.chargedClient(tx.env.Relay)
 	readMailDSN(&tx.env, opts)
 	var err error
 	tx.env.ReversePath, err = s.srv.parseSender(s.client, s.conn, from, opts.UTF8)
 	return tx, err
 }
 
-// findCharged returns the party that is charged for what the client uses.
-func (cl *client) findCharged(mayRelay bool) mail.Client {
+// chargedClient returns the identity that the client's resource usage is charged to.
+func (cl *client) chargedClient(mayRelay bool) mail.Client {
 	switch {
-	case cl.user != nil && !cl.exempt: // an exempt host may be a gateway that logs in to bring the mail of many senders
+	case cl.user != nil && !cl.exempt: // an exempt host may be a gateway that uses one login for many senders
 		return mail.Client{Kind: mail.UserClient, Name: strings.ToLower(cl.user.Name)}
 	case mayRelay || cl.exempt:
-		return mail.Client{Kind: mail.ListedClient, Name: cl.ip.String()}
+		return mail.Client{Kind: mail.TrustedClient, Name: cl.ip.String()}
 	}
-	return mail.Client{Kind: mail.StrangerClient, Name: customerNetwork(cl.ip).String()}
+	return mail.Client{Kind: mail.UntrustedClient, Name: customerNetwork(cl.ip).String()}
 }
 
-// checkMaySend returns an error if the client must authenticate first or again, has reached a
-// limit, or announces a message that is too large.
+// checkMaySend returns an error if the client needs to authenticate, its login
+// is no longer valid, it has reached a message limit, or its declared message
+// size is too large.
 func (s *Server) checkMaySend(cl *client, size int64) error {
 	if cl.listener.Auth == AuthRequired && cl.user == nil {
 		return reply.AuthRequired.Reply()
@@ -116,14 +121,15 @@ func (s *Server) checkMaySend(cl *client, size int64) error {
 	if err := s.checkMessageLimits(cl); err != nil {
 		return err
 	}
-	if limit := s.cfg.SizeMax(); limit > 0 && size > limit {
+	if limit := s.cfg.MaxSize(); limit > 0 && size > limit {
 		return reply.TooLarge.Reply(limit)
 	}
 	return nil
 }
 
-// parseSender returns the reverse-path of a MAIL command. It returns an error if the
-// address is invalid, or if the user may not use it.
+// parseSender returns a MAIL command's envelope sender, or "" for the null
+// sender. It returns an error if the address is invalid or the authenticated
+// user isn't allowed to use it.
 func (s *Server) parseSender(cl *client, conn *wire.Conn, from string, utf8 bool) (string, error) {
 	if utf8 && s.cfg.ASCII {
 		return "", reply.MailParameterUnknown.Reply()
@@ -136,8 +142,9 @@ func (s *Server) parseSender(cl *client, conn *wire.Conn, from string, utf8 bool
 	isUsable := ok && (utf8 || !addr.UTF8())
 	switch {
 	case !isUsable && conn.IsForwarded:
-		// The server in front has accepted this message already, so a refusal would lose it. Dovecot, which got such mail
-		// before, also takes a broken sender for the null sender.
+		// The upstream server has already accepted this message, so rejecting
+		// it would lose it. Use the null sender instead, as Dovecot would if it
+		// received the message directly.
 		return "", nil
 	case !ok:
 		return "", reply.SenderSyntax.Reply()
@@ -156,19 +163,19 @@ func (s *Server) parseSender(cl *client, conn *wire.Conn, from string, utf8 bool
 // Rcpt implements smtp.Session.
 func (s *session) Rcpt(to string, opts *smtp.RcptOptions) error {
 	err := s.acceptRecipient(to, opts)
-	if err = s.srv.slowUnknown(s.conn, s.client, len(s.tx.accepted), err); err != nil {
+	if err = s.srv.tarpitRecipient(s.conn, s.client, len(s.tx.accepted), err); err != nil {
 		return smtpError(s.srv.replyFor(wire.StageRcpt, s.client, err))
 	}
 	return nil
 }
 
-// acceptRecipient checks a RCPT command, and adds the recipient to the transaction.
+// acceptRecipient validates a RCPT command and adds the recipient to the transaction.
 func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
 	tx := s.tx
-	limit := s.srv.cfg.Limits.Recipients
+	limit := s.srv.cfg.Limits.MaxRecipients
 	tx.rcptCount++
 	switch {
-	case tx.rcptCount > rcptFactorMax*limit:
+	case tx.rcptCount > maxRcptFactor*limit:
 		return reply.FarTooManyRecipients.Reply()
 	case len(tx.accepted) >= limit:
 		return reply.TooManyRecipients.Reply()
@@ -187,7 +194,7 @@ func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
 	}
 
 	text := addr.String()
-	textBytes := 3*len(text) + len(dsn.Original) // go-smtp, tx.accepted and the envelope each keep the address
+	textBytes := 3*len(text) + len(dsn.Original) // go-smtp, tx.accepted and the envelope each store the address
 	if err := s.srv.reserveMemory(tx, textBytes); err != nil {
 		return err
 	}
@@ -198,10 +205,10 @@ func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
 	if err := s.srv.cfg.Directory.Verify(s.srv.ctx, addr, tx.env.Relay, tx.charged); err != nil {
 		return err
 	}
-	if tx.accepted[text] { // the client has named the recipient twice
+	if tx.accepted[text] { // duplicate recipient
 		return nil
 	}
-	if err := s.countDetail(addr); err != nil {
+	if err := s.countSubaddress(addr); err != nil {
 		return err
 	}
 	if err := s.filter.Rcpt(text, esmtpParameters(s.conn.Command())); err != nil {
@@ -213,23 +220,25 @@ func (s *session) acceptRecipient(to string, opts *smtp.RcptOptions) error {
 	return nil
 }
 
-// detailsMax limits the recipients user+detail of one user in a transaction.
-const detailsMax = 10
+// maxSubaddresses limits the user+detail recipients per user in one transaction.
+const maxSubaddresses = 10
 
-// countDetail defers a recipient if its user has too many details in this transaction. Otherwise a stranger could send
-// a message once, and make a mailbox store it a thousand times. Details are never merged instead, because a
-// server may take them for different mailboxes or folders.
-func (s *session) countDetail(addr mail.Address) error {
-	user := s.srv.cfg.UserOfDetail(addr)
+// countSubaddress counts addr toward maxSubaddresses, and defers it if its user
+// is at the limit. Otherwise an attacker could send one message and have a
+// mailbox store it a thousand times. We can't simply merge the subaddresses,
+// because the mailbox server may deliver them to different mailboxes or
+// folders.
+func (s *session) countSubaddress(addr mail.Address) error {
+	user := s.srv.cfg.SubaddressUser(addr)
 	switch {
 	case user == "":
 		return nil
-	case s.tx.details[user] == detailsMax:
+	case s.tx.subaddresses[user] == maxSubaddresses:
 		return reply.TooManyDetails.Reply()
-	case s.tx.details == nil:
-		s.tx.details = map[string]int{}
+	case s.tx.subaddresses == nil:
+		s.tx.subaddresses = map[string]int{}
 	}
-	s.tx.details[user]++
+	s.tx.subaddresses[user]++
 	return nil
 }
 
@@ -250,7 +259,7 @@ func (s *session) Logout() error {
 	return nil
 }
 
-// newTrace returns the values of the Received field (RFC 5321 §4.4).
+// newTrace returns the data for our Received header (RFC 5321 §4.4).
 func (s *session) newTrace() mail.Trace {
 	used := protocol{
 		extended: s.conn.Extended(),
@@ -259,7 +268,7 @@ func (s *session) newTrace() mail.Trace {
 		utf8:     s.tx.env.UTF8,
 	}
 	return mail.Trace{
-		Helo:      mail.CleanText(s.helo(), heloMax),
+		Helo:      mail.CleanText(s.helo(), maxNameLength),
 		Name:      s.name.peek(),
 		Address:   s.client.address,
 		By:        s.srv.cfg.Hostname,
@@ -271,21 +280,22 @@ func (s *session) newTrace() mail.Trace {
 	}
 }
 
-// userName returns the authenticated user, or the name in the certificate that allows the
-// client to relay. It is empty if there is neither.
+// userName returns the authenticated username, or else the name in a
+// certificate that grants relay access. It returns "" if there's neither.
 func (cl *client) userName() string {
 	if cl.user == nil {
-		return cl.certificate
+		return cl.certName
 	}
 	return cl.user.Name
 }
 
-const heloMax = 255 // bytes that are kept of a HELO name or a user name
+const maxNameLength = 255 // HELO names and usernames are truncated to this many bytes
 
-// protocol has the features of SMTP with which a message was received.
+// protocol records which SMTP features were used to receive a message.
 type protocol struct{ extended, tls, auth, utf8 bool }
 
-// name returns the word for the "with" clause of a Received field (RFC 3848, RFC 6531 §4.3).
+// name returns the protocol name for a Received header's "with" clause, such as
+// ESMTPSA (RFC 3848, RFC 6531 §4.3).
 func (p protocol) name() string {
 	name := "SMTP"
 	switch {
@@ -294,7 +304,7 @@ func (p protocol) name() string {
 	case p.extended:
 		name = "ESMTP"
 	}
-	if p.tls && (p.utf8 || p.extended) { // HELO over TLS has no name of its own
+	if p.tls && (p.utf8 || p.extended) { // there's no registered name for plain HELO over TLS
 		name += "S"
 	}
 	if p.auth {
@@ -303,19 +313,21 @@ func (p protocol) name() string {
 	return name
 }
 
-// copyEnvelope returns an envelope whose recipients can be changed without changing the
-// transaction.
+// copyEnvelope returns a copy of the envelope that can be modified without
+// affecting tx.
 func (tx *transaction) copyEnvelope() mail.Envelope {
 	env := tx.env
 	env.Recipients, env.DSNParams = slices.Clone(env.Recipients), slices.Clone(env.DSNParams)
 	return env
 }
 
-// parseAddress returns the address in a MAIL or RCPT command. It does not use the address
-// from go-smtp (given), because that has lost its quotes: in `a> @b@c`, the local part
-// cannot be told from the domain. If the two addresses differ, the command is ambiguous,
-// and parseAddress returns false. It also refuses control characters, which could change
-// what an administrator sees.
+// parseAddress parses the address in a MAIL or RCPT command line. given is
+// go-smtp's version of the address, which we can't use because the quotes have
+// been removed: in `a> @b@c`, there's no telling where the local part ends.
+//
+// It returns false if the address is invalid, or if it differs from given,
+// since the command is then ambiguous. It also rejects control characters,
+// which could be used to disguise what an administrator sees.
 func parseAddress(line, given string) (mail.Address, bool) {
 	text, _, ok := wire.SplitCommand(line)
 	addr, err := mail.ParseAddress(text)

@@ -17,14 +17,14 @@ import (
 	"mailraft/internal/mail"
 )
 
-// evil follows a false end of the message. A server that takes it for the true end would
-// run these commands.
+// evil is the payload that follows a fake end-of-data sequence. A server that
+// falls for the sequence would run these commands.
 const evil = "MAIL FROM:<evil@b.example>\r\nRCPT TO:<victim@example.org>\r\nDATA\r\nSubject: smuggled\r\n\r\nx"
 
-// smuggling has the known sequences for SMTP smuggling (SEC Consult, December 2023, and
-// later findings). Some servers take them for the end of a message. Here, only CRLF "."
-// CRLF is the end. Everything before it must be stored as text or rejected, and never run
-// as commands.
+// smuggling lists the known SMTP smuggling sequences (SEC Consult, December
+// 2023, and later findings), which some servers treat as the end of a message.
+// We only accept CRLF "." CRLF. Everything before it must be stored as text or
+// rejected, and never run as commands.
 var smuggling = []struct {
 	name, in string // text after DATA, without the true end
 	want     string // stored text
@@ -82,8 +82,8 @@ func TestSmuggling(t *testing.T) {
 	}
 }
 
-// smuggledChunks has such sequences for BDAT. There, dots are not escaped, and CRLF "."
-// CRLF is text (RFC 3030 §2).
+// smuggledChunks lists smuggling sequences for BDAT, which has no dot-stuffing
+// and treats CRLF "." CRLF as ordinary text (RFC 3030 §2).
 var smuggledChunks = []struct{ name, in, want string }{
 	{"CRLF.CRLF", "a\r\n.\r\n" + evil, "a\r\n.\r\n" + evil + "\r\n"},
 	{"LF.LF", "a\n.\n" + evil, "a\r\n.\r\n" + evil + "\r\n"},
@@ -92,8 +92,8 @@ var smuggledChunks = []struct{ name, in, want string }{
 	{"BDAT inside", "a\r\nBDAT 5 LAST\r\nx\r\n.\r\n" + evil, "a\r\nBDAT 5 LAST\r\nx\r\n.\r\n" + evil + "\r\n"},
 }
 
-// nextHop is a server that accepts any of ends as the end of a message, and runs the
-// following text as commands. It ignores the characters in drop.
+// nextHop is a server that treats any sequence in ends as the end of a message,
+// and runs whatever follows as commands. It ignores the characters in drop.
 type nextHop struct {
 	ends []string
 	drop string
@@ -193,8 +193,8 @@ func (h *nextHop) messages() int {
 	return n
 }
 
-// A message with a smuggling sequence is delivered as a single message, both to strict
-// servers and to servers that accept other sequences as the end of a message.
+// A message containing a smuggling sequence must arrive as a single message,
+// whether the next hop is strict or accepts nonstandard end-of-data sequences.
 func TestSmugglingToNextHop(t *testing.T) {
 	out := &remote.Transport{Host: "mx.example.org"}
 	defer out.Close()
@@ -242,14 +242,15 @@ func attemptAt(addr, body string) *deliver.Attempt {
 	return &deliver.Attempt{
 		Job: deliver.Job{ID: mail.NewID(1e12, 5, 0), ReversePath: "a@b.example", Content: mail.Content{Size: int64(len(body))}, Accepted: 1e12,
 			Destination: deliver.Destination{Key: "db/DB1", Addr: "smtp://" + addr},
-			Recipients:  []deliver.Recipient{{Address: "c@example.org"}}, All: []string{"c@example.org"}},
+			Recipients:  []deliver.Recipient{{Address: "c@example.org"}}, EnvelopeRecipients: []string{"c@example.org"}},
 		Open:  func() (io.ReadSeekCloser, error) { return content{bytes.NewReader([]byte(body))}, nil },
 		Final: func() error { return nil },
 	}
 }
 
-// An attacker can add replies after the reply of the next hop to STARTTLS. The client
-// must not read them as replies. It hangs up instead, and sends no more commands.
+// An attacker can inject data after the next hop's reply to STARTTLS. The
+// client must not interpret it as replies, and must disconnect without sending
+// any more commands.
 func TestInjectedRepliesAfterSTARTTLS(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

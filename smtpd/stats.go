@@ -8,51 +8,52 @@ import (
 	"mailraft/internal/limit"
 )
 
-// This file counts what the SMTP server does, for the metrics and the status that
-// administrators see. Sessions update stats, and Server.Counts returns a copy.
+// This file collects the server's statistics for metrics and status reports.
+// Sessions update the live counters in stats, and Server.Counts returns a
+// snapshot.
 
-// Reject is a kind of negative reply. Stage is the command in lower case, or one of
-// connect, idle, message and other.
-type Reject struct {
+// Rejection classifies a 4xx or 5xx reply. Stage is the lowercase SMTP command,
+// or "connect", "idle", "message" or "other".
+type Rejection struct {
 	Stage string
 	Code  int
 }
 
-// Counts are the counters of a server since its start, and the present number of
-// connections.
+// Counts is a snapshot of a server's statistics. Apart from Open and PerSecond,
+// the values are totals since the server started.
 type Counts struct {
-	Open        int     // open connections
+	Open        int     // currently open connections
 	Connections int64   // accepted connections
-	Sessions    int64   // connections with an EHLO or HELO command
+	Sessions    int64   // connections that sent EHLO or HELO
 	Received    int64   // accepted messages
-	PerSecond   float64 // accepted messages per second, at present
-	Discarded   int64   // messages that got the reply 250, but were discarded because of a milter
-	Bytes       int64   // size of all accepted messages
-	Rejects     map[Reject]int64
-	Auth        map[string]int64 // authentications by result: ok, denied, away (password not checked), limited
-	ProxyErrors int64            // connections without a valid PROXY header
+	PerSecond   float64 // current rate of accepted messages
+	Discarded   int64   // messages that got a 250 reply but were discarded by a milter
+	Bytes       int64   // total size of accepted messages
+	Rejections  map[Rejection]int64
+	Auth        map[string]int64 // logins by result: "ok", "denied", "away" (couldn't be checked) or "limited"
+	ProxyErrors int64            // connections with a missing or invalid PROXY header
 	TLSErrors   int64            // failed TLS handshakes
-	Limited     map[string]int64 // negative replies because of a limit, by the name of the limit
-	Commit      Histogram        // time from the end of a message to its commit
+	Limited     map[string]int64 // rejections and delays caused by a limit, keyed by the limit's name
+	Commit      Histogram        // time taken to commit each message
 }
 
-// Histogram counts durations in the form that Prometheus uses.
+// Histogram is a Prometheus-style histogram of durations.
 type Histogram struct {
-	Buckets map[float64]uint64 // number of durations up to each bound, which is in seconds
-	Sum     float64            // seconds
+	Buckets map[float64]uint64 // cumulative counts, keyed by inclusive upper bound in seconds
+	Sum     float64            // in seconds
 	Total   uint64
 }
 
-// stats are the live counters of a server.
+// stats holds a server's live counters.
 type stats struct {
-	accepting limit.Meter // accepted messages
+	acceptRate limit.Meter // rate of accepted messages
 
 	mu     sync.Mutex
-	Counts // without Open and PerSecond
+	Counts // guarded by mu; Open and PerSecond are unused
 }
 
 func newCounts() Counts {
-	c := Counts{Rejects: map[Reject]int64{}, Auth: map[string]int64{}, Limited: map[string]int64{}}
+	c := Counts{Rejections: map[Rejection]int64{}, Auth: map[string]int64{}, Limited: map[string]int64{}}
 	c.Commit.Buckets = map[float64]uint64{}
 	for _, bound := range commitBounds {
 		c.Commit.Buckets[bound] = 0
@@ -60,19 +61,19 @@ func newCounts() Counts {
 	return c
 }
 
-// increment adds one to a field of s.Counts.
+// increment adds one to counter, which must be a field of s.Counts.
 func (s *stats) increment(counter *int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	*counter++
 }
 
-// Results of an authentication, as used in the metrics.
+// Keys for Counts.Auth, which also appear in metrics.
 const (
-	authOk      = "ok"
-	authDenied  = "denied"
-	authAway    = "away"    // the password could not be checked
-	authLimited = "limited" // there were too many failures before
+	authOK          = "ok"
+	authDenied      = "denied"
+	authUnavailable = "away"    // the password couldn't be checked
+	authLimited     = "limited" // blocked after too many failures
 )
 
 func (s *stats) countAuth(result string) {
@@ -81,7 +82,7 @@ func (s *stats) countAuth(result string) {
 	s.Auth[result]++
 }
 
-// commitBounds are the upper bounds of the buckets of Counts.Commit, in seconds.
+// commitBounds are the bucket upper bounds for Counts.Commit, in seconds.
 var commitBounds = []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30}
 
 func (s *stats) countCommit(took time.Duration) {
@@ -96,9 +97,9 @@ func (s *stats) countCommit(took time.Duration) {
 	}
 }
 
-// countReceived counts an accepted message.
+// countReceived records an accepted message of size bytes.
 func (s *stats) countReceived(size int64) {
-	s.accepting.Add(1)
+	s.acceptRate.Add(1)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.Received++
@@ -108,7 +109,7 @@ func (s *stats) countReceived(size int64) {
 func (s *stats) countRejection(stage string, code int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.Rejects[Reject{Stage: stage, Code: code}]++
+	s.Rejections[Rejection{Stage: stage, Code: code}]++
 }
 
 func (s *stats) countLimit(name string) {
@@ -117,17 +118,17 @@ func (s *stats) countLimit(name string) {
 	s.Limited[name]++
 }
 
-// Shortage describes the period in which new clients have found all sessions in use. It is
-// zero if there is no such shortage at present.
-func (s *Server) Shortage() limit.Shortage { return s.places.Shortage() }
+// Shortage describes the current period in which new clients have found every
+// connection slot in use. It returns the zero value if there is none.
+func (s *Server) Shortage() limit.Shortage { return s.slots.Shortage() }
 
-// Counts returns a snapshot of the counters.
+// Counts returns a snapshot of the server's statistics.
 func (s *Server) Counts() Counts {
 	s.stats.mu.Lock()
 	defer s.stats.mu.Unlock()
 	c := s.stats.Counts
-	c.Open, c.PerSecond = s.places.Len(), s.stats.accepting.PerSecond()
-	c.Rejects, c.Auth, c.Limited = maps.Clone(c.Rejects), maps.Clone(c.Auth), maps.Clone(c.Limited)
+	c.Open, c.PerSecond = s.slots.Len(), s.stats.acceptRate.PerSecond()
+	c.Rejections, c.Auth, c.Limited = maps.Clone(c.Rejections), maps.Clone(c.Auth), maps.Clone(c.Limited)
 	c.Commit.Buckets = maps.Clone(c.Commit.Buckets)
 	return c
 }

@@ -13,27 +13,32 @@ import (
 	"golang.org/x/text/unicode/norm"
 )
 
-// People cannot read or search a subject that consists of encoded words (RFC 2047). So the server decodes the subject
-// once, when the message arrives, and commands, the console and notices all get plain text. The content does not change.
+// Subjects made of encoded words (RFC 2047) can't be read or searched as they
+// are. We decode the subject once, on arrival, so that the CLI, the console and
+// DSNs can all use plain text. The message itself isn't modified.
 //
-// mime.WordDecoder is too strict for real mail: it gives up on a word that is cut off, on missing padding and on an
-// unknown charset, and it destroys a character whose bytes are in two words.
+// mime.WordDecoder is too strict for real mail. It fails on truncated words,
+// missing padding and unknown charsets, and corrupts characters that are split
+// across two words.
 
-// encodedWord matches the charset, the encoding and the text of an encoded word. A language after the charset (RFC 2231
-// §5) is skipped. The last word may lack its end, because fieldMax or the sender has cut the subject.
+// encodedWord matches an encoded word, capturing its charset, encoding and
+// text. It skips any language tag after the charset (RFC 2231 §5). The last
+// word may be incomplete, since the sender or maxFieldLength may have truncated
+// the subject.
 var encodedWord = regexp.MustCompile(`=\?([\w.:-]+)(?:\*[\w-]*)?\?([bBqQ])\?([^?]*)(?:\?=|\??$)|=\?[\w*.:-]+\??[bBqQ]?$`)
 
-// decodeSubject returns the value of a Subject field as one line of harmless text.
+// decodeSubject decodes a Subject field's value into a single line that's safe
+// to display.
 func decodeSubject(value string) string {
 	var text, charset string
-	var pending []byte // of adjacent words with this charset
-	end := 0           // of the previous word
+	var pending []byte // bytes from adjacent words in charset, not yet converted
+	end := 0           // offset of the end of the previous word
 	for _, at := range encodedWord.FindAllStringIndex(value, -1) {
 		word := encodedWord.FindStringSubmatch(value[at[0]:at[1]])
 		wordCharset, encoding, encoded := word[1], word[2], word[3]
 		between := value[end:at[0]]
 		if strings.TrimSpace(between) == "" {
-			between = "" // RFC 2047 §6.2
+			between = "" // ignore whitespace between words (RFC 2047 §6.2)
 		}
 
 		if between != "" || !strings.EqualFold(wordCharset, charset) {
@@ -45,11 +50,13 @@ func decodeSubject(value string) string {
 	}
 
 	text += convertCharset(pending, charset) + value[end:]
-	// Some programs send "ä" as a letter and an accent, which no search for a typed "ä" would find.
-	return mail.CleanText(norm.NFC.String(text), fieldMax)
+	// Some mail clients send "ä" as a letter plus a combining accent. Normalize
+	// it so that a search for "ä" matches.
+	return mail.CleanText(norm.NFC.String(text), maxFieldLength)
 }
 
-// decodeWord returns the bytes of an encoded word up to its first error.
+// decodeWord decodes an encoded word's B or Q text. If it's malformed, the
+// result is whatever was decoded before the error.
 func decodeWord(encoding, encoded string) (decoded []byte) {
 	if strings.EqualFold(encoding, "B") {
 		decoded, _ = base64.RawStdEncoding.DecodeString(strings.TrimRight(encoded, "="))
@@ -59,11 +66,13 @@ func decodeWord(encoding, encoded string) (decoded []byte) {
 	return decoded
 }
 
-// convertCharset converts text to UTF-8. It reads the names of charsets as browsers and mail programs do, for example
-// GB2312 as its extension GBK. Text in an unknown charset stays as it is, so that at least its ASCII can be read.
+// convertCharset converts text to UTF-8. It interprets charset names the way
+// browsers and mail clients do, for example treating GB2312 as its superset
+// GBK. Text in an unknown charset is left as is, so that at least the ASCII
+// parts are readable.
 func convertCharset(text []byte, charset string) string {
 	if encoding, err := htmlindex.Get(charset); err == nil {
-		text, _ = encoding.NewDecoder().Bytes(text) // replaces invalid bytes, and does not fail
+		text, _ = encoding.NewDecoder().Bytes(text) // never fails; invalid bytes are replaced
 	}
 	return string(text)
 }

@@ -10,8 +10,8 @@ import (
 )
 
 func readSubject(value string) string {
-	var h header
-	h.readPiece([]byte("Subject: " + value + "\r\n\r\n"))
+	var h headerParser
+	h.feed([]byte("Subject: " + value + "\r\n\r\n"))
 	h.finish()
 	return h.fields.Subject
 }
@@ -49,7 +49,7 @@ func TestSubjectsAreDecoded(t *testing.T) {
 	}
 }
 
-func TestALongSubjectIsReadableWhereverItIsCut(t *testing.T) {
+func TestLongSubjectIsReadableWhereverItIsTruncated(t *testing.T) {
 	word := "=?utf-8?B?" + base64.StdEncoding.EncodeToString([]byte("請求書")) + "?=\r\n "
 	for shift := range len(word) {
 		got := readSubject(strings.Repeat("x", shift) + " " + strings.Repeat(word, 60))
@@ -61,10 +61,10 @@ func TestALongSubjectIsReadableWhereverItIsCut(t *testing.T) {
 
 func FuzzSubject(f *testing.F) {
 	f.Add("=?utf-16?B?2AA=?= =?iso-2022-jp?Q?=1B$B?= \xff")
-	f.Add("=?tis-620?Q?" + strings.Repeat("\xa1", fieldMax)) // each byte becomes three
+	f.Add("=?tis-620?Q?" + strings.Repeat("\xa1", maxFieldLength)) // each byte becomes three
 	f.Fuzz(func(t *testing.T, value string) {
 		got := decodeSubject(value)
-		if len(got) > fieldMax || !utf8.ValidString(got) || strings.ContainsFunc(got, mail.IsControl) {
+		if len(got) > maxFieldLength || !utf8.ValidString(got) || strings.ContainsFunc(got, mail.IsControl) {
 			t.Errorf("%q is not harmless", got)
 		}
 	})

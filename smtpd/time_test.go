@@ -49,7 +49,7 @@ func (l *pipes) dial(t *testing.T) *peer {
 	return p
 }
 
-// dialFrom connects from an IP address.
+// dialFrom connects with ip as the client's address.
 func (l *pipes) dialFrom(t *testing.T, ip net.IP) *peer {
 	a, b := net.Pipe()
 	l.conns <- connFrom{b, ip}
@@ -58,7 +58,7 @@ func (l *pipes) dialFrom(t *testing.T, ip net.IP) *peer {
 	return p
 }
 
-// connFrom is a connection with another remote address.
+// connFrom overrides a connection's remote address.
 type connFrom struct {
 	net.Conn
 	ip net.IP
@@ -74,7 +74,7 @@ func virtual(t *testing.T, q *queue, f func(t *testing.T, s *Server, l *pipes)) 
 func virtualServer(t *testing.T, cfg Config, d Listener, f func(t *testing.T, s *Server, l *pipes)) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &pipes{conns: make(chan net.Conn), done: make(chan struct{})}
-		cfg.Limits.EarlyTalkers = true
+		cfg.Limits.AllowEarlyTalkers = true
 		s := newServer(cfg)
 		served := make(chan error)
 		go func() { served <- s.Serve(l, d) }()
@@ -84,8 +84,8 @@ func virtualServer(t *testing.T, cfg Config, d Listener, f func(t *testing.T, s 
 	})
 }
 
-// A slow client can take longer than the timeouts for a command or a read, as long as it
-// goes on sending.
+// A slow client can exceed the command and read timeouts as long as it keeps
+// sending data.
 func TestSlowSteadySender(t *testing.T) {
 	q := &queue{}
 	virtual(t, q, func(t *testing.T, _ *Server, l *pipes) {
@@ -172,7 +172,7 @@ func TestTooSlow(t *testing.T) {
 	}
 }
 
-// A transaction is limited in time, even if the client goes on sending commands.
+// A transaction has a time limit, even if the client keeps sending commands.
 func TestSlowTransaction(t *testing.T) {
 	virtual(t, &queue{}, func(t *testing.T, _ *Server, l *pipes) {
 		p := l.dial(t)
@@ -190,12 +190,13 @@ func TestSlowTransaction(t *testing.T) {
 	})
 }
 
-// A stranger has named many unknown recipients. Another customer of the same provider must still
-// be able to send a message with a known and an unknown recipient.
-func TestUnknownRecipientsOfOthersDoNotDisconnect(t *testing.T) {
+// After an untrusted client has tried too many unknown recipients, another
+// customer of the same provider must still be able to send a message with one
+// known and one unknown recipient.
+func TestUnknownRecipientsFromOtherClientsDoNotDisconnect(t *testing.T) {
 	q := &queue{}
 	cfg := testConfig(q)
-	cfg.Limits.UnknownRate = limit.Rate{Count: 1, Per: time.Hour}
+	cfg.Limits.UnknownRecipientRate = limit.Rate{Count: 1, Per: time.Hour}
 	virtualServer(t, cfg, Listener{}, func(t *testing.T, _ *Server, l *pipes) {
 		guesser, other := l.dialFrom(t, net.IPv4(192, 0, 2, 1)), l.dialFrom(t, net.IPv4(192, 0, 2, 2))
 		for _, p := range []*peer{guesser, other} {
@@ -207,8 +208,8 @@ func TestUnknownRecipientsOfOthersDoNotDisconnect(t *testing.T) {
 		other.cmd("RCPT TO:<c@example.org>", "250")
 		begun := time.Now()
 		other.cmd("RCPT TO:<no3@example.org>", "550")
-		if took := time.Since(begun); took != unknownWaitMax {
-			t.Errorf("the reply was delayed by %s, want %s", took, unknownWaitMax)
+		if took := time.Since(begun); took != maxTarpitDelay {
+			t.Errorf("the reply was delayed by %s, want %s", took, maxTarpitDelay)
 		}
 		other.cmd("DATA", "354")
 		other.cmd("x\r\n.", "250")
@@ -218,10 +219,10 @@ func TestUnknownRecipientsOfOthersDoNotDisconnect(t *testing.T) {
 	}
 }
 
-// A reply that comes at once would tell a stranger that the recipient exists.
+// An immediate reply would reveal to an untrusted client that the recipient exists.
 func TestKnownRecipientsWaitAsLongAsUnknownOnes(t *testing.T) {
 	cfg := testConfig(&queue{})
-	cfg.Limits.UnknownRate = limit.Rate{Count: 1, Per: 20 * time.Second}
+	cfg.Limits.UnknownRecipientRate = limit.Rate{Count: 1, Per: 20 * time.Second}
 	virtualServer(t, cfg, Listener{}, func(t *testing.T, _ *Server, l *pipes) {
 		begin := func(ip net.IP) *peer {
 			p := l.dialFrom(t, ip)
@@ -246,17 +247,17 @@ func TestKnownRecipientsWaitAsLongAsUnknownOnes(t *testing.T) {
 	})
 }
 
-func TestMessagesAreChargedToTheNetworkOfAStranger(t *testing.T) {
+func TestMessagesFromUntrustedClientAreChargedToItsNetwork(t *testing.T) {
 	q := &queue{}
 	cfg := testConfig(q)
 	cfg.Limits.Exempt = []netip.Prefix{netip.MustParsePrefix("192.0.2.5/32")}
 	listener := Listener{RelayNetworks: []netip.Prefix{netip.MustParsePrefix("192.0.2.6/32")}}
 	virtualServer(t, cfg, listener, func(t *testing.T, _ *Server, l *pipes) {
 		for address, want := range map[string]mail.Client{
-			"192.0.2.77":       {Kind: mail.StrangerClient, Name: "192.0.2.0/24"},
-			"2001:db8:1:ab::7": {Kind: mail.StrangerClient, Name: "2001:db8:1::/48"},
-			"192.0.2.5":        {Kind: mail.ListedClient, Name: "192.0.2.5"},
-			"192.0.2.6":        {Kind: mail.ListedClient, Name: "192.0.2.6"},
+			"192.0.2.77":       {Kind: mail.UntrustedClient, Name: "192.0.2.0/24"},
+			"2001:db8:1:ab::7": {Kind: mail.UntrustedClient, Name: "2001:db8:1::/48"},
+			"192.0.2.5":        {Kind: mail.TrustedClient, Name: "192.0.2.5"},
+			"192.0.2.6":        {Kind: mail.TrustedClient, Name: "192.0.2.6"},
 		} {
 			p := l.dialFrom(t, net.ParseIP(address))
 			p.cmd("EHLO x", "250")

@@ -1,6 +1,10 @@
-// Package admintest provides a boundary for tests of the HTTP API. It has a real
-// state machine with three members that are up. The test writes the log entries, and
-// sets everything else that a member provides in fields.
+// Package admintest provides an in-memory cluster for testing the admin API.
+//
+// A [Boundary] runs the real state machine, but without Raft or a network.
+// Tests commit commands directly, and set exported fields to control everything
+// else that a member would provide. Use [New] for a plain three-member cluster,
+// [NewTopology] for shards or a witness, and [NewSite] for a pair of mailbox
+// servers.
 package admintest
 
 import (
@@ -27,46 +31,50 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Boundary is a boundary of the members M1, M2 and M3. It has everything that the API needs of
-// M1, which is the leader.
+// Boundary is a fake cluster as seen from its leader, M1. It implements the
+// interfaces that package admin needs from a member. Access to the exported
+// fields isn't synchronized.
 type Boundary struct {
 	t     *testing.T
 	f     *fsm.FSM
 	mu    sync.Mutex
-	Index uint64    // of the last log entry
-	Now   mail.Time // time of the next log entry
+	Index uint64    // index of the last log entry
+	Now   mail.Time // timestamp for the next log entry
 
-	CAExpires    mail.Time
-	NoQuorum     bool // proposals fail
-	Member       api.MemberStatus
-	LeaderView   api.LeaderView                     // reported while Member is the leader
-	Unreachable  map[mail.MemberID]mail.Duration    // by Member
-	Reported     map[mail.MemberID]api.MemberReport // all other parts of the reports
-	Checks       []api.Check
-	Hashes       []api.MemberHash
-	LastContents []api.Unstored // returned by Unstored
-	Content      map[mail.ContentID]string
-	AfterEntry   func(*tables.View) // called after each log entry, unless it is nil
+	CAExpires        mail.Time
+	NoQuorum         bool // makes Propose fail
+	Member           api.MemberStatus
+	LeaderView       api.LeaderView                     // only meaningful while Member is the leader
+	Unreachable      map[mail.MemberID]mail.Duration    // members that Member can't reach, and for how long
+	Reported         map[mail.MemberID]api.MemberReport // the remaining data returned by Reports
+	Checks           []api.Check
+	Hashes           []api.MemberHash
+	UnstoredMessages []api.Unstored // returned by Unstored
+	Content          map[mail.ContentID]string
+	AfterEntry       func(*tables.View) // if non-nil, called after Propose applies each entry
 }
 
-// Start is the time when a boundary is created.
+// Start is the initial value of Boundary.Now.
 var Start = mail.At(time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC))
 
-// The members of a boundary. M1 is the leader.
+// M1, M2 and M3 are the IDs of the first three members. M1 is the leader.
 const M1, M2, M3 = mail.MemberID(1), mail.MemberID(2), mail.MemberID(3)
 
-// New returns a boundary with the mailbox database DB1, which accepts mail for example.test.
+// New returns a cluster of three running members. It accepts all mail for
+// example.test and delivers it to the mailbox database DB1. The cluster is
+// closed when the test ends.
 func New(t *testing.T) *Boundary {
 	t.Helper()
-	return NewShape(t, 1, 1, 1)
+	return NewTopology(t, 1, 1, 1)
 }
 
-// Witness stands for the witness in the arguments of NewShape.
+// Witness can be passed to NewTopology in place of a shard number.
 const Witness = 0
 
-// NewShape is like New, with one member for each of the given shard numbers. The members have the IDs 1, 2, …
-// and the names m1, m2, …, but the witness is w1.
-func NewShape(t *testing.T, shards ...int) *Boundary {
+// NewTopology is like New, but creates one member for each argument, which is
+// either a shard number (starting at 1) or Witness. The members have IDs 1, 2,
+// … and are named m1, m2, …, except that the witness is named w1.
+func NewTopology(t *testing.T, shards ...int) *Boundary {
 	t.Helper()
 	fatal := func(err error) { panic(err) }
 	db, err := state.Open(state.Options{FS: vfs.NewMem(), Dir: "state", Fatal: fatal, Logger: hclog.NewNullLogger()})
@@ -107,7 +115,7 @@ func (b *Boundary) createBoundary(shards []int) {
 	}
 	b.apply(&raft.Log{Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(c)})
 
-	// Each shard, and the witness, joins with a token of its own.
+	// Each shard needs its own join token, as does the witness.
 	for i := 1; i < len(shards); i++ {
 		token := command.TokenAdd{Role: tables.RoleMember, Until: b.Now.Add(time.Hour), Uses: 9}
 		member := tables.Member{ID: mail.MemberID(i + 1), Name: fmt.Sprint("m", i+1)}
@@ -142,33 +150,35 @@ func (b *Boundary) createBoundary(shards []int) {
 	})
 }
 
-func (b *Boundary) apply(l *raft.Log) command.Answer {
+func (b *Boundary) apply(l *raft.Log) command.Result {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.Index++
 	l.Index, l.Term = b.Index, 1
-	a, err := command.DecodeAnswer(b.f.ApplyBatch([]*raft.Log{l})[0].([]byte))
+	a, err := command.DecodeResult(b.f.ApplyBatch([]*raft.Log{l})[0].([]byte))
 	if err != nil {
 		b.t.Error(err)
 	}
 	return a
 }
 
-// Must commits a command, and fails the test if it is refused.
-func (b *Boundary) Must(k command.Kind, body any) command.Answer {
+// Must commits a command and returns its result. It fails the test if the
+// command can't be committed or is rejected.
+func (b *Boundary) Must(k command.Kind, body any) command.Result {
 	b.t.Helper()
 	a, err := b.Propose(b.t.Context(), k, body)
-	if err != nil || a.Refused != nil {
-		b.t.Fatalf("kind %d: %v %v", k, err, a.Refused)
+	if err != nil || a.Rejected != nil {
+		b.t.Fatalf("kind %d: %v %v", k, err, a.Rejected)
 	}
 	return a
 }
 
-// OnlyM1 can be the last recipient of Accept. It means that only M1 has the content.
+// OnlyM1 can be passed after the recipients in Accept to store the content on M1 alone.
 const OnlyM1 = "only m1"
 
-// Accept adds a message with the primary server M1. Its time is a minute after the last log
-// entry. n must be different for each message.
+// Accept advances the clock by a minute, accepts a message with M1 as its
+// primary server, and returns its queue ID. n determines the content ID and
+// Message-ID, and must be unique.
 func (b *Boundary) Accept(n byte, from string, size int64, to ...string) mail.ID {
 	b.t.Helper()
 	b.Now = b.Now.Add(time.Minute)
@@ -183,7 +193,8 @@ func (b *Boundary) Accept(n byte, from string, size int64, to ...string) mail.ID
 	return b.Must(command.KindAccept, command.Accept{Submission: s}).ID
 }
 
-// AcceptOn adds a message for bob@example.test that the holders have stored. The first of them is its primary server.
+// AcceptOn accepts a message for bob@example.test that's stored on the given
+// members. The first is its primary server. n must be unique, as for Accept.
 func (b *Boundary) AcceptOn(n byte, holders ...mail.MemberID) mail.ID {
 	b.t.Helper()
 	return b.Must(command.KindAccept, command.Accept{Submission: mail.Submission{
@@ -194,7 +205,8 @@ func (b *Boundary) AcceptOn(n byte, holders ...mail.MemberID) mail.ID {
 	}}).ID
 }
 
-// Join adds a running member to the first shard, a minute after the last log entry. It has no content and no vote yet.
+// Join advances the clock by a minute and adds a running member to the first
+// shard. The member is a non-voter and has no content yet.
 func (b *Boundary) Join(id mail.MemberID, name string) {
 	b.t.Helper()
 	b.Now = b.Now.Add(time.Minute)
@@ -203,27 +215,28 @@ func (b *Boundary) Join(id mail.MemberID, name string) {
 	b.Must(command.KindMemberUp, command.MemberChange{Member: id})
 }
 
-// Fail declares members down, and lets the others take over their messages.
+// Fail marks the given members as down and has the others take over their messages.
 func (b *Boundary) Fail(ids ...mail.MemberID) {
 	b.t.Helper()
 	for _, id := range ids {
 		b.Must(command.KindMemberDown, command.MemberChange{Member: id, Term: 1})
 	}
 	for _, id := range ids {
-		for range 2 { // primary servers, then shadow servers
+		for range 2 { // once as primary server, once as shadow server
 			b.Must(command.KindTakeover, command.MemberChange{Member: id, Rows: 100})
 		}
 	}
 }
 
-// Report commits the results of a delivery by M1.
+// Report advances the clock by a second and commits the outcomes of M1's
+// attempt to deliver message id.
 func (b *Boundary) Report(id mail.ID, o ...mail.Outcome) {
 	b.t.Helper()
 	b.Now = b.Now.Add(time.Second)
 	b.Must(command.KindReport, command.Report{Member: M1, Reports: []mail.AttemptResult{{ID: id, Outcomes: o}}})
 }
 
-// SetHealth reports that a majority of the members finds a copy healthy or dead.
+// SetHealth records that a majority of the members consider a copy healthy or down.
 func (b *Boundary) SetHealth(database, copy string, healthy bool) {
 	b.t.Helper()
 	v := b.View()
@@ -240,8 +253,8 @@ func (b *Boundary) SetHealth(database, copy string, healthy bool) {
 	}
 }
 
-// Pass lets time pass. There is a log entry at least every nine minutes, so the boundary never
-// seems to have lost its quorum.
+// Pass advances the clock by d. It commits an entry at least every nine minutes
+// so that the gap isn't mistaken for a loss of quorum.
 func (b *Boundary) Pass(d time.Duration) {
 	for end := b.Now.Add(d); b.Now < end; {
 		b.Now = min(b.Now.Add(9*time.Minute), end)
@@ -249,7 +262,8 @@ func (b *Boundary) Pass(d time.Duration) {
 	}
 }
 
-// AcceptSamples adds one message of each kind that the API distinguishes.
+// AcceptSamples accepts four messages, one in each state that the API
+// distinguishes, and returns their queue IDs.
 func (b *Boundary) AcceptSamples() (delivered, deferred, ready, suspended mail.ID) {
 	delivered = b.Accept(1, "ann@client.test", 1000, "bob@example.test", "cy@example.test")
 	b.Report(delivered,
@@ -264,7 +278,7 @@ func (b *Boundary) AcceptSamples() (delivered, deferred, ready, suspended mail.I
 	return delivered, deferred, ready, suspended
 }
 
-// The methods below implement the interfaces of package admin.
+// The remaining methods implement the interfaces that package admin depends on.
 
 func (b *Boundary) View() *tables.View { return b.f.View() }
 
@@ -276,17 +290,17 @@ func (b *Boundary) TakeScheduled(primary mail.MemberID) map[mail.QueueKey]mail.T
 
 func (b *Boundary) Coverage() *coverage.Sums { return b.f.Coverage() }
 
-func (b *Boundary) Try(entries [][]byte) []command.Answer { return b.f.Try(entries) }
+func (b *Boundary) Try(entries [][]byte) []command.Result { return b.f.Try(entries) }
 
-func (b *Boundary) Propose(ctx context.Context, k command.Kind, body any) (command.Answer, error) {
+func (b *Boundary) Propose(ctx context.Context, k command.Kind, body any) (command.Result, error) {
 	if b.NoQuorum {
-		return command.Answer{}, fmt.Errorf("propose: %w", context.DeadlineExceeded)
+		return command.Result{}, fmt.Errorf("propose: %w", context.DeadlineExceeded)
 	}
 	e, err := command.Encode(k, body)
 	if err != nil {
-		return command.Answer{}, err
+		return command.Result{}, err
 	}
-	command.Stamp(e, b.Now)
+	command.SetTimestamp(e, b.Now)
 	a := b.apply(&raft.Log{Type: raft.LogCommand, Data: e})
 	if b.AfterEntry != nil {
 		v := b.f.View()
@@ -296,20 +310,20 @@ func (b *Boundary) Propose(ctx context.Context, k command.Kind, body any) (comma
 	return a, nil
 }
 
-type closer struct{ io.ReadSeeker }
+type nopCloser struct{ io.ReadSeeker }
 
-func (closer) Close() error { return nil }
+func (nopCloser) Close() error { return nil }
 
 func (b *Boundary) Open(_ context.Context, id mail.ContentID) (io.ReadSeekCloser, error) {
 	s, ok := b.Content[id]
 	if !ok {
 		return nil, fmt.Errorf("no peer has %s", id)
 	}
-	return closer{bytes.NewReader([]byte(s))}, nil
+	return nopCloser{bytes.NewReader([]byte(s))}, nil
 }
 
 func (b *Boundary) Unstored(context.Context, mail.MemberID) ([]api.Unstored, error) {
-	return b.LastContents, nil
+	return b.UnstoredMessages, nil
 }
 
 func (b *Boundary) Reports(context.Context) api.Reports {
@@ -325,16 +339,16 @@ func (b *Boundary) Ready() []api.Check { return b.Checks }
 
 func (b *Boundary) NewCA() (command.CAChange, error) {
 	return command.CAChange{Op: ops.Rotate, Pin: "new", PreviousPin: "old", CA: []byte("new"), CAKey: []byte("key"),
-		Secrets: map[string][]byte{"": []byte("secret")}}, nil // the members of tests have no keys
+		Secrets: map[string][]byte{"": []byte("secret")}}, nil // test members have no keys
 }
 
-func (b *Boundary) CAEnd(der []byte) (string, mail.Time) { return string(der), b.CAExpires }
+func (b *Boundary) CAExpiry(der []byte) (string, mail.Time) { return string(der), b.CAExpires }
 
 func (b *Boundary) TransferLeader(_ context.Context, to mail.MemberID) (mail.MemberID, error) {
 	return to, nil
 }
 
-func (b *Boundary) NewToken(_ context.Context, o api.TokenOrder) (string, error) {
+func (b *Boundary) NewToken(_ context.Context, o api.TokenRequest) (string, error) {
 	return fmt.Sprintf("token-%s-%d-%s", o.Role, o.Uses, o.Lifetime.Std()), nil
 }
 

@@ -11,11 +11,12 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// NewSite returns a healthy site behind Postfix. M1 is on the server of the active copy a of DB1, M2 on that of copy b,
-// and the third member is a witness.
+// NewSite returns a cluster that models a healthy pair of mailbox servers
+// behind Postfix. M1 runs on the server with DB1's active copy "a", M2 runs on
+// the server with copy "b", and the third member is a witness.
 func NewSite(t *testing.T) *Boundary {
 	t.Helper()
-	b := NewShape(t, 1, 1, Witness)
+	b := NewTopology(t, 1, 1, Witness)
 	b.Must(command.KindDatabase, command.DatabaseChange{
 		Op:     ops.Put,
 		Name:   "DB1",
@@ -30,10 +31,11 @@ func NewSite(t *testing.T) *Boundary {
 	return b
 }
 
-// HealthyServer returns the report of a server that has found nothing, or only the given faults.
+// HealthyServer returns a report from a server that's healthy apart from the
+// given problems.
 func HealthyServer(faults ...api.FindingKind) api.ServerReport {
 	r := api.ServerReport{Users: api.UsersServed, DiskFree: 80 << 30, DiskTotal: 200 << 30, Queued: 3, HasPostfix: true}
-	r.HasPassedSelfTest = !slices.Contains(faults, api.FindingRehearsal) && !slices.Contains(faults, api.FindingIMAPBroken)
+	r.HasPassedSelfTest = !slices.Contains(faults, api.FindingSelfTest) && !slices.Contains(faults, api.FindingIMAPBroken)
 	r.MatchesPeer = true
 	for _, kind := range faults {
 		r.Findings = append(r.Findings, api.Finding{Kind: kind, Detail: "a detail"})
@@ -41,14 +43,17 @@ func HealthyServer(faults ...api.FindingKind) api.ServerReport {
 	return r
 }
 
-// ReportServer sends the report of the server of copy a or b in a boundary from NewSite.
+// ReportServer commits r as the report from the server that hosts copy "a" or
+// "b". b must have been created by NewSite.
 func (b *Boundary) ReportServer(copy string, r api.ServerReport) {
 	b.t.Helper()
 	member := map[string]mail.MemberID{"a": M1, "b": M2}[copy]
 	b.Must(command.KindServer, command.ServerReport{Database: "DB1", Copy: copy, Member: member, Report: r})
 }
 
-// ReportReplication reports a run that has seeded the passive copy of a boundary from NewSite. c may have its failures.
+// ReportReplication commits a report that the passive copy is seeded and in
+// sync as of b.Now. To report failures, set them in c. b must have been created
+// by NewSite.
 func (b *Boundary) ReportReplication(c command.DatabaseChange) {
 	b.t.Helper()
 	v := b.View()

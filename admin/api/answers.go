@@ -2,65 +2,70 @@ package api
 
 import "mailraft/internal/mail"
 
-// These types are the top of the status. They are for an administrator who has no time to interpret numbers: what
-// is wrong, whether mail is accepted, delivered and protected, and which command helps.
+// This file defines the plain-language summary at the top of the status. It
+// tells an administrator at a glance what's wrong, whether mail is being
+// accepted, delivered and protected, and which command to run next.
 
-// Headline names the worst fault of the boundary in one sentence, or says that mail flows.
+// Headline is a single sentence that describes the cluster's most serious
+// problem, or confirms that mail is flowing.
 type Headline struct {
 	Value string `json:"value"` // ok, warn, no or none
 	Text  string `json:"text"`
 }
 
-// The values of answers, headlines and other judgements.
+// Values for the Value field of Headline, StatusAnswer and Condition.
 const (
 	ValueOK   = "ok"
-	ValueWarn = "warn" // it works, but needs attention
-	ValueNo   = "no"   // it does not work
-	ValueNone = "none" // it is not set up yet, or not known
+	ValueWarn = "warn" // working, but needs attention
+	ValueNo   = "no"   // not working
+	ValueNone = "none" // unknown, or not set up yet
 )
 
-// Action is a remedy. The most likely one comes first in a list, and a dangerous one last.
+// Action is a command suggested as a fix for a problem. Actions are listed with
+// the most likely fix first and any dangerous ones last.
 type Action struct {
-	Label   string `json:"label"`            // what the command is for, such as "Restart m3"
-	Host    string `json:"host,omitempty"`   // host on which it must be run; empty: any host with access to a member
-	Command string `json:"command"`          // may have several lines
-	Effect  string `json:"effect,omitempty"` // what follows from it
+	Label   string `json:"label"`            // purpose of the command, such as "Restart m3"
+	Host    string `json:"host,omitempty"`   // host to run it on; omitted if any host with access to a member will do
+	Command string `json:"command"`          // may span multiple lines
+	Effect  string `json:"effect,omitempty"` // consequences of running the command
 }
 
-// Answers are the answers to the questions that matter to the users of the boundary. Only a site whose servers report
-// has the first two.
+// Answers summarizes the cluster's health as a set of yes-or-no questions. The
+// readable and failover answers are only present if the mail servers send
+// health reports.
 type Answers struct {
 	// Can users read their mail, and on which server?
 	Readable StatusAnswer `json:"readable,omitzero"`
-	// Would a failover work now?
+	// Would a failover work right now?
 	Failover StatusAnswer `json:"failover,omitzero"`
-	// Do the members accept mail?
+	// Are the members accepting mail?
 	Accepted StatusAnswer `json:"accepted"`
-	// Is mail for the mailbox databases delivered?
+	// Is mail being delivered to the mailbox databases?
 	Delivered StatusAnswer `json:"delivered"`
-	// May another disk fail without loss of mail?
+	// Could another disk fail without losing mail?
 	Protected StatusAnswer `json:"protected"`
 }
 
-// StatusAnswer is the answer to one of the questions of the status.
+// StatusAnswer is the answer to one of the questions in the status summary.
 type StatusAnswer struct {
 	Value string    `json:"value"`          // ok, warn, no or none
-	Short string    `json:"short"`          // the answer in a few words, such as "Yes", "Yes, but" or "Not yet"
-	Since mail.Time `json:"since,omitzero"` // since when it is the answer, if that is known
-	Text  string    `json:"text"`           // the answer in one or two sentences
+	Short string    `json:"short"`          // brief answer, such as "Yes", "Yes, but" or "Not yet"
+	Since mail.Time `json:"since,omitzero"` // when the answer last changed, if known
+	Text  string    `json:"text"`           // explanation in one or two sentences
 }
 
-// NamedAnswer is an answer with the name of its question.
+// NamedAnswer pairs an answer with its question and the question's short name.
 type NamedAnswer struct {
 	Name     string
 	Question string
 	StatusAnswer
 }
 
-// List returns the answers in their order.
+// List returns all the answers in display order.
 func (a *Answers) List() []NamedAnswer { return append(a.ListForSite(), a.ListForMail()...) }
 
-// ListForSite returns the answers that only a site with reporting servers has, or none.
+// ListForSite returns the readable and failover answers, or nil if the mail
+// servers don't send health reports.
 func (a *Answers) ListForSite() []NamedAnswer {
 	if a.Readable.Value == "" {
 		return nil
@@ -71,7 +76,8 @@ func (a *Answers) ListForSite() []NamedAnswer {
 	}
 }
 
-// ListForMail returns the answers that each boundary has.
+// ListForMail returns the accepted, delivered and protected answers, which are
+// always present.
 func (a *Answers) ListForMail() []NamedAnswer {
 	return []NamedAnswer{
 		{Name: "accepted", Question: "Is mail accepted?", StatusAnswer: a.Accepted},

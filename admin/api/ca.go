@@ -5,27 +5,28 @@ import (
 	"mailraft/internal/mail"
 )
 
-// CAInfo is the reply of GET /v1/ca. It describes the certificate authority (CA) with which the hosts of a
-// boundary authenticate each other, and how far a rotation, its replacement by a new CA, has come. A CA is
-// identified by its pin, which is a fingerprint.
+// CAInfo is the response to GET /v1/ca. It describes the certificate authority
+// (CA) that the cluster's hosts use to authenticate each other, and the
+// progress of any rotation to a new CA. Each CA is identified by a fingerprint
+// called its pin.
 type CAInfo struct {
 	AsOf
-	Pin      string             `json:"pin"`                // it identifies the CA that signs certificates
+	Pin      string             `json:"pin"`                // pin of the CA that currently signs certificates
 	Expires  mail.Time          `json:"expires"`            // when the CA expires
-	Rotation *tables.CARotation `json:"rotation,omitempty"` // missing if no rotation is in progress
+	Rotation *tables.CARotation `json:"rotation,omitempty"` // omitted unless a rotation is in progress
 	Members  []CAMember         `json:"members"`
 }
 
-// CAMember is the progress of a member in a rotation of the CA.
+// CAMember is one member's progress in a CA rotation.
 type CAMember struct {
 	Name      string `json:"name"`
-	TrustedCA string `json:"trusted_ca"` // pin of the newest CA that it trusts
-	SigningCA string `json:"signing_ca"` // pin of the CA that signed its certificate
-	Behind    bool   `json:"behind"`     // the next step of the rotation waits for it
+	TrustedCA string `json:"trusted_ca"` // pin of the newest CA that the member trusts
+	SigningCA string `json:"signing_ca"` // pin of the CA that signed the member's certificate
+	Behind    bool   `json:"behind"`     // whether the rotation's next step is waiting for this member
 }
 
-// CAOrder is the body of POST /v1/ca/{op}.
-type CAOrder struct {
-	Order
-	Now bool `json:"now,omitempty"` // finish: do not wait for members that are behind; they must join again
+// CARequest is the body of POST /v1/ca/{op}.
+type CARequest struct {
+	ChangeRequest
+	Now bool `json:"now,omitempty"` // for finish: don't wait for lagging members, which will have to rejoin
 }

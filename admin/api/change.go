@@ -4,39 +4,42 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Order has the fields that every request for a change may contain. The body of such a request is called an
-// order, and embeds this type, so that all changes have a dry run and appear in the audit trail.
-type Order struct {
-	DryRun bool   `json:"dry_run,omitempty"` // report the change without committing it
-	Reason string `json:"reason,omitempty"`  // kept in the events, and shown to other administrators
-	By     string `json:"by,omitempty"`      // name of the requester; a client certificate's name replaces it
+// ChangeRequest holds the fields common to all requests that make changes.
+// Their bodies embed it, so every change supports a dry run and appears in the
+// audit trail.
+type ChangeRequest struct {
+	DryRun bool   `json:"dry_run,omitempty"` // report what would change without committing it
+	Reason string `json:"reason,omitempty"`  // recorded in the event log for other administrators to see
+	By     string `json:"by,omitempty"`      // requester's name; overridden by the name in a client certificate
 }
 
-// Common lets generic code reach the Order in any document that embeds it.
-func (o *Order) Common() *Order { return o }
+// Common returns r. It gives generic code access to the ChangeRequest embedded
+// in any request body.
+func (r *ChangeRequest) Common() *ChangeRequest { return r }
 
-// Change is the reply to a request for a change.
+// Change is the response to a request that makes changes.
 type Change struct {
-	AsOf                  // the state that the change was planned from
+	AsOf                  // the state that the change was planned against
 	DryRun   bool         `json:"dry_run"`
-	Index    uint64       `json:"index,omitempty"` // log index of the change; 0 if nothing was changed
-	Count    int          `json:"count"`           // number of items that were changed, or would be
+	Index    uint64       `json:"index,omitempty"` // log index of the change; omitted if nothing changed
+	Count    int          `json:"count"`           // number of items changed, or that would be changed
 	Items    []ChangeItem `json:"items"`
 	Warnings []string     `json:"warnings,omitempty"`
-	// the new parameters delete or return mail at once, so only a dry run works without consent
+	// Whether the new parameters would immediately delete or bounce mail. If
+	// so, they can't be applied without confirmation in the consent field.
 	NeedsConsent bool `json:"needs_consent,omitempty"`
 }
 
-// ChangeItem is one object that a request changes, or skips.
+// ChangeItem is one object that a request changed or skipped.
 type ChangeItem struct {
-	// message, queue, parameter, domain, mailbox, group, next-hop, database, copy, member,
-	// ca, client, request, recipient
+	// message, queue, parameter, domain, mailbox, group, next-hop, database,
+	// copy, member, ca, client, request or recipient
 	Kind ops.Object `json:"kind"`
 	Name string     `json:"name"`
-	// add, set, remove, retry, suspend, resume, and other operations; "skip" and "none"
-	// change nothing
+	// The operation, such as add, set, remove, retry, suspend or resume. "skip"
+	// and "none" mean that nothing changed.
 	Action ops.Op `json:"action"`
-	From   string `json:"from,omitempty"`   // the object had this value before the change
-	To     string `json:"to,omitempty"`     // the object has this value after the change
-	Reason string `json:"reason,omitempty"` // why the item is skipped
+	From   string `json:"from,omitempty"`   // value before the change
+	To     string `json:"to,omitempty"`     // value after the change
+	Reason string `json:"reason,omitempty"` // why the item was skipped
 }

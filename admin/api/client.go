@@ -18,128 +18,142 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// Client is how the command line and the console talk to the API. It sends requests to one member, through
-// the Unix socket on that host, or with a certificate through the cluster port. An error reply is returned as a
-// *Problem, and a missing reply as ErrUnreachable.
+// Client is the API client used by the command line and the web console. It
+// talks to one member, either over that member's Unix socket or over the
+// cluster port with a client certificate.
+//
+// If the member returns an error, the methods return it as a [*Problem]. If
+// there is no response, the error wraps [ErrUnreachable], unless the caller
+// canceled the request or the member rejected the certificate. A Client is safe
+// for concurrent use.
 type Client struct {
-	// Administrator is the name for the log of the member. The name in a certificate takes precedence.
+	// Administrator is the name that the member logs requests under, unless the
+	// client certificate provides one.
 	Administrator string
 
-	http  http.Client
-	path  string       // socket or addresses, for error texts
-	local bool         // it uses the Unix socket
-	role  atomic.Value // tables.Role from HeaderRole in the last reply
+	http   http.Client
+	target string       // socket path or member addresses, for error messages
+	local  bool         // connected over the Unix socket
+	role   atomic.Value // tables.Role from the last response's HeaderRole
 }
 
-// HeaderRole is the reply header with the role of the client's certificate. Replies on the Unix socket do not have it.
+// HeaderRole is the response header that reports the client certificate's role.
+// It isn't sent over the Unix socket.
 const HeaderRole = "Mailraft-Role"
 
-// HeaderAdministrator is the request header with Client.Administrator.
+// HeaderAdministrator is the request header that carries [Client.Administrator].
 const HeaderAdministrator = "Mailraft-Administrator"
 
-// HeaderUser is the request header that names the logged-in user of a client. Members record this name beside the
-// client's name, and use it for nothing else.
+// HeaderUser is the request header that identifies the logged-in user on whose
+// behalf a client is acting. Members record it alongside the client's name, but
+// don't use it for anything else.
 const HeaderUser = "Mailraft-User"
 
 type userKey struct{}
 
-// WithUser returns a context in which a Client acts for a user.
+// WithUser returns a copy of ctx that makes a [Client] send name in [HeaderUser].
 func WithUser(ctx context.Context, name string) context.Context {
 	return context.WithValue(ctx, userKey{}, name)
 }
 
-// UserOf returns the name that was given to WithUser, or "".
-func UserOf(ctx context.Context) string {
+// UserFromContext returns the name set by [WithUser], or "" if there isn't one.
+func UserFromContext(ctx context.Context) string {
 	name, _ := ctx.Value(userKey{}).(string)
 	return name
 }
 
-// IsLocal reports whether the client uses the Unix socket of a member.
+// IsLocal reports whether the client connects over a member's Unix socket.
 func (c *Client) IsLocal() bool { return c.local }
 
-// Role returns the role of the client's certificate. It is empty on the Unix socket, and before the first reply.
+// Role returns the client certificate's role, as reported in the last response.
+// It's empty before the first response and for Unix socket clients.
 func (c *Client) Role() TokenRole {
 	role, _ := c.role.Load().(tables.Role)
 	return role
 }
 
-// NewClient returns a client of the member with the Unix socket at path.
+// NewClient returns a client that connects to the Unix socket at path.
 func NewClient(path string) *Client {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", path)
 	}
-	return &Client{http: http.Client{Transport: &http.Transport{DialContext: dial}}, path: path, local: true}
+	return &Client{http: http.Client{Transport: &http.Transport{DialContext: dial}}, target: path, local: true}
 }
 
-// NewRemoteClient returns a client of the first member in addrs that answers. dial opens a TLS
-// connection with a client certificate.
+// NewRemoteClient returns a client that connects to the first reachable member
+// in addrs. The dial function must open a TLS connection using a client
+// certificate.
 func NewRemoteClient(addrs []string, dial func(ctx context.Context, addr string) (net.Conn, error)) *Client {
 	t := &http.Transport{
 		DialContext:           func(ctx context.Context, _, _ string) (net.Conn, error) { return dialFirst(ctx, addrs, dial) },
-		ExpectContinueTimeout: expectTime,
+		ExpectContinueTimeout: expectContinueTimeout,
 	}
-	return &Client{http: http.Client{Transport: t}, path: strings.Join(addrs, ",")}
+	return &Client{http: http.Client{Transport: t}, target: strings.Join(addrs, ",")}
 }
 
-// nextMemberTime is how long a client waits for a member before it tries the next member.
-const nextMemberTime = 2 * time.Second
+// memberDialTimeout is how long to wait for one member before trying the next.
+const memberDialTimeout = 2 * time.Second
 
-// dialFirst connects to the first of several members that answers.
+// dialFirst tries addrs in order and returns the first connection that
+// succeeds. The last address isn't subject to memberDialTimeout.
 func dialFirst(ctx context.Context, addrs []string, dial func(ctx context.Context, addr string) (net.Conn, error)) (net.Conn, error) {
-	var failed []error
+	var errs []error
 	for i, addr := range addrs {
 		attempt, cancel := ctx, context.CancelFunc(func() {})
 		if i < len(addrs)-1 {
-			attempt, cancel = context.WithTimeout(ctx, nextMemberTime)
+			attempt, cancel = context.WithTimeout(ctx, memberDialTimeout)
 		}
 		conn, err := dial(attempt, addr)
 		cancel()
 		if err == nil {
 			return conn, nil
 		}
-		failed = append(failed, err)
+		errs = append(errs, err)
 	}
-	return nil, errors.Join(failed...)
+	return nil, errors.Join(errs...)
 }
 
 // Close closes idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
-// Get decodes the JSON reply to a GET request into v.
+// Get sends a GET request and decodes the JSON response into v.
 func (c *Client) Get(ctx context.Context, path string, q url.Values, v any) error {
 	body, err := c.Open(ctx, path, q, "application/json")
-	return decodeReply(body, err, v)
+	return decodeResponse(body, err, v)
 }
 
-// Post sends body as JSON and decodes the reply into v.
+// Post sends body as JSON in a POST request and decodes the response into v.
 func (c *Client) Post(ctx context.Context, path string, q url.Values, body, v any) error {
 	b, err := json.Marshal(body)
 	if err != nil {
 		return fmt.Errorf("encode request: %w", err)
 	}
 	r, err := c.send(ctx, http.MethodPost, path, q, bytes.NewReader(b), "application/json")
-	return decodeReply(r, err, v)
+	return decodeResponse(r, err, v)
 }
 
-// Open returns the body of the reply to a GET request. The caller must close it.
+// Open sends a GET request for the media type accept and returns the response
+// body. The caller must close it.
 func (c *Client) Open(ctx context.Context, path string, q url.Values, accept string) (io.ReadCloser, error) {
 	return c.send(ctx, http.MethodGet, path, q, nil, accept)
 }
 
-// Save returns a backup as a stream. The caller must close it. With stale, the member saves
-// its state even if it cannot find out whether that is the latest.
-func (c *Client) Save(ctx context.Context, stale bool) (io.ReadCloser, error) {
+// Backup requests a backup and returns it as a stream, which the caller must
+// close. If stale is set, the member backs up its state even if it can't
+// confirm that the state is up to date.
+func (c *Client) Backup(ctx context.Context, stale bool) (io.ReadCloser, error) {
 	q := url.Values{"stale": {strconv.FormatBool(stale)}}
 	return c.send(ctx, http.MethodPost, "/v1/snapshot", q, nil, TypeBackup)
 }
 
-// Upload sends body and decodes the JSON reply into v.
+// Upload sends body unmodified in a POST request and decodes the JSON response into v.
 func (c *Client) Upload(ctx context.Context, path string, body io.Reader, v any) error {
 	r, err := c.send(ctx, http.MethodPost, path, nil, body, "application/json")
-	return decodeReply(r, err, v)
+	return decodeResponse(r, err, v)
 }
 
-// Each reads a list one item at a time, and calls f for each item.
+// Each streams the list at path and calls f for each item. If f returns an
+// error, Each stops and returns that error.
 func Each[T any](ctx context.Context, c *Client, path string, q url.Values, f func(T) error) error {
 	body, err := c.Open(ctx, path, q, TypeLines)
 	if err != nil {
@@ -162,26 +176,30 @@ func Each[T any](ctx context.Context, c *Client, path string, q url.Values, f fu
 	}
 }
 
-// ErrUnreachable is wrapped by the errors of a Client that gets no reply from its member.
+// ErrUnreachable indicates that a [Client] got no response from any member.
+// It's always wrapped, so test for it with [errors.Is].
 var ErrUnreachable = errors.New("no member reachable")
 
-// interruption is the error of a request that the caller has cancelled, for example because of Ctrl-C.
-type interruption struct{ mayHaveChanged bool }
+// interruptedError is returned when the caller cancels a request, for example
+// with Ctrl-C. It wraps context.Canceled.
+type interruptedError struct{ mayHaveChanged bool }
 
-func (e interruption) Error() string {
+func (e interruptedError) Error() string {
 	if e.mayHaveChanged {
 		return "interrupted before the member replied, so the command may or may not have taken effect; see: mailraft boundary events"
 	}
 	return "interrupted"
 }
 
-func (interruption) Unwrap() error { return context.Canceled }
+func (interruptedError) Unwrap() error { return context.Canceled }
 
-// expectTime limits how long a client waits for "100 Continue" before it sends the body.
-const expectTime = 5 * time.Second
+// expectContinueTimeout is how long to wait for "100 Continue" before sending
+// the request body anyway.
+const expectContinueTimeout = 5 * time.Second
 
-// decodeReply decodes and closes the body of a reply, unless the request has failed with err.
-func decodeReply(body io.ReadCloser, err error, v any) error {
+// decodeResponse decodes body as JSON into v and closes it. If err, the result
+// of sending the request, is non-nil, it just returns err.
+func decodeResponse(body io.ReadCloser, err error, v any) error {
 	if err != nil {
 		return err
 	}
@@ -192,7 +210,8 @@ func decodeReply(body io.ReadCloser, err error, v any) error {
 	return nil
 }
 
-// send sends a request, and returns the body of a successful reply. path must be escaped already.
+// send performs a request and returns the body of a 2xx response. The path must
+// already be escaped.
 func (c *Client) send(ctx context.Context, method, path string, q url.Values, body io.Reader, accept string) (io.ReadCloser, error) {
 	plainPath, err := url.PathUnescape(path)
 	if err != nil {
@@ -207,46 +226,48 @@ func (c *Client) send(ctx context.Context, method, path string, q url.Values, bo
 
 	r.Header.Set("Accept", accept)
 	r.Header.Set(HeaderAdministrator, c.Administrator)
-	r.Header.Set(HeaderUser, UserOf(ctx))
+	r.Header.Set(HeaderUser, UserFromContext(ctx))
 	if body != nil {
-		// The body is sent only after the member has accepted the certificate. Otherwise
-		// writing a large body fails on the closed connection, and the reason is not read.
+		// Hold back the body until the member has accepted our certificate.
+		// Otherwise a large upload would fail with a write error on the closed
+		// connection, and we'd never see the real reason.
 		r.Header.Set("Expect", "100-continue")
 	}
 
-	answer, err := c.http.Do(r)
-	if isCertificateRefused(err) {
+	resp, err := c.http.Do(r)
+	if isCertificateRejected(err) {
 		return nil, Forbiddenf(
 			"%s rejected this certificate: it has expired, or this client is not enrolled or was removed; re-enroll with a token from: "+
-				"mailraft boundary token --role client", c.path)
+				"mailraft boundary token --role client", c.target)
 	}
 	if err != nil && ctx.Err() == context.Canceled {
-		return nil, interruption{mayHaveChanged: method != http.MethodGet}
+		return nil, interruptedError{mayHaveChanged: method != http.MethodGet}
 	}
-	if err != nil { // always a *url.Error, whose URL says nothing, because its host is "member"
-		return nil, fmt.Errorf("%w: %s: %w", ErrUnreachable, c.path, errors.Unwrap(err))
-	}
-
-	c.role.Store(tables.Role(answer.Header.Get(HeaderRole)))
-	if answer.StatusCode/100 == 2 {
-		return answer.Body, nil
+	if err != nil { // unwrap the *url.Error, since its URL only has the placeholder host
+		return nil, fmt.Errorf("%w: %s: %w", ErrUnreachable, c.target, errors.Unwrap(err))
 	}
 
-	// The member describes a failure as a Problem in the body.
-	defer answer.Body.Close()
+	c.role.Store(tables.Role(resp.Header.Get(HeaderRole)))
+	if resp.StatusCode/100 == 2 {
+		return resp.Body, nil
+	}
+
+	// An error response should have a Problem in its body.
+	defer resp.Body.Close()
 	var e struct {
 		Error *Problem `json:"error"`
 	}
-	if err := json.NewDecoder(answer.Body).Decode(&e); err != nil || e.Error == nil {
-		return nil, Problemf(answer.StatusCode, "%s %s: %s", method, path, answer.Status)
+	if err := json.NewDecoder(resp.Body).Decode(&e); err != nil || e.Error == nil {
+		return nil, Problemf(resp.StatusCode, "%s %s: %s", method, path, resp.Status)
 	}
 	return nil, e.Error
 }
 
-// isCertificateRefused reports whether the member ended the TLS handshake because of the
-// client's certificate. With TLS 1.3 the client learns this only when it reads the answer
-// to its request, as an alert whose name contains "certificate" (RFC 8446 section 6.2).
-func isCertificateRefused(err error) bool {
+// isCertificateRejected reports whether err means that the member rejected our
+// certificate. In TLS 1.3, the client doesn't find out until it reads the
+// response and gets an alert instead. We look for the alerts with "certificate"
+// in their name (RFC 8446, section 6.2).
+func isCertificateRejected(err error) bool {
 	alert, ok := errors.AsType[*net.OpError](err)
 	return ok && alert.Op == "remote error" && strings.Contains(alert.Err.Error(), "certificate")
 }

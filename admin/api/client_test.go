@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 )
 
-// A member that is down or does not answer is skipped.
-func TestClientUsesTheFirstMemberThatAnswers(t *testing.T) {
+// Members that are down or unresponsive are skipped.
+func TestClientUsesFirstResponsiveMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var tried []string
 		dial := func(ctx context.Context, addr string) (net.Conn, error) {
@@ -49,7 +49,7 @@ func TestInterruptedRequestDoesNotBlameTheMember(t *testing.T) {
 		return here, nil
 	})
 
-	err := c.Post(ctx, "/v1/databases/DB1/activate", nil, ActivateOrder{}, new(any))
+	err := c.Post(ctx, "/v1/databases/DB1/activate", nil, ActivateRequest{}, new(any))
 	if errors.Is(err, ErrUnreachable) {
 		t.Errorf("the member is blamed: %v", err)
 	}

@@ -2,65 +2,71 @@ package api
 
 import "mailraft/internal/mail"
 
-// CoverageList is the reply of GET /v1/safetynet. The Safety Net keeps delivered mail for the hold time, so that
-// the mail can be sent again after a failover of a mailbox database. The list shows for each database how much
-// mail is kept, and how much a failover would send.
+// CoverageList is the response to GET /v1/safetynet. The Safety Net retains
+// delivered mail for the hold time so that it can be resubmitted after a
+// mailbox database fails over. For each database, the list shows how much mail
+// is retained and how much a failover would resubmit.
 type CoverageList struct {
 	AsOf
-	HoldTime string `json:"hold_time"` // the parameter safety-net-hold-time
-	// times for which a member lost its Primary Safety Net; other members have these deliveries
+	HoldTime string `json:"hold_time"` // value of the safety-net-hold-time parameter
+	// Periods for which a member lost its Primary Safety Net. Other members
+	// still have those deliveries.
 	Gaps []Gap `json:"gaps,omitempty"`
-	// The member was started a moment ago, and is still counting the deliveries. Until it has finished,
-	// there are no items.
+	// Whether the member has just started and is still counting deliveries. The
+	// list is empty until it finishes.
 	Counting bool       `json:"counting,omitempty"`
 	Items    []Coverage `json:"items"`
 }
 
-// Coverage describes the deliveries to one database that the Safety Net holds, and the mail that
-// each passive copy would get if it were activated now.
+// Coverage describes the deliveries that the Safety Net holds for one database,
+// and the mail that would be resubmitted if each passive copy were activated
+// now.
 type Coverage struct {
 	Database   string         `json:"database"`
 	Deliveries int            `json:"deliveries"`
 	Bytes      int64          `json:"bytes"`
-	Hours      []CoverageHour `json:"hours"`          // all hours of the hold time, the oldest first
-	Missing    []MissingMail  `json:"missing"`        // one for each copy that is not active
-	Disk       *DiskUsage     `json:"disk,omitempty"` // only with the parameter "disk"
+	Hours      []CoverageHour `json:"hours"`          // one entry per hour of the hold time, oldest first
+	Missing    []MissingMail  `json:"missing"`        // one entry per passive copy
+	Disk       *DiskUsage     `json:"disk,omitempty"` // only included with the "disk" query parameter
 }
 
-// DiskUsage describes the space that the deliveries to one database occupy on each member. Content that
-// belongs to several databases is counted for one of them.
+// DiskUsage describes the space that one database's deliveries take up on each
+// member. Content shared by several databases is only counted for one of them.
 type DiskUsage struct {
 	Bytes       int64     `json:"bytes"`
-	HourBytes   int64     `json:"bytes_per_hour"`  // growth in the last hour
-	Projected   int64     `json:"projected_bytes"` // space for a full hold time, if mail continues at this rate
+	HourBytes   int64     `json:"bytes_per_hour"`  // growth over the last hour
+	Projected   int64     `json:"projected_bytes"` // space needed for a full hold time at the current rate
 	Undelivered int       `json:"undelivered"`     // number of resubmissions that failed permanently
-	Oldest      mail.Time `json:"oldest,omitzero"` // time of the first delivery
-	Newest      mail.Time `json:"newest,omitzero"` // time of the last delivery
+	Oldest      mail.Time `json:"oldest,omitzero"` // time of the earliest delivery
+	Newest      mail.Time `json:"newest,omitzero"` // time of the latest delivery
 }
 
-// CoverageHour sums up the deliveries of one hour.
+// CoverageHour totals the deliveries made in one hour.
 type CoverageHour struct {
-	Hour       mail.Time `json:"hour"` // when it began
+	Hour       mail.Time `json:"hour"` // start of the hour
 	Deliveries int       `json:"deliveries"`
 	Bytes      int64     `json:"bytes"`
 }
 
-// MissingMail is the mail that an activation of a copy would send again.
+// MissingMail describes the mail that would be resubmitted if a copy were activated.
 type MissingMail struct {
 	Copy       string        `json:"copy"`
-	Start      mail.Time     `json:"start"`      // delivered at this time or later
-	Deliveries int           `json:"deliveries"` // at most; those that the Safety Net has twice are sent only once
+	Start      mail.Time     `json:"start"`      // covers mail delivered at or after this time
+	Deliveries int           `json:"deliveries"` // upper bound, since duplicates in the Safety Net are only sent once
 	Bytes      int64         `json:"bytes"`
-	Duration   mail.Duration `json:"duration"` // time that sending takes at the rate of the boundary
+	Duration   mail.Duration `json:"duration"` // time needed to resubmit it at the cluster's rate
 }
 
-// PurgeOrder is the body of POST /v1/safetynet/purge. The filter in the query selects the messages.
-type PurgeOrder struct {
-	Order
-	Consent string `json:"consent,omitempty"` // name of the boundary, to accept that the mail cannot be sent again
-	// name of a database: only messages that are past their hold time, and kept solely because of its outage
+// PurgeRequest is the body of POST /v1/safetynet/purge. Messages are selected
+// by the filter in the query string.
+type PurgeRequest struct {
+	ChangeRequest
+	Consent string `json:"consent,omitempty"` // cluster name, to confirm that the mail can no longer be resubmitted
+	// A database name. Limits the purge to messages that are past their hold
+	// time and only retained because of that database's outage.
 	Retained string `json:"retained,omitempty"`
 }
 
-// PurgeFilterNames are the filters that select the messages to purge. One of the first two, or PurgeOrder.Retained, is required.
+// PurgeFilterNames lists the filters that a purge accepts. A purge must specify
+// "client", "sender" or [PurgeRequest.Retained].
 var PurgeFilterNames = []string{"client", "sender", "newer", "older", "size"}

@@ -11,125 +11,136 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// Database describes a mailbox database: a group of mailboxes that is stored in one or more copies, usually on
-// different mailbox servers. Only the active copy gets mail. If it fails, an administrator or the Active Manager,
-// which is the automatic failover, activates another copy, and the mail that this copy lacks is sent again.
+// Database describes a mailbox database, which is a group of mailboxes stored
+// in one or more copies, usually on different servers. Mail is only delivered
+// to the active copy. If it fails, an administrator or the Active Manager
+// (automatic failover) activates another copy, and any mail that copy is
+// missing is resubmitted.
 type Database struct {
 	Name       string         `json:"name"`
 	Active     string         `json:"active,omitempty"`               // name of the active copy
-	Activation uint64         `json:"activation,omitempty"`           // number that increases with each activation
+	Activation uint64         `json:"activation,omitempty"`           // activation number, which increases with each activation
 	Since      mail.Time      `json:"since,omitzero"`                 // time of the last activation
-	Request    string         `json:"request,omitempty"`              // resubmit request that the last activation created
-	Suspended  *Stop          `json:"activation_suspended,omitempty"` // the Active Manager may not activate any copy of it
-	Verify     bool           `json:"verify,omitempty"`               // the active copy is asked whether recipients exist
+	Request    string         `json:"request,omitempty"`              // ID of the resubmit request created by the last activation
+	Suspended  *Stop          `json:"activation_suspended,omitempty"` // set if automatic activation is suspended for all copies
+	Verify     bool           `json:"verify,omitempty"`               // whether recipients are verified with the active copy
 	Copies     []DatabaseCopy `json:"copies"`
-	Reported   mail.Time      `json:"reported,omitzero"` // time of the last report about any of its copies
+	Reported   mail.Time      `json:"reported,omitzero"` // time of the last report on any copy
 
-	// the copy to which the users return after a reboot; missing if that is the active copy
+	// The copy that users will return to after a reboot. Omitted if it's
+	// already the active copy.
 	Designated string `json:"designated,omitempty"`
 
-	TestMailbox string `json:"test_mailbox,omitempty"` // gets a test message if a copy seems to store no mail
+	TestMailbox string `json:"test_mailbox,omitempty"` // receives a test message if a copy seems unable to store mail
 
-	// a planned activation waits for the replication, and users and mail wait with it, until this time at the latest
+	// Deadline of a switchover that is waiting for replication. Users and mail
+	// are held up until then at the latest.
 	Switchover mail.Time `json:"switchover,omitzero"`
 
-	// why host-failover-after does not apply, so that even a dead host is left only after failover-after; missing if it applies
+	// Why host-failover-after doesn't apply, in which case even a dead host
+	// only fails over once failover-after has elapsed. Omitted if it applies.
 	SlowFailover string `json:"slow_failover,omitempty"`
 
-	// mail that the replication keeps in quarantine until an administrator decides; missing if there is none
+	// Mail that the replication service has quarantined for an administrator to
+	// review. Omitted if there is none.
 	Quarantine *Quarantine `json:"quarantine,omitempty"`
 }
 
-// DatabaseCopy is a copy of a database and its health.
+// DatabaseCopy describes one copy of a mailbox database, including its health.
 type DatabaseCopy struct {
 	Copy
-	Health *CopyHealth `json:"health,omitempty"` // missing if nothing is known
-	// mail that a failover to this copy would send again, because it is not known which mail the copy
-	// has; only in a status, and missing if there is no such mail
+	Health *CopyHealth `json:"health,omitempty"` // omitted if unknown
+	// Mail that a failover to this copy would resubmit because the copy's
+	// data-through time is unknown. Only included in the status, and only if
+	// there is such mail.
 	Resends     *Resends     `json:"resends,omitempty"`
-	Replication *Replication `json:"replication,omitempty"` // missing for the active copy
-	// mailboxes that no other copy has; missing if there are none
+	Replication *Replication `json:"replication,omitempty"` // omitted for the active copy
+	// Mailboxes that exist only on this copy. Omitted if there are none.
 	Unreplicated *Unreplicated `json:"unreplicated,omitempty"`
 }
 
-// Resends counts the deliveries to a database that the Safety Net keeps, and that a failover may send again.
+// Resends counts a database's deliveries in the Safety Net that a failover
+// might resubmit.
 type Resends struct {
 	Deliveries int `json:"deliveries"`
-	// the member was started a moment ago, and knows only that there are deliveries
+	// Whether the member has just started and is still counting. If so, it only
+	// knows that there are some deliveries.
 	Counting bool `json:"counting,omitempty"`
 }
 
-// DescribeResends returns a warning that a failover to a copy would send all mail again, and the remedy.
+// DescribeResends returns a warning that a failover to c would resubmit the
+// entire Safety Net, with a hint on how to prevent that.
 func (d *Database) DescribeResends(c Copy, r Resends) string {
-	number := ""
+	count := ""
 	if !r.Counting {
-		number = "(currently " + english.Plural(r.Deliveries, "message", "") + ") "
+		count = "(currently " + english.Plural(r.Deliveries, "message", "") + ") "
 	}
-	remedy := "see: mailraft database report --help"
+	hint := "see: mailraft database report --help"
 	if d.MayBeLive() {
 		declareLive := mail.ShellCommand("mailraft database copy set", d.Name, c.Name, "--replication", "live")
-		remedy = "only if its storage is shared or replicated synchronously: " + declareLive + "; otherwise " + remedy
+		hint = "only if its storage is shared or replicated synchronously: " + declareLive + "; otherwise " + hint
 	}
 	return fmt.Sprintf("database %s: a failover to copy %s would resubmit the entire Safety Net %sbecause the copy's data-through time "+
-		"is unknown; %s", d.Name, c.Name, number, remedy)
+		"is unknown; %s", d.Name, c.Name, count, hint)
 }
 
-// CopyHealth is the result of checks by a majority of the members.
+// CopyHealth is a copy's health, as determined by a majority of the members.
 type CopyHealth struct {
 	Healthy     bool      `json:"healthy"`
-	Since       mail.Time `json:"since"`                 // when the result changed last
-	LastHealthy mail.Time `json:"last_healthy,omitzero"` // last time when the copy was healthy, with an accuracy of a minute
+	Since       mail.Time `json:"since"`                 // when the health last changed
+	LastHealthy mail.Time `json:"last_healthy,omitzero"` // when the copy was last healthy, to within a minute
 	Error       string    `json:"error,omitempty"`
 
-	StoresNothing bool `json:"stores_nothing,omitempty"` // it answers, but does not store a test message
+	Unwritable bool `json:"stores_nothing,omitempty"` // the copy responds, but can't store a test message
 }
 
-// Suspicion describes an active copy that has deferred mail, and has stored none since then.
+// Suspicion describes an active copy that has deferred mail and hasn't stored
+// any since.
 type Suspicion struct {
 	Since            mail.Time `json:"since"`
-	Text             string    `json:"error"`                       // the last refusal
-	SeveralMailboxes bool      `json:"several_mailboxes,omitempty"` // it has deferred the mail of several mailboxes
-	TestRefused      bool      `json:"test_refused,omitempty"`      // a majority of the members finds that it refuses the test message
+	Text             string    `json:"error"`                       // the most recent error
+	SeveralMailboxes bool      `json:"several_mailboxes,omitempty"` // whether mail was deferred for multiple mailboxes
+	TestRefused      bool      `json:"test_refused,omitempty"`      // whether the test message failed for a majority of the members
 }
 
-// Stop has the time, reason and requester of a suspension of automatic activation.
+// Stop records when, why and by whom automatic activation was suspended.
 type Stop = tables.Stop
 
-// DatabaseState is the worst problem of a database.
+// DatabaseState summarizes a database's health as its most serious problem.
 type DatabaseState string
 
-// The states of a database.
+// Database states.
 const (
-	DatabaseHealthy DatabaseState = "healthy"
-	DatabaseUnknown DatabaseState = "unknown"     // the health of its active copy is not known
-	DatabaseBehind  DatabaseState = "copy-dead"   // a copy that is not active is dead
-	DatabaseDead    DatabaseState = "active-dead" // mail for it waits until another copy is activated
-	DatabaseLost    DatabaseState = "no-copy"     // no copy is healthy
+	DatabaseHealthy    DatabaseState = "healthy"
+	DatabaseUnknown    DatabaseState = "unknown"     // the active copy's health is unknown
+	DatabaseCopyDead   DatabaseState = "copy-dead"   // a passive copy is dead
+	DatabaseActiveDead DatabaseState = "active-dead" // mail is queued until another copy is activated
+	DatabaseNoCopy     DatabaseState = "no-copy"     // all copies are dead
 )
 
-// DatabaseStates returns all states of databases, with the worst last.
+// DatabaseStates returns all database states, from best to worst.
 func DatabaseStates() []DatabaseState {
-	return []DatabaseState{DatabaseHealthy, DatabaseUnknown, DatabaseBehind, DatabaseDead, DatabaseLost}
+	return []DatabaseState{DatabaseHealthy, DatabaseUnknown, DatabaseCopyDead, DatabaseActiveDead, DatabaseNoCopy}
 }
 
-// State returns the worst problem of the database: one of DatabaseStates.
+// State returns the worst of the [DatabaseStates] that applies to d.
 func (d *Database) State() DatabaseState {
 	dead := d.Dead()
 	switch {
 	case len(dead) > 0 && len(dead) == len(d.Copies):
-		return DatabaseLost
+		return DatabaseNoCopy
 	case slices.Contains(dead, d.Active):
-		return DatabaseDead
+		return DatabaseActiveDead
 	case len(dead) > 0:
-		return DatabaseBehind
+		return DatabaseCopyDead
 	case d.ActiveCopy().Health == nil:
 		return DatabaseUnknown
 	}
 	return DatabaseHealthy
 }
 
-// FindCopy returns the copy with a name, or an empty copy if the database has no such copy.
-func (d *Database) FindCopy(name string) DatabaseCopy {
+// LookupCopy returns the named copy, or the zero value if there isn't one.
+func (d *Database) LookupCopy(name string) DatabaseCopy {
 	for _, c := range d.Copies {
 		if c.Name == name {
 			return c
@@ -138,16 +149,17 @@ func (d *Database) FindCopy(name string) DatabaseCopy {
 	return DatabaseCopy{}
 }
 
-// ActiveCopy returns the copy that gets the mail, or an empty copy if no copy is active.
-func (d *Database) ActiveCopy() DatabaseCopy { return d.FindCopy(d.Active) }
+// ActiveCopy returns the active copy, or the zero value if no copy is active.
+func (d *Database) ActiveCopy() DatabaseCopy { return d.LookupCopy(d.Active) }
 
-// IsHealthy reports whether a majority of the members finds the copy healthy.
+// IsHealthy reports whether a majority of the members consider the copy healthy.
 func (c DatabaseCopy) IsHealthy() bool { return c.Health != nil && c.Health.Healthy }
 
-// IsDead reports whether a majority of the members finds the copy dead. A copy of unknown health is not dead.
+// IsDead reports whether a majority of the members consider the copy dead. It
+// returns false if the copy's health is unknown.
 func (c DatabaseCopy) IsDead() bool { return c.Health != nil && !c.Health.Healthy }
 
-// Dead returns the names of the copies that a majority of the members finds dead.
+// Dead returns the names of the copies for which [DatabaseCopy.IsDead] is true.
 func (d *Database) Dead() (names []string) {
 	for _, c := range d.Copies {
 		if c.IsDead() {
@@ -157,161 +169,184 @@ func (d *Database) Dead() (names []string) {
 	return names
 }
 
-// StuckDatabase is a database with a dead active copy that the Active Manager cannot replace.
+// StuckDatabase is a database whose active copy is dead, but that the Active
+// Manager can't fail over.
 type StuckDatabase struct {
 	Database          string    `json:"database"`
 	Reason            string    `json:"reason"`
 	Since             mail.Time `json:"since"`
-	ActivationPending bool      `json:"activation_pending,omitempty"` // another copy will be activated soon
+	ActivationPending bool      `json:"activation_pending,omitempty"` // whether another copy will be activated soon
 }
 
-// ActiveCopy is the reply of GET /v1/databases/{name}/active. Programs that read mailboxes
-// use it to follow the active copy.
+// ActiveCopy is the response to GET /v1/databases/{name}/active. Programs that
+// access mailboxes use it to track which copy is active.
 type ActiveCopy struct {
 	AsOf
 	Database   string    `json:"database"`
-	Activation uint64    `json:"activation"` // activation number; it never decreases
+	Activation uint64    `json:"activation"` // activation number, which never decreases
 	Copy       string    `json:"copy,omitempty"`
 	Address    string    `json:"address,omitempty"`
 	Site       string    `json:"site,omitempty"`
-	Since      mail.Time `json:"since,omitzero"` // time of this activation
+	Since      mail.Time `json:"since,omitzero"` // when the copy was activated
 }
 
-// ActivateOrder is the body of POST /v1/databases/{name}/activate. From and FromActivation
-// are the expected active copy and its activation number. If another copy is active by now,
-// the request fails. Without them any active copy is replaced.
-type ActivateOrder struct {
-	Order
+// ActivateRequest is the body of POST /v1/databases/{name}/activate. To guard
+// against a concurrent activation, set from and from_activation to the copy and
+// activation number that you expect to replace. The request then fails if they
+// no longer match. Without them, it replaces whichever copy is active.
+type ActivateRequest struct {
+	ChangeRequest
 	Copy string `json:"copy"`
-	// the copy has everything that was delivered before; default: the time that is known
-	// for the copy
+	// The copy has all mail delivered before this time. Defaults to the copy's
+	// recorded data-through time.
 	DataThrough    Moment `json:"data_through,omitzero"`
 	From           string `json:"from,omitempty"`
 	FromActivation uint64 `json:"from_activation,omitempty"`
-	Force          bool   `json:"force,omitempty"` // switch even if the last run of the replication fails
+	Force          bool   `json:"force,omitempty"` // switch over even if the final replication run fails
 }
 
-// Activation is the reply to an activation.
+// Activation is the response to POST /v1/databases/{name}/activate.
 type Activation struct {
 	AsOf
 	DryRun         bool      `json:"dry_run"`
 	Index          uint64    `json:"index,omitempty"` // log index of the activation
 	Database       string    `json:"database"`
-	From           string    `json:"from"`            // copy that was active before
-	FromActivation uint64    `json:"from_activation"` // its activation number
+	From           string    `json:"from"`            // previously active copy
+	FromActivation uint64    `json:"from_activation"` // previous activation number
 	Copy           string    `json:"copy"`
 	Activation     uint64    `json:"activation"`            // new activation number
-	DataThrough    mail.Time `json:"data_through,omitzero"` // the copy is known to have everything that was delivered before
-	Start          mail.Time `json:"start"`                 // mail delivered at this time or later is sent again
+	DataThrough    mail.Time `json:"data_through,omitzero"` // the copy is known to have all mail delivered before this time
+	Start          mail.Time `json:"start"`                 // mail delivered at or after this time is resubmitted
 	StartReason    string    `json:"start_reason"`
-	End            mail.Time `json:"end"`               // mail delivered before this time is sent again
-	Request        string    `json:"request,omitempty"` // the resubmit request; none after a dry run
-	// the copy was active since a reboot, and has only become the designated one, so no mail is sent again
+	End            mail.Time `json:"end"`               // mail delivered before this time is resubmitted
+	Request        string    `json:"request,omitempty"` // resubmit request ID; omitted for a dry run
+	// Whether the copy was already active following a reboot and has merely
+	// become the designated copy. If so, nothing is resubmitted.
 	IsDesignation bool     `json:"designation,omitempty"`
-	Plan          *Plan    `json:"plan,omitempty"` // expected result of the resubmit request; only after a dry run
+	Plan          *Plan    `json:"plan,omitempty"` // expected result of the resubmit request; only for a dry run
 	Warnings      []string `json:"warnings,omitempty"`
 }
 
-// CopyReport is the body of POST /v1/databases/{name}/report. The program that replicates the
-// mailboxes reports with it that it has filled one copy from another. If the database has only two
-// copies, their names may be left out. A report about the active copy is ignored.
+// CopyReport is the body of POST /v1/databases/{name}/report. A mailbox
+// replication tool sends it after syncing one copy from another. The copy names
+// are optional if the database has only two copies. Reports about the active
+// copy are ignored.
 type CopyReport struct {
-	Order
-	Copy string `json:"copy,omitempty"` // the copy that was filled
-	From string `json:"from,omitempty"` // the copy that it was filled from
-	// all mailboxes of the copy have everything that the source had at this time, usually the start of
-	// the run; may be missing if mailboxes have failed
+	ChangeRequest
+	Copy string `json:"copy,omitempty"` // destination copy
+	From string `json:"from,omitempty"` // source copy
+	// All of the copy's mailboxes have everything that the source had at this
+	// time, which is usually the start of the run. May be omitted if some
+	// mailboxes failed.
 	DataThrough Moment          `json:"data_through,omitzero"`
-	Failed      []FailedMailbox `json:"failed,omitempty"` // mailboxes that could not be replicated
-	// mailboxes for which data_through does not hold; a failover sends older mail to all addresses that healthy does not have
+	Failed      []FailedMailbox `json:"failed,omitempty"` // mailboxes that couldn't be replicated
+	// Mailboxes that are behind data_through. If there are any, a failover
+	// resubmits older mail to every address that isn't listed in healthy.
 	Exceptions *Exceptions `json:"exceptions,omitempty"`
-	// with exceptions: the mailboxes for which data_through holds, as the first eight bytes of the SHA-256 of each name, sorted
+	// The mailboxes that data_through does apply to, if there are exceptions.
+	// Encoded as the first eight bytes of each name's SHA-256 hash, sorted.
 	Healthy tables.NameSet `json:"healthy,omitempty"`
-	// mailboxes with quarantined mail; a report with a time that lacks this ends the warning
+	// Mailboxes with quarantined mail. A report that has data_through but omits
+	// this field clears the quarantine warning.
 	Quarantine *Quarantine `json:"quarantine,omitempty"`
-	// for each copy, the mailboxes that only it has; a copy that is left out keeps its last entry
+	// For each copy, the mailboxes that exist only there. Copies that aren't
+	// listed keep their previous entry.
 	Unreplicated []Unreplicated `json:"unreplicated,omitempty"`
-	// with switchover: the mailboxes that were compared; the activation does not send their earlier mail again
+	// The mailboxes that were compared for a switchover. The activation won't
+	// resubmit their earlier mail.
 	Compared *Compared `json:"compared,omitempty"`
 	RunState
 }
 
-// Compared lists the mailboxes that the replication has last found equal on both copies.
+// Compared lists the mailboxes that were identical on both copies when they
+// were last compared.
 type Compared = tables.Compared
 
-// ComparedMailbox is the last comparison of one mailbox.
+// ComparedMailbox records the most recent comparison of a mailbox.
 type ComparedMailbox = tables.ComparedMailbox
 
-// Unreplicated describes the mailboxes that only one copy has.
+// Unreplicated describes the mailboxes that exist on only one copy.
 type Unreplicated = tables.Unreplicated
 
-// Quarantine describes the mail that the replication keeps in quarantine until an administrator decides.
+// Quarantine describes the mail that the replication service has set aside for
+// an administrator to review.
 type Quarantine = tables.Quarantine
 
-// QuarantinedMail counts the messages of one mailbox that are quarantined.
+// QuarantinedMail is the number of quarantined messages in one mailbox.
 type QuarantinedMail = tables.QuarantinedMail
 
-// Exceptions describes the mailboxes of a copy that are behind the others.
+// Exceptions describes the mailboxes that are behind the rest of their copy.
 type Exceptions = tables.Exceptions
 
-// Exception is a mailbox with a time of its own.
+// Exception is a mailbox that is behind and has its own data-through time.
 type Exception = tables.Exception
 
-// Limits of a report: the named exceptions, the healthy mailboxes, and the compared ones.
-const NamedMax, HealthyMax, ComparedMax = tables.NamedMax, tables.HealthyMax, tables.ComparedMax
+// Limits on the number of named exceptions, healthy mailboxes and compared
+// mailboxes in a [CopyReport].
+const MaxNamed, MaxHealthy, MaxCompared = tables.MaxNamed, tables.MaxHealthy, tables.MaxCompared
 
-// NewNameSet returns the value of CopyReport.Healthy for some names.
+// NewNameSet encodes mailbox names for [CopyReport.Healthy].
 func NewNameSet(names ...string) tables.NameSet { return tables.NewNameSet(names...) }
 
-// RunState is what the replication knows about a copy, besides the time up to which the copy is complete.
+// RunState is what the replication service reports about a copy in addition to
+// its data-through time.
 type RunState = tables.RunState
 
-// Damage says how much old mail a copy lacks.
+// Damage indicates how much old mail a copy is missing.
 type Damage = tables.Damage
 
-// The degrees of damage.
+// Degrees of [Damage].
 const (
 	RolledBack = tables.RolledBack
 	Emptied    = tables.Emptied
 )
 
-// Roles is the reply to GET /v1/databases/{name}/roles. It tells the replication in which direction to copy.
+// Roles is the response to GET /v1/databases/{name}/roles. It tells the
+// replication service which direction to replicate in, and whether a switchover
+// is waiting for it.
 type Roles struct {
 	Active     string `json:"active"`     // name of the active copy
-	Activation uint64 `json:"activation"` // number of this activation
-	// time of the last entry of the log; each delivery with an earlier time has ended
+	Activation uint64 `json:"activation"` // current activation number
+	// Time of the latest log entry. All deliveries with an earlier time have finished.
 	LogTime mail.Time `json:"log_time"`
-	// deadline of a planned activation that waits until a run is reported without a backlog; users still work
+	// Deadline of a switchover that is waiting for a replication run to report
+	// no backlog. Users are still connected during this phase.
 	CatchUp mail.Time `json:"catch_up,omitzero"`
-	// deadline of a planned activation that waits until the users' sessions have ended, and a further run is reported
+	// Deadline of a switchover that is waiting for user sessions to close and
+	// for one more replication run to be reported.
 	Switchover mail.Time `json:"switchover,omitzero"`
 }
 
-// HostOrder is the body of POST /v1/mailbox-hosts/{host}/{op}.
-type HostOrder struct {
-	Order
-	Force bool `json:"force,omitempty"` // for vacate and return: switch even if the last run of the replication fails
+// HostRequest is the body of POST /v1/mailbox-hosts/{host}/{op}.
+type HostRequest struct {
+	ChangeRequest
+	Force bool `json:"force,omitempty"` // for vacate and return: switch even if the final replication run fails
 }
 
-// FailedMailbox is a mailbox that could not be replicated, and the reason.
+// FailedMailbox is a mailbox that couldn't be replicated, along with the error.
 type FailedMailbox = tables.FailedMailbox
 
-// DatabaseOrder is the body of POST /v1/databases. "copy-set" replaces a copy, except for
-// the time up to which it is complete. "add" and "copy-add" can be repeated with the same values.
-type DatabaseOrder struct {
-	Order
-	// add, set, remove, copy-add, copy-set, copy-remove, suspend-activation, resume-activation
+// DatabaseRequest is the body of POST /v1/databases. The copy-set operation
+// replaces all of a copy's settings except its data-through time. The add and
+// copy-add operations are idempotent.
+type DatabaseRequest struct {
+	ChangeRequest
+	// add, set, remove, copy-add, copy-set, copy-remove, suspend-activation or
+	// resume-activation
 	Op   ops.Op `json:"op"`
 	Name string `json:"name"`
-	// for copy-remove and activation only their names; suspend-activation and
-	// resume-activation without copies apply to the database
+	// The copies to operate on. Only names are needed for copy-remove,
+	// suspend-activation and resume-activation. The last two apply to the whole
+	// database if no copies are given.
 	Copies []Copy `json:"copies,omitempty"`
-	// for add and set: the mailbox server is asked whether recipients exist that the directory does
-	// not list; if it is missing, the setting stays
+	// For add and set: whether to verify recipients with the mailbox server if
+	// they aren't in the directory. Omit to keep the current setting.
 	Verify *bool `json:"verify,omitempty"`
-	// for add and set: the address that gets a test message if a copy seems to store no mail; if it is
-	// missing, the setting stays, and an empty address removes it
+	// For add and set: the address that receives a test message if a copy seems
+	// unable to store mail. Omit to keep the current setting, or use an empty
+	// string to clear it.
 	TestMailbox *string `json:"test_mailbox,omitempty"`
-	// for copy-remove: name of the database, to give up the mailboxes that only these copies have
+	// For copy-remove: the database name, to confirm giving up the mailboxes
+	// that exist only on these copies.
 	Consent string `json:"consent,omitempty"`
 }

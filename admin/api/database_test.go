@@ -9,7 +9,7 @@ func TestDatabaseState(t *testing.T) {
 	health := map[byte]*CopyHealth{'h': {Healthy: true}, 'd': {}, '?': nil}
 	for copies, want := range map[string]DatabaseState{ // the first copy is the active one
 		"h": DatabaseHealthy, "hh": DatabaseHealthy, "h?": DatabaseHealthy, "?h": DatabaseUnknown, "?": DatabaseUnknown, "": DatabaseUnknown,
-		"hd": DatabaseBehind, "?d": DatabaseBehind, "dh": DatabaseDead, "d?": DatabaseDead, "d": DatabaseLost, "dd": DatabaseLost,
+		"hd": DatabaseCopyDead, "?d": DatabaseCopyDead, "dh": DatabaseActiveDead, "d?": DatabaseActiveDead, "d": DatabaseNoCopy, "dd": DatabaseNoCopy,
 	} {
 		d := Database{Active: "0"}
 		for i := range copies {

@@ -7,11 +7,12 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// The directory decides which recipients are accepted, and where their mail goes. This file has the documents
-// with which clients query, change, export and import it.
+// The directory determines which recipients are accepted and where their mail
+// is delivered. This file defines the types used to query, change, export and
+// import it.
 
-// The objects of the directory and the copies of databases have the same JSON in the API and
-// in files.
+// Directory entries and database copies use the same JSON in the API as in
+// exported files.
 type (
 	Domain       = directory.Domain
 	Mailbox      = directory.Mailbox
@@ -20,67 +21,71 @@ type (
 	Copy         = tables.Copy
 )
 
-// The kinds of domains.
+// Domain kinds.
 const (
 	Accepted = directory.Accepted
 	Relay    = directory.Relay
 )
 
-// Resolution describes the recipients and destinations of an address.
+// Resolution describes a recipient that an address resolves to, and where its
+// mail would be delivered.
 type Resolution struct {
-	Original string      `json:"original"` // address that was asked for
-	Address  string      `json:"address"`  // recipient after aliases and groups
-	Kind     string      `json:"kind"`     // mailbox, relay, failed
+	Original string      `json:"original"` // address that was looked up
+	Address  string      `json:"address"`  // recipient after expanding aliases and groups
+	Kind     string      `json:"kind"`     // mailbox, relay or failed
 	Database string      `json:"database,omitempty"`
 	NextHop  string      `json:"next_hop,omitempty"`
-	Via      []string    `json:"via,omitempty"`   // groups that the recipient is a member of
-	Reply    *mail.Reply `json:"reply,omitempty"` // why delivery fails
-	RCPT     *mail.Reply `json:"rcpt,omitempty"`  // reply that a client without permission to relay gets for RCPT
-	// last answer of the mailbox server about a recipient that the directory does not list; only if the
-	// domain is verified
-	Server *ServerAnswers `json:"server,omitempty"`
+	Via      []string    `json:"via,omitempty"`   // groups through which the recipient was reached
+	Reply    *mail.Reply `json:"reply,omitempty"` // why delivery would fail
+	RCPT     *mail.Reply `json:"rcpt,omitempty"`  // RCPT reply for a client without relay permission
+	// What the mailbox server has reported about the recipient. Only included
+	// for recipients in verified domains that aren't in the directory.
+	Server *RecipientVerification `json:"server,omitempty"`
 }
 
-// ServerAnswers describes the last answer of a mailbox server about a recipient.
-type ServerAnswers struct {
-	Since    mail.Time `json:"known_since,omitzero"` // when the server accepted the recipient first
-	Accepted mail.Time `json:"accepted,omitzero"`    // when it accepted the recipient last, with an accuracy of a day
-	Refused  mail.Time `json:"refused,omitzero"`     // since when it refuses a recipient that it has accepted before
+// RecipientVerification holds the latest results of verifying a recipient with
+// its mailbox server.
+type RecipientVerification struct {
+	Since    mail.Time `json:"known_since,omitzero"` // when the server first accepted the recipient
+	Accepted mail.Time `json:"accepted,omitzero"`    // when the server last accepted it, to within a day
+	Refused  mail.Time `json:"refused,omitzero"`     // when the server started rejecting it after having accepted it
 	Refusal  string    `json:"refusal,omitempty"`
-	Last     string    `json:"last,omitempty"`     // last answer that the replying member has got in the last hours
-	LastTime mail.Time `json:"last_time,omitzero"` // time of that answer
+	Last     string    `json:"last,omitempty"`     // latest reply this member received in the past few hours
+	LastTime mail.Time `json:"last_time,omitzero"` // time of the latest reply
 }
 
-// RecipientsOrder is the body of POST /v1/recipients/forget.
-type RecipientsOrder struct {
-	Order
+// RecipientsRequest is the body of POST /v1/recipients/forget.
+type RecipientsRequest struct {
+	ChangeRequest
 	Addresses []string `json:"addresses"`
 }
 
-// DirectoryOrder is the body of POST /v1/directory. It adds, changes and removes objects.
-// Mode "add" refuses objects that exist with other settings, and "set" refuses objects that do not exist.
-// Without a mode both are allowed.
-type DirectoryOrder struct {
-	Order
+// DirectoryRequest is the body of POST /v1/directory, which adds, updates and
+// removes directory entries. In "add" mode, it fails if an entry already exists
+// with different settings. In "set" mode, it fails if an entry doesn't exist.
+// Without a mode, entries are created or updated as needed.
+type DirectoryRequest struct {
+	ChangeRequest
 	Mode      ops.Op         `json:"mode,omitempty"`
 	Domains   []Domain       `json:"domains,omitempty"`
 	Mailboxes []Mailbox      `json:"mailboxes,omitempty"`
 	Groups    []AddressGroup `json:"groups,omitempty"`
 	NextHops  []NextHop      `json:"next_hops,omitempty"`
 	Remove    []ObjectName   `json:"remove,omitempty"`
-	Force     bool           `json:"force,omitempty"` // also remove objects that are in use
+	Force     bool           `json:"force,omitempty"` // remove entries even if they're in use
 }
 
-// ObjectName names an object to remove from the directory.
+// ObjectName identifies a directory entry to remove.
 type ObjectName struct {
-	Kind ops.Object `json:"kind"` // domain, mailbox, group, next-hop
+	Kind ops.Object `json:"kind"` // domain, mailbox, group or next-hop
 	Name string     `json:"name"`
 }
 
-// Document has the settings of a boundary in one file, for export and import. If a list is missing, an import
-// leaves that kind of objects alone.
+// Document is a cluster's configuration in the file format used for export and
+// import. If a list is omitted, an import leaves objects of that kind
+// unchanged.
 type Document struct {
-	Parameters map[string]string  `json:"parameters"` // values by name
+	Parameters map[string]string  `json:"parameters"` // parameter values by name
 	Databases  []DocumentDatabase `json:"databases"`
 	Domains    []Domain           `json:"domains"`
 	Mailboxes  []DocumentMailbox  `json:"mailboxes"`
@@ -88,57 +93,66 @@ type Document struct {
 	NextHops   []NextHop          `json:"next_hops"`
 }
 
-// DocumentDatabase is a database in a file. The file does not determine which copy is
-// active, whether activation is suspended, or up to which time a copy is complete.
+// DocumentDatabase is a database in an exported or imported file. The file
+// doesn't control which copy is active, whether activation is suspended, or the
+// copies' data-through times.
 type DocumentDatabase struct {
 	Name        string  `json:"name"`
-	Verify      *bool   `json:"verify,omitempty"`       // if it is missing, an import keeps the present setting
-	TestMailbox *string `json:"test_mailbox,omitempty"` // if it is missing, an import keeps the present setting
+	Verify      *bool   `json:"verify,omitempty"`       // omit to keep the current setting on import
+	TestMailbox *string `json:"test_mailbox,omitempty"` // omit to keep the current setting on import
 	Copies      []Copy  `json:"copies"`
 }
 
-// DocumentMailbox is a mailbox in a file. If aliases are missing or null, an import keeps
-// the existing ones. An empty list removes them. If the database is missing, the mailbox stays
-// in its database, and a new one gets that of its domain.
+// DocumentMailbox is a mailbox in an exported or imported file. On import,
+// existing aliases are kept if aliases is omitted or null, and removed if it's
+// an empty list. If database is omitted, an existing mailbox stays where it is
+// and a new one goes in its domain's database.
 type DocumentMailbox struct {
 	Address  string   `json:"address"`
 	Database string   `json:"database,omitempty"`
 	Aliases  []string `json:"aliases"`
 }
 
-// DocumentGroup is a group in a file.
+// DocumentGroup is a group in an exported or imported file.
 type DocumentGroup struct {
 	Address string   `json:"address"`
 	Members []string `json:"members"`
 }
 
-// ExportedDocument is the reply to an export.
+// ExportedDocument is the response to GET /v1/directory.
 type ExportedDocument struct {
 	AsOf
 	Document
 }
 
-// ImportOrder is the body of POST /v1/import.
-type ImportOrder struct {
-	Order
+// ImportRequest is the body of POST /v1/import.
+type ImportRequest struct {
+	ChangeRequest
 	Document Document `json:"document"`
-	// Name of the list from which the document was made. The import then removes mailboxes and
-	// groups that earlier imports with this name have added, and that the document does not contain.
-	// It does not change what others have added. Without a source, only prune removes objects.
+	// Name of the list that the document was generated from. The import removes
+	// mailboxes and groups that were added by earlier imports from the same
+	// source but are no longer in the document. Entries added in other ways
+	// aren't changed. Without a source, nothing is removed unless prune is set.
 	Source string `json:"source,omitempty"`
-	// Database of new mailboxes for which the document names none. If it is missing, they get that of
-	// their domain. Existing mailboxes stay in their database.
+	// Database for new mailboxes that don't specify one. Defaults to their
+	// domain's database. Existing mailboxes aren't moved.
 	Database string `json:"database,omitempty"`
-	// Also remove or move many addresses, or the unlisted addresses of a domain, give a copy
-	// another address, remove members of groups, and replace what others have added.
+	// Allow risky changes: removing or moving many addresses or a domain's
+	// unlisted addresses, changing a copy's address, removing group members,
+	// and replacing entries that were added in other ways.
 	Force bool `json:"force,omitempty"`
-	// Remove the objects that the document lacks, and reset such parameters. Otherwise they are named in warnings.
-	// Addresses that only imports with a source have added stay.
+	// Remove objects and reset parameters that aren't in the document, instead
+	// of just warning about them. Addresses that were only added by imports
+	// with a source are kept.
 	Prune bool `json:"prune,omitempty"`
-	// Name of the boundary, to accept that the new parameters delete or return mail at once.
+	// The cluster name, to confirm new parameters that would immediately delete
+	// or bounce mail.
 	Consent string `json:"consent,omitempty"`
-	// The document has all recipients of its domains. If they are relay domains, the first import of the source sets has_list.
+	// Whether the document lists every recipient in its domains. If so, the
+	// first import from this source sets has_list on those that are relay
+	// domains.
 	ListsRecipients bool `json:"lists_recipients,omitempty"`
-	// An import with a source leaves out addresses whose domains cannot have any, and warns of them.
+	// For an import with a source: skip addresses in domains that can't have
+	// directory entries, with a warning instead of an error.
 	SkipForeign bool `json:"skip_foreign,omitempty"`
 }

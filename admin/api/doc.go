@@ -1,7 +1,16 @@
-// Package api has the documents of the HTTP API with which administrators see and change a boundary. It also has a
-// client for that API.
+// Package api defines the request and response types of mailraft's HTTP admin
+// API, and provides a client for it. It's all that a program needs to monitor
+// or manage a cluster, which the API calls a boundary. The server is in package
+// admin.
 //
-// Commands and other programs need only this package. It defines the JSON of requests and replies, to which
-// fields are only ever added, and how a client names messages and points in time. It does not know how a member
-// answers. The comments of types and fields become the descriptions in docs/reference/openapi.json.
+// Start with [Client], which sends requests to a member and returns API errors
+// as a [*Problem]. Most responses are a [List], a [One] or, if the request
+// embeds [ChangeRequest], a [Change]. [Status] describes the health of the
+// whole cluster, [Filter] selects messages, and [Moment] is an absolute or
+// relative time.
+//
+// The JSON must remain backward compatible, so fields can be added but never
+// removed. Comments on struct types and their fields are published as
+// descriptions in docs/reference/openapi.json, and should make sense to readers
+// who don't use Go.
 package api

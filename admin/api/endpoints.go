@@ -1,13 +1,14 @@
 package api
 
-// MonitorSocket is where the users in MonitorGroup can ask for the status of the member. The group of the
-// service is not used for this, because that group reads keys and passwords.
+// MonitorSocket is the Unix socket on which users in MonitorGroup can query a
+// member's status. MonitorGroup is separate from the service's own group, which
+// can read keys and passwords.
 const (
 	MonitorSocket = "/run/mailraft/status.sock"
 	MonitorGroup  = "mailraft-status"
 )
 
-// PathRenew is where a client renews its certificate.
+// PathRenew is the endpoint for renewing a client certificate.
 const PathRenew = "/v1/certificate"
 
 // TypeBackup is the media type of a backup.

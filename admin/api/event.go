@@ -8,42 +8,44 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// BoundaryEvent is an entry in the audit trail of the boundary: something that happened, such as the failure of
-// a member, or that an administrator did. The boundary keeps events for a year.
+// BoundaryEvent is an entry in the cluster's audit trail. It records either an
+// administrator's action or an incident such as a member failing. Events are
+// kept for a year.
 type BoundaryEvent struct {
-	Index  uint64            `json:"index"` // index of the log entry; one entry can cause several events
+	Index  uint64            `json:"index"` // log index; one log entry can produce several events
 	Time   mail.Time         `json:"time"`
-	Kind   BoundaryEventKind `json:"kind"`             // one of BoundaryEventKinds; "change" if an administrator has changed an object
-	Text   string            `json:"text"`             // a sentence without the fields below
-	Object ops.Object        `json:"object,omitempty"` // kind of the object, as in ChangeItem
-	Name   string            `json:"name,omitempty"`   // name of the object
-	Action ops.Op            `json:"action,omitempty"` // as in ChangeItem
+	Kind   BoundaryEventKind `json:"kind"`             // event type; "change" if an administrator changed an object
+	Text   string            `json:"text"`             // description, excluding the details in other fields
+	Object ops.Object        `json:"object,omitempty"` // object type, as in ChangeItem
+	Name   string            `json:"name,omitempty"`   // object name
+	Action ops.Op            `json:"action,omitempty"` // operation, as in ChangeItem
 	From   string            `json:"from,omitempty"`   // value before the change
 	To     string            `json:"to,omitempty"`     // value after the change
-	By     string            `json:"by,omitempty"`     // administrator, or "Active Manager"
+	By     string            `json:"by,omitempty"`     // administrator's name, or "Active Manager"
 	Reason string            `json:"reason,omitempty"`
 
-	Request  string `json:"request,omitempty"`  // resubmit request that an activation has created
-	Detail   string `json:"detail,omitempty"`   // from which time an activation sends mail again, and why
-	Failover bool   `json:"failover,omitempty"` // the activation was automatic
+	Request  string `json:"request,omitempty"`  // ID of the resubmit request created by an activation
+	Detail   string `json:"detail,omitempty"`   // how far back an activation resubmits mail, and why
+	Failover bool   `json:"failover,omitempty"` // whether the activation was automatic
 }
 
-// Database returns the name of the database that the event is about, or "" if it is about none.
+// Database returns the name of the database that the event concerns, or "" if
+// it isn't about a database or copy.
 func (e BoundaryEvent) Database() string {
 	if e.Object != ops.Database && e.Object != ops.Copy {
 		return ""
 	}
-	database, _, _ := strings.Cut(e.Name, "/") // the name of a copy is DATABASE/COPY
+	database, _, _ := strings.Cut(e.Name, "/") // copies are named DATABASE/COPY
 	return database
 }
 
-// BoundaryEventKind is what has happened to a boundary.
+// BoundaryEventKind is the type of a [BoundaryEvent].
 type BoundaryEventKind = tables.BoundaryEventKind
 
-// EventChange is the kind of events with which an administrator has changed an object.
+// EventChange is the kind of event recorded when an administrator changes an object.
 const EventChange BoundaryEventKind = "change"
 
-// The kinds of events that clients treat specially.
+// Event kinds that clients handle specially.
 const (
 	EventMemberDown = tables.BoundaryMemberDown
 	EventMemberUp   = tables.BoundaryMemberUp
@@ -54,7 +56,7 @@ const (
 	EventActivate   = tables.BoundaryActivate
 )
 
-// BoundaryEventKinds are the kinds of events.
+// BoundaryEventKinds lists all event kinds.
 var BoundaryEventKinds = []BoundaryEventKind{
 	EventChange, tables.BoundaryActivate, tables.BoundaryRequest, tables.BoundaryLeader, tables.BoundaryVoters,
 	tables.BoundaryMemberJoined, tables.BoundaryMemberDown, tables.BoundaryMemberUp,
@@ -63,5 +65,5 @@ var BoundaryEventKinds = []BoundaryEventKind{
 	tables.BoundaryRecovered, tables.BoundaryRestored, tables.BoundaryRollback, EventOutage,
 }
 
-// EventFilterNames are the filters for the events of the boundary.
+// EventFilterNames lists the filters that GET /v1/events accepts.
 var EventFilterNames = []string{"kind", "made_by", "object", "database", "newer", "older", "after", "limit"}

@@ -14,14 +14,17 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Administrators select messages and events with filters, such as "sender" or "older". This file defines and
-// parses them once for the server and its clients, so that a filter means the same in every command.
+// Administrators select messages and events with filters such as "sender" and
+// "older". The server and its clients share the definitions and parser in this
+// file, so a filter means the same thing in every command.
 //
-// A message is active while it is in the queue. It is finished when no recipient is pending, and is then kept in
-// the Safety Net, so that a resubmit request can send it again. By default, a filter selects only active messages.
+// A message is active while it's in the queue, and finished once it has no
+// pending recipients. Finished messages are kept in the Safety Net for
+// resubmission. By default, filters only select active messages.
 
-// FilterHelp describes the query parameters that narrow down a list. A name has the same meaning in all
-// requests. The flags of the command line and the OpenAPI document are made from these texts.
+// FilterHelp maps each filter's query parameter to its help text, which is used
+// for both command-line flags and the OpenAPI document. A filter has the same
+// meaning in every request.
 var FilterHelp = map[string]string{
 	"id":           "queue `ID` of a message",
 	"message_id":   "`ID` from the Message-ID header",
@@ -50,63 +53,69 @@ var FilterHelp = map[string]string{
 	"limit":        "at most `N` results",
 }
 
-// FilterNames are the filters for messages, in the queue, the Safety Net and the tracking records.
+// FilterNames lists the filters for messages in the queue, the Safety Net and
+// the tracking records.
 var FilterNames = []string{
 	"id", "address", "sender", "recipient", "user", "client", "message_id", "subject", "words", "database", "queue", "state",
 	"older", "newer", "size", "member", "request", "reason_match", "start", "end", "limit",
 }
 
-// TimeFilters are the filters whose value is a Moment.
+// TimeFilters lists the filters that take a [Moment].
 var TimeFilters = []string{"newer", "older", "start", "end"}
 
-// listFilters are the filters that can be repeated.
-var listFilters = []string{"id", "queue", "state"}
+// repeatableFilters lists the filters that may be given more than once.
+var repeatableFilters = []string{"id", "queue", "state"}
 
-// Filter selects messages that match all fields. An empty field matches every message. FilterHelp describes the
-// fields, and view.Selection compares them with messages.
+// Filter selects the messages that match all of its non-empty fields. See
+// [FilterHelp] for what the fields mean, and view.Selection for the matching.
 type Filter struct {
 	IDs       []mail.ID `json:"IDs"`
-	Address   string    `json:"Address"` // pattern for CompileAddress, as are Sender, Recipient and User
+	Address   string    `json:"Address"` // a CompileAddress pattern, like Sender, Recipient and User
 	Sender    string    `json:"Sender"`
 	Recipient string    `json:"Recipient"`
-	User      string    `json:"User"`      // many user names are addresses
-	Client    string    `json:"Client"`    // IP address, or the name of a mail.Client
-	MessageID string    `json:"MessageID"` // with angle brackets
+	User      string    `json:"User"`      // login name, which is often an address
+	Client    string    `json:"Client"`    // IP address or mail.Client name
+	MessageID string    `json:"MessageID"` // including angle brackets
 	Subject   string    `json:"Subject"`
-	// Words are separated by spaces. Each must occur in the sender, a recipient or the subject, also as a part of a
-	// longer word. A word for which IsAddress is true must be the sender, a recipient or the Message-ID.
+	// Words is a space-separated list of search terms. Each must be a substring
+	// of the sender, a recipient, the subject or the upstream queue ID. If
+	// IsAddress is true for a term, it must instead match the whole sender,
+	// recipient or Message-ID.
 	Words    string          `json:"Words"`
 	Database string          `json:"Database"`
 	Member   string          `json:"Member"`
-	Queues   []mail.QueueKey `json:"Queues"` // see QueueOrder
+	Queues   []mail.QueueKey `json:"Queues"` // see QueueRequest for the syntax
 	States   []State         `json:"States"`
-	Newer    Moment          `json:"Newer"` // with Older, limits the time when the message was accepted
+	Newer    Moment          `json:"Newer"` // Newer and Older bound the time of acceptance
 	Older    Moment          `json:"Older"`
-	SizeMin  int64           `json:"SizeMin"` // bytes
-	SizeMax  int64           `json:"SizeMax"` // bytes; 0 means no upper limit
-	Reason   string          `json:"Reason"`  // for CompilePattern
-	Start    Moment          `json:"Start"`   // with End, limits the time of a delivery in the Safety Net
+	MinSize  int64           `json:"SizeMin"` // in bytes
+	MaxSize  int64           `json:"SizeMax"` // in bytes; 0 means no limit
+	Reason   string          `json:"Reason"`  // a CompilePattern expression
+	Start    Moment          `json:"Start"`   // Start and End bound the time of a Safety Net delivery
 	End      Moment          `json:"End"`
 	Request  uint64          `json:"Request"` // ID of the resubmit request that created the message
-	Limit    int             `json:"Limit"`   // 0 if none was given
-	Given    bool            `json:"Given"`   // a parameter other than the limit was given
+	Limit    int             `json:"Limit"`   // 0 if not specified
+	Given    bool            `json:"Given"`   // whether any filter other than limit was specified
 
-	// Before continues a search in the tracking records at Tracked.Next, because many messages can have the same time.
+	// Before is the pagination cursor for a tracking search, taken from
+	// Tracked.Next. A time wouldn't work, because many messages can share one.
 	Before mail.ID `json:"Before"`
-	// Records selects the tracking records as they are stored. Otherwise a resubmission is left out if its original is
-	// selected too, unless IDs is set, and messages are added that the boundary keeps for longer than their records.
+	// Records returns the tracking records exactly as stored. Normally, a
+	// search hides a resubmission whose original also matches (unless IDs is
+	// set), and adds messages that have outlived their tracking records.
 	Records bool `json:"Records"`
 }
 
-// wordsMax limits the words of a search, because each address needs memory for each day of the tracking index.
-const wordsMax = 50
+// maxWords limits the number of search terms, since each address uses memory
+// for every day in the tracking index.
+const maxWords = 50
 
-// wildcardsMax limits the "*" in these words, and in any other pattern for addresses, because a pattern is compared
-// with each address of each record.
-const wildcardsMax = 8
+// maxWildcards limits the number of "*" in a search or address pattern, since a
+// pattern has to be matched against every address in every record.
+const maxWildcards = 8
 
-// ParseFilter reads a filter from query parameters, and ignores those that are not in
-// FilterNames.
+// ParseFilter parses a filter from query parameters, ignoring any that aren't
+// in [FilterNames]. An empty or invalid value results in a 400 [*Problem].
 func ParseFilter(q url.Values) (Filter, error) {
 	return ParseLabeledFilter(q, strings.NewReplacer("_", "-").Replace)
 }
@@ -116,11 +125,11 @@ func ParseFilter(q url.Values) (Filter, error) {
 func ParseLabeledFilter(q url.Values, label func(param string) string) (Filter, error) {
 	var f Filter
 	for _, name := range FilterNames {
-		if len(q[name]) > 1 && !slices.Contains(listFilters, name) {
+		if len(q[name]) > 1 && !slices.Contains(repeatableFilters, name) {
 			return Filter{}, BadRequestf("%s takes one value", label(name))
 		}
 		for _, text := range q[name] {
-			if strings.TrimSpace(text) == "" { // probably an unset variable of a script, which must not select everything
+			if strings.TrimSpace(text) == "" { // probably an unset shell variable, so don't select everything
 				return Filter{}, BadRequestf("%s is empty", label(name))
 			}
 			if err := f.setField(name, text); err != nil {
@@ -132,8 +141,8 @@ func ParseLabeledFilter(q url.Values, label func(param string) string) (Filter, 
 	return f, nil
 }
 
-// States returns the values of the parameter "state". The state of a recipient selects the
-// messages that have such a recipient.
+// States returns the valid values for the "state" filter. A recipient state
+// selects the messages that have a recipient in that state.
 func States() []State {
 	return slices.Concat(messageStates, collectiveStates, protectionStates, recipientStates)
 }
@@ -166,8 +175,8 @@ func (f *Filter) setField(name, text string) (err error) {
 
 	case "words":
 		f.Words = text
-		if len(strings.Fields(text)) > wordsMax || strings.Count(text, "*") > wildcardsMax {
-			err = BadRequestf("a search is limited to %d words and %d wildcards", wordsMax, wildcardsMax)
+		if len(strings.Fields(text)) > maxWords || strings.Count(text, "*") > maxWildcards {
+			err = BadRequestf("a search is limited to %d words and %d wildcards", maxWords, maxWildcards)
 		}
 
 	case "client":
@@ -197,7 +206,7 @@ func (f *Filter) setField(name, text string) (err error) {
 		f.Newer, err = ParseMoment(text)
 
 	case "size":
-		f.SizeMin, f.SizeMax, err = parseSizeRange(text)
+		f.MinSize, f.MaxSize, err = parseSizeRange(text)
 
 	case "request":
 		f.Request, err = strconv.ParseUint(text, 10, 64)
@@ -221,33 +230,37 @@ func (f *Filter) setField(name, text string) (err error) {
 	return err
 }
 
-// checkAddress refuses an address without a domain, which would look as if there was no mail. Only postmaster and
-// patterns may have none.
+// checkAddress validates an address pattern. It rejects a bare local part,
+// which would match nothing and wrongly suggest that there's no such mail. Only
+// postmaster, "<>" and wildcard patterns can omit the domain.
 func checkAddress(text string) error {
-	needsNoDomain := text == "<>" || strings.EqualFold(text, "postmaster")
-	if !needsNoDomain && !strings.ContainsAny(text, "@*") {
+	domainOptional := text == "<>" || strings.EqualFold(text, "postmaster")
+	if !domainOptional && !strings.ContainsAny(text, "@*") {
 		return BadRequestf("%q is not a complete address; use NAME@DOMAIN, or @DOMAIN for a whole domain", text)
 	}
 	_, err := CompileAddress(text)
 	return err
 }
 
-// IncludesFinished reports whether finished messages are selected if no state is given. This
-// is the case if the filter names messages, the request that created them, or a time of delivery.
+// IncludesFinished reports whether the filter selects finished messages even
+// when no state is specified. It does if it selects by queue ID, Message-ID,
+// resubmit request or delivery time.
 func (f *Filter) IncludesFinished() bool {
 	return len(f.IDs) > 0 || f.MessageID != "" || f.Request != 0 || f.SelectsDeliveries()
 }
 
-// SelectsDeliveries reports whether the filter limits the time of delivery.
+// SelectsDeliveries reports whether the filter restricts the delivery time.
 func (f *Filter) SelectsDeliveries() bool { return !f.Start.IsZero() || !f.End.IsZero() }
 
-// ActiveOnly reports whether the filter selects no finished message, so that a search can skip the Safety Net.
+// ActiveOnly reports whether the filter can only match active messages, in
+// which case a search can skip the Safety Net.
 func (f *Filter) ActiveOnly() bool {
 	if len(f.States) == 0 {
 		return !f.IncludesFinished()
 	}
 	onlyWhileActive := []State{StateActive, StatePending, StateNoShadow, StateFewHolders}
-	// Of the states of messages, only one is finished. Most other states, such as those of recipients, fit both kinds.
+	// StateSafetyNet is the only message state that means finished. Most other
+	// states, such as recipient states, can match active and finished messages.
 	mayBeFinished := func(s State) bool {
 		if slices.Contains(messageStates, s) {
 			return s == StateSafetyNet
@@ -257,7 +270,8 @@ func (f *Filter) ActiveOnly() bool {
 	return !slices.ContainsFunc(f.States, mayBeFinished)
 }
 
-// ParseChoices splits the values of a parameter at commas. It returns an error if a part is not allowed.
+// ParseChoices splits comma-separated parameter values into a single list. It
+// returns a 400 [*Problem] if any item isn't in allowed.
 func ParseChoices[T ~string](values []string, allowed []T) (chosen []T, err error) {
 	for _, text := range values {
 		for part := range strings.SplitSeq(text, ",") {
@@ -270,7 +284,9 @@ func ParseChoices[T ~string](values []string, allowed []T) (chosen []T, err erro
 	return chosen, nil
 }
 
-// ParsePeriod returns the times of the filters "newer" and "older". The time of a missing filter is zero.
+// ParsePeriod parses the "newer" and "older" filters and resolves them relative
+// to now. A missing filter yields a zero time. It returns an error if a value
+// is invalid or start isn't before end.
 func ParsePeriod(q url.Values, now mail.Time) (start, end mail.Time, err error) {
 	newer, err := ParseMoment(q.Get("newer"))
 	if err != nil {
@@ -280,15 +296,15 @@ func ParsePeriod(q url.Values, now mail.Time) (start, end mail.Time, err error) 
 	if err != nil {
 		return 0, 0, BadRequestf("older: %v", err)
 	}
-	return newer.Of(now), older.Of(now), CheckInterval(newer, older, now)
+	return newer.Resolve(now), older.Resolve(now), CheckInterval(newer, older, now)
 }
 
-// CompileAddress compiles a pattern for addresses: an address, "@domain" for all addresses
-// of a domain, or "<>" for the null reverse-path. "*" matches any text. Case does not
-// matter, nor do quotes around the local part.
+// CompileAddress compiles an address pattern, which is an address, "@domain"
+// for a whole domain, or "<>" for the null reverse-path. A "*" matches any
+// text. Matching ignores case and any quotes around the local part.
 func CompileAddress(s string) (*regexp.Regexp, error) {
 	switch {
-	case strings.Count(s, "*") > wildcardsMax:
+	case strings.Count(s, "*") > maxWildcards:
 		return nil, errors.New("the pattern has too many wildcards")
 	case s == "<>":
 		return regexp.Compile("^$")
@@ -302,25 +318,27 @@ func CompileAddress(s string) (*regexp.Regexp, error) {
 	return CompilePattern("^" + pattern + "$")
 }
 
-// Limits of a pattern. Even a reader may search, and a short pattern with many repetitions compiles to hundreds of megabytes.
+// Limits on pattern size. Even read-only clients can search, and a short
+// pattern with many repetitions can compile to hundreds of megabytes.
 const (
-	patternBytesMax = 1000
-	patternStepsMax = 10_000
+	maxPatternBytes = 1000
+	maxPatternSteps = 10_000
 )
 
-// CompilePattern compiles a regular expression that ignores case. It returns an error if the expression is too large.
+// CompilePattern compiles a case-insensitive regular expression. It returns an
+// error if the expression is invalid or too large.
 func CompilePattern(text string) (*regexp.Regexp, error) {
-	if len(text) > patternBytesMax {
+	if len(text) > maxPatternBytes {
 		return nil, errors.New("the pattern is too long")
 	}
 	text = "(?i)" + text
-	if parsed, err := syntax.Parse(text, syntax.Perl); err == nil && countSteps(parsed) > patternStepsMax {
+	if parsed, err := syntax.Parse(text, syntax.Perl); err == nil && countSteps(parsed) > maxPatternSteps {
 		return nil, errors.New("the pattern has too many repetitions")
 	}
 	return regexp.Compile(text)
 }
 
-// countSteps estimates the size of an expression after its repetitions are written out.
+// countSteps estimates the size of re once its repetitions are expanded.
 func countSteps(re *syntax.Regexp) int {
 	steps := 1 + len(re.Rune)
 	for _, part := range re.Sub {
@@ -329,8 +347,8 @@ func countSteps(re *syntax.Regexp) int {
 	return steps * max(1, re.Min, re.Max)
 }
 
-// parseSizeRange parses "1MB" or "1MB.." (at least), "..5MB" (at most), and "1MB..5MB". A
-// high of 0 means no limit.
+// parseSizeRange parses a size range: "1MB" or "1MB.." (at least), "..5MB" (at
+// most), or "1MB..5MB". If there's no upper limit, high is 0.
 func parseSizeRange(s string) (low, high int64, err error) {
 	from, to, _ := strings.Cut(s, "..")
 	if from != "" || to == "" {
@@ -349,10 +367,11 @@ func parseSizeRange(s string) (low, high int64, err error) {
 	return low, high, nil
 }
 
-// NoLimit is the limit of a list whose length is not limited.
+// NoLimit is the limit used for a list that shouldn't be truncated.
 const NoLimit = math.MaxInt
 
-// ParseLimit returns the maximum number of items in a list, or NoLimit.
+// ParseLimit parses the "limit" query parameter, which must be positive. It
+// returns [NoLimit] if the parameter is absent.
 func ParseLimit(q url.Values) (int, error) {
 	if !q.Has("limit") {
 		return NoLimit, nil

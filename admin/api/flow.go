@@ -6,73 +6,79 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Flow shows where mail comes from and goes to at this moment, so that an administrator can see where it is held
-// up. It is part of the status, and the console draws it as a diagram.
+// Flow is a snapshot of the mail entering and leaving the cluster, which shows
+// where mail is being held up. It's part of the status, and the web console
+// draws it as a diagram.
 type Flow struct {
-	In  []Inflow  `json:"in"`  // one for each member, in the order of their names
-	Out []Outflow `json:"out"` // one for each destination with deliveries or waiting mail
+	In  []Inflow  `json:"in"`  // one per member, sorted by name
+	Out []Outflow `json:"out"` // one per destination with deliveries or queued mail
 }
 
-// Inflow is the mail that one member accepts.
+// Inflow describes the mail that one member is accepting.
 type Inflow struct {
 	Member string    `json:"member"`
-	Rate   float64   `json:"rate"`  // messages per second, over the last ten seconds
-	State  FlowState `json:"state"` // up, down, or stopped if it runs but accepts no mail
+	Rate   float64   `json:"rate"`  // messages per second over the last ten seconds
+	State  FlowState `json:"state"` // up, down, or stopped (running but not accepting mail)
 }
 
-// FlowState is the state of a member or a destination in a Flow.
+// FlowState is the state of a member or destination in a [Flow].
 type FlowState string
 
-// The states in a Flow.
+// Flow states.
 const (
-	FlowUp        FlowState = "up"
-	FlowDown      FlowState = "down"
-	FlowStopped   FlowState = "stopped"   // the member runs, but accepts no mail
-	FlowSlow      FlowState = "slow"      // the destination defers mail
-	FlowSuspended FlowState = "suspended" // an administrator has suspended the queue
-	FlowAgain     FlowState = "again"     // delivered mail is being sent again
-	FlowWaits     FlowState = "waits"     // there is no quorum, or a planned activation is under way
+	FlowUp           FlowState = "up"
+	FlowDown         FlowState = "down"
+	FlowStopped      FlowState = "stopped"   // the member is running but not accepting mail
+	FlowSlow         FlowState = "slow"      // the destination is deferring mail
+	FlowSuspended    FlowState = "suspended" // an administrator suspended the queue
+	FlowResubmitting FlowState = "again"     // mail is being resubmitted
+	FlowWaiting      FlowState = "waits"     // waiting for a quorum or for a switchover to finish
 )
 
-// FlowQueuesMax limits the number of destinations in a Flow.
-const FlowQueuesMax = 100
+// MaxFlowQueues is the maximum number of destinations in a [Flow].
+const MaxFlowQueues = 100
 
-// Outflow is the mail that goes to one destination. The domains that are found by MX records are one
-// destination, relay/mx:.
+// Outflow describes the mail going to one destination. All domains routed by MX
+// lookup are combined into a single destination, "relay/mx:".
 type Outflow struct {
-	Queue mail.QueueKey `json:"queue"` // key of the queue, such as db/DB1
-	Rate  float64       `json:"rate"`  // deliveries per second of all members, over the last ten seconds
-	// up, down, slow if it defers mail, suspended, again for a resubmission, or waits if there is no quorum
+	Queue mail.QueueKey `json:"queue"` // queue key, such as db/DB1
+	Rate  float64       `json:"rate"`  // cluster-wide deliveries per second over the last ten seconds
+	// up, down, slow (deferring mail), suspended, again (resubmitting), or
+	// waits (no quorum, or a switchover is in progress)
 	State FlowState `json:"state"`
 
-	Waiting int    `json:"waiting"`        // messages that wait for the destination
-	Note    string `json:"note,omitempty"` // why the messages wait, or the last reply of the destination's server
+	Waiting int    `json:"waiting"`        // messages queued for the destination
+	Note    string `json:"note,omitempty"` // why the messages are waiting, or the server's last reply
 }
 
-// RatesMinutesMax is the number of minutes that members remember: seven days.
-const RatesMinutesMax = 7 * 24 * 60
+// MaxRatesMinutes is how many minutes of [Rates] history members keep.
+const MaxRatesMinutes = 7 * 24 * 60
 
-// RatesUnknown is the value in Rates for a step without counts.
+// RatesUnknown is the value in [Rates] for a step with no data.
 const RatesUnknown = -1
 
-// Rates has the numbers for the charts of the console: the mail of the boundary by minute, or by a longer step
-// for a long time, which is an hour or a day if there is little mail. Each list has one value for each step.
-// A negative value means that the step is unknown. A rate times the step is the number of messages in the step.
+// Rates is a time series of the cluster's mail throughput, used for the web
+// console's charts. The step is one minute, or longer for long periods, when it
+// can be an hour or a day if traffic is light. Each list has one value per
+// step, and a negative value means that there's no data. Multiply a rate by the
+// step to get a count.
 type Rates struct {
-	Start     mail.Time     `json:"start"` // the first step begins at this time
+	Start     mail.Time     `json:"start"` // start of the first step
 	Step      mail.Duration `json:"step"`
 	Accepted  []float64     `json:"accepted"`  // messages per second
 	Delivered []float64     `json:"delivered"` // recipients per second
 	Deferred  []float64     `json:"deferred"`  // failed attempts per second
-	Rejected  []float64     `json:"rejected"`  // refused recipients and messages per second
-	Queue     []int         `json:"queue"`     // active messages at the end of the step
+	Rejected  []float64     `json:"rejected"`  // rejected recipients and messages per second
+	Queue     []int         `json:"queue"`     // queue length at the end of the step
 }
 
-// BusyRate is the number of messages per second from which on people want to see a rate. Below it, a rate is mostly
-// zero or a fraction, and a count says more.
+// BusyRate is the threshold, in messages per second, for displaying a rate
+// instead of a count. Lower rates are mostly zeros and fractions, so a count is
+// more informative.
 const BusyRate = 1
 
-// IsQuiet reports whether mail was accepted and delivered at less than BusyRate in each step.
+// IsQuiet reports whether the accept and delivery rates stayed below [BusyRate]
+// in every step.
 func (r *Rates) IsQuiet() bool {
 	return !slices.ContainsFunc(slices.Concat(r.Accepted, r.Delivered), func(rate float64) bool { return rate >= BusyRate })
 }

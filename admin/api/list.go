@@ -2,30 +2,32 @@ package api
 
 import "mailraft/internal/mail"
 
-// These types wrap the objects and lists in replies. Any member answers from its own copy of the replicated state,
-// which may be a little behind, so each reply says which state it was made from.
+// This file defines the envelopes for objects and lists in responses. Each
+// member responds from its own copy of the replicated state, which may lag
+// slightly, so the envelope says which version of the state was used.
 
-// One is the reply to a request for one object.
+// One is the response to a request for a single object.
 type One[T any] struct {
 	AsOf
 	Item T `json:"item"`
 }
 
-// AsOf identifies the state that a reply was made from.
+// AsOf identifies the version of the replicated state that a response is based on.
 type AsOf struct {
-	Index uint64    `json:"as_of_index"` // index of the last log entry in it
-	Time  mail.Time `json:"as_of_time"`  // time of the boundary at that entry
+	Index uint64    `json:"as_of_index"` // index of the last log entry reflected in the response
+	Time  mail.Time `json:"as_of_time"`  // cluster time of that log entry
 }
 
-// List is the reply to a request for a list.
+// List is the response to a request for a list.
 type List[T any] struct {
 	AsOf
 	Items []T  `json:"items"`
-	More  bool `json:"more,omitempty"` // there are more items than the limit allows
-	// Unreachable names the members that were asked for items and did not reply. Items may be missing then.
-	// A reply with one item per line has neither this field nor More.
+	More  bool `json:"more,omitempty"` // whether the list was truncated at the limit
+	// Members that were queried but didn't respond, so some items may be
+	// missing. JSON Lines responses include neither this field nor more.
 	Unreachable []string `json:"unreachable_members,omitempty"`
 }
 
-// TypeLines is the media type of lists with one JSON object per line.
+// TypeLines is the media type for JSON Lines, in which a list is streamed as
+// one object per line.
 const TypeLines = "application/jsonl"

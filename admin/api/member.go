@@ -5,125 +5,135 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file has the documents about members, and the orders with which administrators drain and remove members, move
-// the leadership, and let new hosts join.
+// This file defines the types that describe cluster members, and the requests
+// for draining and removing members, transferring leadership and creating join
+// tokens.
 
-// MemberState shows whether a member can serve now.
+// MemberState indicates whether a member is in service.
 type MemberState string
 
-// The states of a member.
+// Member states.
 const (
 	MemberUp       MemberState = "up"
 	MemberDown     MemberState = "down"
-	MemberDraining MemberState = "draining" // it hands its messages over to other members
+	MemberDraining MemberState = "draining" // handing its messages over to other members
 	MemberDrained  MemberState = "drained"
-	MemberRetired  MemberState = "retired" // it was removed or replaced, but messages still refer to it
+	MemberRetired  MemberState = "retired" // removed or replaced, but still referenced by messages
 )
 
-// MemberRole is the part that a member has in the decisions of the boundary.
+// MemberRole is a member's role in the Raft group.
 type MemberRole string
 
-// The roles of a member. The leader is a voter, too.
+// Member roles. The leader is also a voter.
 const (
 	RoleLeader   MemberRole = "leader"
 	RoleVoter    MemberRole = "voter"
 	RoleNonVoter MemberRole = "non-voter"
 )
 
-// MemberReach says whether any member is connected to a member. A member that is down only because one link is cut is heard.
+// MemberReach indicates whether a member is connected to any other. It
+// distinguishes a member that appears down because of a single broken link from
+// one that no one can reach.
 type MemberReach string
 
-// The values of MemberInfo.Reach.
+// Values for [MemberInfo.Reach].
 const (
 	ReachHeard   MemberReach = "heard"
-	ReachUnheard MemberReach = "unheard" // a majority of the voters has replied
+	ReachUnheard MemberReach = "unheard" // a majority of the voters responded, and none is connected to it
 )
 
-// MemberInfo describes a member.
+// MemberInfo describes a cluster member.
 type MemberInfo struct {
 	ID                mail.MemberID   `json:"id"` // queue database ID, which identifies the member's data directory
 	Name              string          `json:"name"`
 	Site              string          `json:"site,omitempty"`
-	Shard             int             `json:"shard,omitempty"`   // from 1; the members of a shard store the same mail
-	Witness           bool            `json:"witness,omitempty"` // it has no shard, and stands in for missing members
+	Shard             int             `json:"shard,omitempty"`   // shard number, from 1; members of a shard store the same mail
+	Witness           bool            `json:"witness,omitempty"` // a witness has no shard, and stands in for missing members
 	Address           string          `json:"address"`           // cluster address
-	SMTP              string          `json:"smtp,omitempty"`    // address of the SMTP listener
-	Host              string          `json:"host,omitempty"`    // name of its host
-	State             MemberState     `json:"state"`             // up, down, draining, drained, retired
-	Role              MemberRole      `json:"role"`              // leader, voter, non-voter
-	Since             mail.Time       `json:"since,omitzero"`    // when the member went up or down last
+	SMTP              string          `json:"smtp,omitempty"`    // SMTP listen address
+	Host              string          `json:"host,omitempty"`    // hostname
+	State             MemberState     `json:"state"`             // up, down, draining, drained or retired
+	Role              MemberRole      `json:"role"`              // leader, voter or non-voter
+	Since             mail.Time       `json:"since,omitzero"`    // when the member last went up or down
 	Joined            mail.Time       `json:"joined,omitzero"`
-	JoinedFrom        string          `json:"joined_from,omitempty"`        // network address from which the member joined
-	InvitedBy         string          `json:"invited_by,omitempty"`         // operator who created its token
-	CompleteIndex     uint64          `json:"complete_index"`               // it has the content of all messages up to this log index
-	Progress          *MemberProgress `json:"progress,omitempty"`           // measured by the leader; missing if that does not reply
-	Refill            *Refill         `json:"refill,omitempty"`             // progress of fetching missing content
-	UnreachableFor    mail.Duration   `json:"unreachable_for,omitempty"`    // how long the member has not replied
-	Reach             MemberReach     `json:"reach,omitempty"`              // heard or unheard; missing if too few voters reply to tell
-	Contact           mail.Time       `json:"last_contact,omitzero"`        // when the member that replies heard from it last
-	Refusal           *Check          `json:"refusal,omitempty"`            // why the member accepts no mail
-	Drained           mail.Time       `json:"drained,omitzero"`             // when a member that is being drained had no more messages
-	Leaving           bool            `json:"leaving,omitempty"`            // the member is removed when it is drained
-	RemainingMessages int             `json:"remaining_messages,omitempty"` // messages that still belong to a draining or retired member
-	Notices           []string        `json:"notices,omitempty"`            // unusual conditions, such as a disk that was rolled back
-	Gap               *Gap            `json:"gap,omitempty"`                // time whose deliveries it has lost with its disk
-	// shortages of shared resources, such as SMTP sessions, and how mailraft handles them
+	JoinedFrom        string          `json:"joined_from,omitempty"`        // network address that the member joined from
+	InvitedBy         string          `json:"invited_by,omitempty"`         // administrator who created its join token
+	CompleteIndex     uint64          `json:"complete_index"`               // the member has all message content up to this log index
+	Progress          *MemberProgress `json:"progress,omitempty"`           // omitted if the leader didn't respond
+	Refill            *Refill         `json:"refill,omitempty"`             // progress in fetching missing content
+	UnreachableFor    mail.Duration   `json:"unreachable_for,omitempty"`    // how long the member has been unreachable
+	Reach             MemberReach     `json:"reach,omitempty"`              // heard or unheard; omitted if too few voters responded to tell
+	Contact           mail.Time       `json:"last_contact,omitzero"`        // when the responding member last heard from it
+	Refusal           *Check          `json:"refusal,omitempty"`            // why the member isn't accepting mail
+	Drained           mail.Time       `json:"drained,omitzero"`             // when a draining member handed over its last message
+	Leaving           bool            `json:"leaving,omitempty"`            // whether the member will be removed once it's drained
+	RemainingMessages int             `json:"remaining_messages,omitempty"` // messages still assigned to a draining or retired member
+	Notices           []string        `json:"notices,omitempty"`            // unusual conditions, such as a rolled-back disk
+	Gap               *Gap            `json:"gap,omitempty"`                // period whose deliveries were lost with the member's disk
+	// shared resources that are running short, such as SMTP sessions, and what
+	// mailraft is doing about it
 	Shortages []string `json:"shortages,omitempty"`
-	Problems  []string `json:"problems,omitempty"` // problems that the member has reported
-	// mailbox servers whose answers about recipients are unusual
+	Problems  []string `json:"problems,omitempty"` // problems reported by the member
+	// warnings about mailbox servers that give unusual replies to recipient
+	// verification
 	VerifyWarnings []string `json:"verify_warnings,omitempty"`
 
-	DiskFree  int64 `json:"disk_free,omitempty"`  // free bytes on the disk of its data directory; 0 if unknown
+	DiskFree  int64 `json:"disk_free,omitempty"`  // free bytes on the data directory's disk; omitted if unknown
 	DiskTotal int64 `json:"disk_total,omitempty"` // size of that disk in bytes
 	Sessions  int   `json:"smtp_sessions,omitempty"`
 }
 
-// MemberProgress has the leader's measurements of a member.
+// MemberProgress is a member's progress, as measured by the leader.
 type MemberProgress struct {
 	ID            mail.MemberID `json:"id"`
-	LastLease     mail.Duration `json:"last_lease"` // time since the leader last renewed the member's permission to deliver
+	LastLease     mail.Duration `json:"last_lease"` // time since the leader last renewed its lease (permission to deliver)
 	AppliedIndex  uint64        `json:"applied_index"`
-	CompleteIndex uint64        `json:"complete_index"`   // the member has the content of all messages up to this log index
-	ClockOffset   mail.Duration `json:"clock_offset"`     // difference to the leader's clock, never negative
-	Format        uint64        `json:"format,omitempty"` // newest format of log entries that the member's version can read
+	CompleteIndex uint64        `json:"complete_index"`   // the member has all message content up to this log index
+	ClockOffset   mail.Duration `json:"clock_offset"`     // absolute difference from the leader's clock
+	Format        uint64        `json:"format,omitempty"` // newest log entry format that the member can read
 }
 
-// MemberOrder is the body of POST /v1/members/{name}/{op}.
-type MemberOrder struct {
-	Order
-	// remove: do not drain the member first; drain: begin although the other members cannot accept mail
+// MemberRequest is the body of POST /v1/members/{name}/{op}.
+type MemberRequest struct {
+	ChangeRequest
+	// For remove: skip draining the member. For drain: start even if the other
+	// members can't accept mail.
 	Now bool `json:"now,omitempty"`
-	// remove: change nothing if the member is running
-	Dead    bool   `json:"dead,omitempty"`
-	Consent string `json:"consent,omitempty"` // remove: name of the member, to confirm that mail is lost or stays on one disk
-	Address string `json:"address,omitempty"` // set: new cluster address
-	// remove: a thief has its disk; implies now, and also removes all tokens and all clients of the role client
+	// For remove: fail without making changes if the member is running.
+	Dead bool `json:"dead,omitempty"`
+	// For remove: the member name, to confirm that mail will be lost or left on
+	// only one disk.
+	Consent string `json:"consent,omitempty"`
+	Address string `json:"address,omitempty"` // for set: the new cluster address
+	// For remove: the member's disk was stolen. Implies now, and also removes
+	// all tokens and all API clients with the client role.
 	Stolen bool `json:"stolen,omitempty"`
 }
 
-// PeerOrder is the body of POST /v1/clients/{name}/{op}.
-type PeerOrder struct {
-	Order
-	// a thief has its key; for the role client, this also removes all tokens and all other clients of that role
+// ClientRequest is the body of POST /v1/clients/{name}/{op}.
+type ClientRequest struct {
+	ChangeRequest
+	// The client's key was stolen. If it has the client role, all tokens and
+	// all other clients with that role are removed too.
 	Stolen bool `json:"stolen,omitempty"`
 }
 
-// LeaderOrder is the body of POST /v1/leader.
-type LeaderOrder struct {
-	Order
-	Member string `json:"member,omitempty"` // name or ID of the next leader; default: any member that can lead
+// LeaderRequest is the body of POST /v1/leader.
+type LeaderRequest struct {
+	ChangeRequest
+	Member string `json:"member,omitempty"` // name or ID of the new leader; defaults to any eligible member
 }
 
-// Leader is the reply to a transfer of leadership.
+// Leader is the response to POST /v1/leader.
 type Leader struct {
 	Member string `json:"member"` // name of the new leader
 	DryRun bool   `json:"dry_run,omitempty"`
 }
 
-// TokenRole is what a host may do after it has joined with a token.
+// TokenRole determines what a host is allowed to do after joining with a token.
 type TokenRole = tables.Role
 
-// The roles that clients treat specially.
+// Token roles that clients handle specially.
 const (
 	TokenMember   = tables.RoleMember
 	TokenClient   = tables.RoleClient
@@ -131,43 +141,45 @@ const (
 	TokenHelpdesk = tables.RoleHelpdesk
 )
 
-// TokenOrder is the body of POST /v1/tokens.
-type TokenOrder struct {
-	Order
-	Role     TokenRole     `json:"role,omitempty"`     // member (the default), client, reader, helpdesk, monitor, mailbox
-	Replace  string        `json:"replace,omitempty"`  // name of a member that lost its disk and joins again
-	Uses     int           `json:"uses,omitempty"`     // how often the token can be used; default: 1
-	Lifetime mail.Duration `json:"lifetime,omitempty"` // default: 1h
-	Shard    int           `json:"shard,omitempty"`    // shard of the new member, from 1; required if the boundary has several
-	Witness  bool          `json:"witness,omitempty"`  // the new member is a witness, which has no shard
-	Consent  string        `json:"consent,omitempty"`  // name of the replaced member; required if some mail may be only on its disk
+// TokenRequest is the body of POST /v1/tokens.
+type TokenRequest struct {
+	ChangeRequest
+	Role     TokenRole     `json:"role,omitempty"`     // member (default), client, reader, helpdesk, monitor or mailbox
+	Replace  string        `json:"replace,omitempty"`  // name of a member that is rejoining after losing its disk
+	Uses     int           `json:"uses,omitempty"`     // number of times the token can be used; defaults to 1
+	Lifetime mail.Duration `json:"lifetime,omitempty"` // defaults to 1h
+	Shard    int           `json:"shard,omitempty"`    // new member's shard, from 1; required if there are several
+	Witness  bool          `json:"witness,omitempty"`  // join as a witness, which has no shard
+	// The replaced member's name, as confirmation. Required if its disk may
+	// hold the only copy of any mail.
+	Consent string `json:"consent,omitempty"`
 }
 
-// Token is the reply with a new token. The token is not stored, so it cannot be shown
-// again.
+// Token is the response to POST /v1/tokens. The token isn't stored, so it can't
+// be retrieved later.
 type Token struct {
 	Token    string        `json:"token"`
 	Role     TokenRole     `json:"role"`
 	Uses     int           `json:"uses"`
 	Lifetime mail.Duration `json:"lifetime"`
-	// cluster address of the member that replies, where the new host can join
+	// the responding member's cluster address, which the new host can use to join
 	Address  string     `json:"address,omitempty"`
-	Warning  string     `json:"warning,omitempty"`  // why the disk of the replaced member is still needed
-	Unstored []Unstored `json:"unstored,omitempty"` // messages whose content no other member has
+	Warning  string     `json:"warning,omitempty"`  // why the replaced member's disk is still needed
+	Unstored []Unstored `json:"unstored,omitempty"` // messages whose content isn't on any other member
 }
 
-// TokenInfo describes a token that can still be used. It does not contain the token.
+// TokenInfo describes a token that is still valid. It doesn't include the token itself.
 type TokenInfo struct {
 	ID    string    `json:"id"`
 	Role  TokenRole `json:"role"`
-	Uses  int       `json:"uses"` // how often it can still be used
+	Uses  int       `json:"uses"` // remaining uses
 	Until mail.Time `json:"until"`
-	By    string    `json:"by"` // operator who created it
+	By    string    `json:"by"` // administrator who created the token
 }
 
-// Hashes is the reply of POST /v1/state/hash.
+// Hashes is the response to POST /v1/state/hash.
 type Hashes struct {
-	Equal bool         `json:"equal"` // all members replied with the same hash
+	Equal bool         `json:"equal"` // whether all members returned the same hash
 	Items []MemberHash `json:"items"`
 }
 
@@ -175,21 +187,22 @@ type Hashes struct {
 type MemberHash struct {
 	Member string `json:"member"`
 	Index  uint64 `json:"index,omitempty"`
-	Hash   string `json:"hash,omitempty"`  // SHA-256, hexadecimal
-	Error  string `json:"error,omitempty"` // why there is no hash
+	Hash   string `json:"hash,omitempty"`  // hex-encoded SHA-256
+	Error  string `json:"error,omitempty"` // why the hash is unavailable
 }
 
-// Unstored is a message whose content is lost, or would be lost with the members that are to
-// be removed.
+// Unstored is a message whose content has been lost, or exists only on the
+// members being removed.
 type Unstored struct {
 	ID     mail.ID `json:"id"`
 	Sender string  `json:"sender"`
 	Size   int64   `json:"size"`
-	Active bool    `json:"active"` // the message still has to be delivered
+	Active bool    `json:"active"` // whether the message is still awaiting delivery
 }
 
-// Gap is an interval whose delivered mail a member has lost with its disk. The mail is missing from that member's
-// Primary Safety Net, but can still be sent again from the Shadow Safety Nets of other members.
+// Gap is a period for which a member lost its delivered mail along with its
+// disk. The mail is no longer in that member's Primary Safety Net, but can
+// still be resubmitted from other members' Shadow Safety Nets.
 type Gap struct {
 	Member string        `json:"member"`
 	ID     mail.MemberID `json:"queue_database_id"` // queue database ID of the lost data directory
@@ -197,13 +210,15 @@ type Gap struct {
 	Until  mail.Time     `json:"until"`             // when it was lost
 }
 
-// Former is a member that was removed, replaced or lost. Its connections are refused.
-type Former = tables.FormerMember
+// FormerMember is a member that was removed, replaced or lost. It's no longer
+// allowed to connect.
+type FormerMember = tables.FormerMember
 
-// ClientInfo is a client of the API that has a certificate.
+// ClientInfo describes an API client that has been issued a certificate.
 type ClientInfo = tables.Peer
 
-// CanStore reports whether the member is a running voter whose disk has room for new mail.
+// CanStore reports whether the member is a running voter with enough disk space
+// for new mail.
 func (m MemberInfo) CanStore() bool {
 	isFull := m.Refusal != nil && m.Refusal.Name == CheckDisk
 	return m.IsRunning() && m.Role != RoleNonVoter && !isFull

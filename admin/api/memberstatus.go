@@ -2,13 +2,14 @@ package api
 
 import "mailraft/internal/mail"
 
-// This file has what a member knows about itself: its place in Raft, its disk, and its listeners and destinations.
-// None of this is in the replicated state, so members ask each other for it when an administrator wants the status.
+// This file defines what a member reports about itself: its Raft state, disk,
+// listeners and destinations. None of this is replicated, so members collect it
+// from each other when an administrator requests the status.
 
-// RaftRole is what the Raft node of a member does at the moment.
+// RaftRole is the current role of a member's Raft node.
 type RaftRole string
 
-// The roles of a Raft node.
+// Raft roles.
 const (
 	RaftLeader    RaftRole = "leader"
 	RaftFollower  RaftRole = "follower"
@@ -16,210 +17,226 @@ const (
 	RaftStopped   RaftRole = "stopped"
 )
 
-// MemberStatus describes the state of one member.
+// MemberStatus is a member's own view of its current state.
 type MemberStatus struct {
 	ID           mail.MemberID `json:"id"` // queue database ID
 	Name         string        `json:"name"`
 	Version      string        `json:"version"`
-	Role         RaftRole      `json:"role"` // leader, follower, candidate, stopped
+	Role         RaftRole      `json:"role"` // leader, follower, candidate or stopped
 	Leader       mail.MemberID `json:"leader_id,omitempty"`
 	LeaderName   string        `json:"leader,omitempty"`
 	Term         uint64        `json:"term"`
 	CommitIndex  uint64        `json:"commit_index"`
 	AppliedIndex uint64        `json:"applied_index"`
-	Lag          uint64        `json:"lag"` // log entries that are not applied yet
-	// remaining time of the lease, the leader's permission to deliver; without a lease the member delivers nothing
+	Lag          uint64        `json:"lag"` // number of log entries not yet applied
+	// Time left on the member's lease, which is the leader's permission to
+	// deliver mail. A member without a lease doesn't deliver anything.
 	LeaseLeft       mail.Duration         `json:"lease_left"`
-	DiskFree        int64                 `json:"disk_free"`  // free bytes on the disk of the data directory; -1 if unknown
+	DiskFree        int64                 `json:"disk_free"`  // free bytes on the data directory's disk; -1 if unknown
 	DiskTotal       int64                 `json:"disk_total"` // size of that disk in bytes; -1 if unknown
 	ContentBytes    int64                 `json:"content_bytes"`
 	ContentSegments int                   `json:"content_segments"`
-	Refill          Refill                `json:"refill"` // progress of fetching missing content
-	Scrub           Scrub                 `json:"scrub"`  // progress of checking stored content for damage
+	Refill          Refill                `json:"refill"` // progress in fetching missing content
+	Scrub           Scrub                 `json:"scrub"`  // progress in checking stored content for corruption
 	StateBytes      int64                 `json:"state_bytes"`
 	LogBytes        int64                 `json:"log_bytes"`                   // size of the Raft log
-	TrackedSince    mail.Time             `json:"tracked_since,omitzero"`      // when the tracking records of the member begin
+	TrackedSince    mail.Time             `json:"tracked_since,omitzero"`      // how far back the member's tracking records go
 	CertNotAfter    mail.Time             `json:"cert_not_after"`              // when the member's certificate expires
-	SMTPCerts       []Certificate         `json:"smtp_certificates,omitempty"` // certificates of the SMTP listeners
+	SMTPCerts       []Certificate         `json:"smtp_certificates,omitempty"` // certificates used by the SMTP listeners
 	Sessions        int                   `json:"smtp_sessions"`
 	Uptime          mail.Duration         `json:"uptime"`
 	Draining        bool                  `json:"draining,omitempty"`
 	Pressure        Pressure              `json:"pressure"`
 	Milters         []Milter              `json:"milters,omitempty"`
-	Unusable        []UnusableDestination `json:"unusable_destinations,omitempty"` // destinations that accept no mail from this member
-	// files, settings and listeners that do not work now, or would not after a restart
+	Unusable        []UnusableDestination `json:"unusable_destinations,omitempty"` // destinations this member can't deliver to
+	// files, settings and listeners that are broken, or would be after a restart
 	Faults []string `json:"faults,omitempty"`
 
-	Notices []Notice `json:"notices,omitempty"` // unusual conditions of members, as this member knows them
+	Notices []Notice `json:"notices,omitempty"` // unusual conditions that this member has observed in any member
 
-	// how old the replicated state is that this member knows; only set if there is no leader
+	// Age of this member's copy of the replicated state. Only included if there
+	// is no leader.
 	StateAge mail.Duration `json:"state_age,omitempty"`
 }
 
-// LeaderView has what only the leader knows. It is empty if the leader does not reply.
+// LeaderView holds information that only the leader has. It's empty if the
+// leader didn't respond.
 type LeaderView struct {
-	TimeTrusted bool             `json:"time_trusted"`       // the clocks of a majority agree
-	TimeAhead   mail.Duration    `json:"time_ahead"`         // how far the time of the boundary is ahead of these clocks
-	TimeBehind  mail.Duration    `json:"time_behind"`        // how far it is behind them
-	Progress    []MemberProgress `json:"progress,omitempty"` // the leader's measurements of the members
-	// databases that the Active Manager cannot activate elsewhere
+	TimeTrusted bool             `json:"time_trusted"`       // whether a majority of the clocks agree
+	TimeAhead   mail.Duration    `json:"time_ahead"`         // how far the cluster time is ahead of those clocks
+	TimeBehind  mail.Duration    `json:"time_behind"`        // how far the cluster time is behind those clocks
+	Progress    []MemberProgress `json:"progress,omitempty"` // each member's progress
+	// databases that the Active Manager can't fail over
 	Stuck []StuckDatabase `json:"stuck_databases,omitempty"`
-	// why back pressure delays resubmission, and on which member
+	// why back pressure is delaying resubmission, and on which member
 	RequestDelayReason string `json:"request_delay_reason,omitempty"`
-	// active copies that seem to store no mail, by database
+	// active copies that seem unable to store mail, by database name
 	Suspicions map[string]Suspicion `json:"suspicions,omitempty"`
 }
 
-// DiskUnknown is the free space or the size of a disk that cannot be measured.
+// DiskUnknown is reported as a disk's size or free space if it can't be measured.
 const DiskUnknown = -1
 
-// Notice describes an unusual condition of a member, for example that it does not vote, or that a second
-// process with a clone of its data directory was refused.
+// Notice describes an unusual condition affecting a member. For example, the
+// member may not be voting, or a second process using a clone of its data
+// directory may have been rejected.
 type Notice struct {
 	Member mail.MemberID `json:"id"`
 	Name   string        `json:"member"`
 	Text   string        `json:"text"`
 }
 
-// MemberReport is what every member reports about itself to the other members. It is not a document
-// of the API, because not every role may read the settings.
+// MemberReport is the report that each member gives the others about itself. It
+// isn't exposed through the API, because some roles aren't allowed to read the
+// settings.
 type MemberReport struct {
 	MemberStatus
 	LeaderView LeaderView `json:"leader_view,omitzero"` // empty unless the member is the leader
-	Refusal    *Check     `json:"refusal,omitempty"`    // why the member accepts no mail
+	Refusal    *Check     `json:"refusal,omitempty"`    // why the member isn't accepting mail
 	Settings   Settings   `json:"settings,omitzero"`
-	Alert      Alert      `json:"alert,omitzero"`        // the last alert that the member knows
-	AcceptRate float64    `json:"accept_rate,omitempty"` // messages per second, over the last ten seconds
-	// since the start of the process: messages that it has accepted, and recipients to which it has delivered
+	Alert      Alert      `json:"alert,omitzero"`        // the latest alert that the member knows of
+	AcceptRate float64    `json:"accept_rate,omitempty"` // messages per second over the last ten seconds
+	// Accepted counts messages and Delivered counts recipients, both since startup.
 	Accepted  uint64 `json:"accepted,omitempty"`
 	Delivered uint64 `json:"delivered,omitempty"`
-	// systemd has not started the process
+	// IsStandalone is set if the process wasn't started by systemd.
 	IsStandalone bool `json:"standalone,omitempty"`
-	// destinations to which the member delivers, or that accept no mail from it
+	// Out lists the destinations that the member is delivering to or can't deliver to.
 	Out []Outflow `json:"out,omitempty"`
-	// shortages of shared resources, such as SMTP sessions, and how mailraft handles them
+	// Shortages describes shared resources that are running short, such as SMTP
+	// sessions, and what the member is doing about it.
 	Shortages []string `json:"shortages,omitempty"`
-	// mailbox servers whose answers about recipients are unusual
+	// VerifyWarnings describes mailbox servers that give unusual replies to
+	// recipient verification.
 	VerifyWarnings []string `json:"verify_warnings,omitempty"`
-	// how long the member has not heard from other members; connected members are missing
+	// Unreachable is the time since each disconnected member was last heard from.
 	Unreachable map[mail.MemberID]mail.Duration `json:"unreachable,omitempty"`
-	// the other members to which it is connected
+	// Connected lists the other members that this one is connected to.
 	Connected []mail.MemberID `json:"connected,omitempty"`
-	// it does not vote, because its data is outdated
+	// RolledBack is set if the member isn't voting because its data is out of date.
 	RolledBack bool `json:"rolled_back,omitempty"`
-	// the latest hashes of its replicated state
+	// Hashes holds the most recent hashes of the member's replicated state.
 	Hashes []MarkHash `json:"hashes,omitempty"`
-	// how long other members have not answered its requests for their reports; set only in the asked member's own report
+	// Unanswered is how long each other member has failed to respond to
+	// requests for its report. It's only set in the collecting member's own
+	// report.
 	Unanswered map[mail.MemberID]mail.Duration `json:"-"`
 }
 
-// Mark is a log entry at which every member hashes its state. The index alone does not identify it, because a boundary
-// that continues from older disks uses indexes again.
+// Mark identifies a log entry at which every member hashes its state. It
+// includes the time because indexes are reused if the cluster is rolled back to
+// older disks.
 type Mark struct {
 	Index uint64    `json:"index"`
 	At    mail.Time `json:"at"`
 }
 
-// MarkHash is the hash of one member's state at a mark.
+// MarkHash is the hash of one member's state at a [Mark].
 type MarkHash struct {
 	Mark Mark   `json:"mark"`
 	Hash string `json:"hash"`
 }
 
-// AcceptsMail reports whether the member has a leader and a lease, and nothing keeps it from accepting mail.
+// AcceptsMail reports whether the member has a lease and no reason to turn mail away.
 func (r MemberReport) AcceptsMail() bool { return r.HasLease() && r.Refusal == nil }
 
-// HasAllMail reports whether the member is known to lack no content of its shard. Refill covers only the log entries that
-// the member has applied, and it has no lease until it has applied the others. After damage, only a check can tell.
+// HasAllMail reports whether the member is known to have all of its shard's
+// content. It requires a lease because Refill only covers applied log entries,
+// and a member doesn't get a lease until it has applied the rest. If corruption
+// has been found, a scrub must also have completed since.
 func (r MemberReport) HasAllMail() bool {
 	return r.HasLease() && !r.Refill.IsPending() && !r.Scrub.IsPending()
 }
 
-// HasLease reports whether the member knows a leader, and has a lease that has not ended.
+// HasLease reports whether the member has a leader and an unexpired lease.
 func (r MemberReport) HasLease() bool { return r.Leader != 0 && r.LeaseLeft > 0 }
 
-// Reports has the reports that one member has collected. The status of the boundary is a function of
-// these reports and the replicated state.
+// Reports is the set of member reports collected by one member. The cluster
+// status is computed entirely from these and the replicated state.
 type Reports struct {
-	Self     mail.MemberID                  // the member that has collected them
-	ByMember map[mail.MemberID]MemberReport // members that did not reply are missing
+	Self     mail.MemberID                  // the collecting member
+	ByMember map[mail.MemberID]MemberReport // excludes members that didn't respond
 }
 
-// Own returns the report of the member that has collected the reports.
+// Own returns the collecting member's report.
 func (r Reports) Own() MemberReport { return r.ByMember[r.Self] }
 
-// OfLeader returns the report of the leader. If there is no leader or it did not reply, OfLeader
-// returns an empty report and false.
-func (r Reports) OfLeader() (MemberReport, bool) {
+// Leader returns the leader's report. It returns the zero value and false if
+// there is no leader or the leader didn't respond.
+func (r Reports) Leader() (MemberReport, bool) {
 	report, ok := r.ByMember[r.Own().Leader]
 	return report, ok
 }
 
-// Settings are settings in the files of a member that should be equal on all members.
+// Settings holds the settings from a member's local files that should be the
+// same on every member.
 type Settings struct {
 	Values map[string]string   `json:"values,omitempty"`
 	Lists  map[string][]string `json:"lists,omitempty"`
 }
 
-// Refill is the progress of fetching missing content. The counts begin with the start of
-// the member.
+// Refill is a member's progress in fetching message content that it's missing.
+// The counts are reset when the member restarts.
 type Refill struct {
-	Missing       int64         `json:"missing"` // contents that messages need and the member lacks
+	Missing       int64         `json:"missing"` // content blobs that are needed but missing
 	MissingBytes  int64         `json:"missing_bytes"`
-	Unavailable   int64         `json:"unavailable,omitempty"`    // missing contents that could not be fetched yet
-	Undelivered   int64         `json:"undelivered,omitempty"`    // unavailable contents that may belong to queued messages
-	Counting      bool          `json:"counting,omitempty"`       // more content may be missing than was found so far
-	RemainingTime mail.Duration `json:"remaining_time,omitempty"` // estimated remaining time
+	Unavailable   int64         `json:"unavailable,omitempty"`    // missing blobs that couldn't be fetched so far
+	Undelivered   int64         `json:"undelivered,omitempty"`    // unavailable blobs that may belong to queued messages
+	Counting      bool          `json:"counting,omitempty"`       // whether the search for missing blobs is still running
+	RemainingTime mail.Duration `json:"remaining_time,omitempty"` // estimated time to finish
 	Fetched       int64         `json:"fetched"`
 	FetchedBytes  int64         `json:"fetched_bytes"`
-	Damaged       int64         `json:"damaged"`  // damaged contents that were found
-	Repaired      int64         `json:"repaired"` // damaged contents that were replaced from another member
+	Damaged       int64         `json:"damaged"`  // corrupt blobs found
+	Repaired      int64         `json:"repaired"` // corrupt blobs replaced from another member
 }
 
-// IsPending reports whether the member lacks content, or may lack some that it has not counted yet.
+// IsPending reports whether the member is missing content or hasn't finished checking.
 func (r Refill) IsPending() bool { return r.Missing > 0 || r.Counting }
 
-// Scrub is the progress of checking stored content for damage.
+// Scrub is a member's progress in checking its stored content for corruption.
 type Scrub struct {
-	Pass           int64     `json:"pass"`                      // number of the current or last check
-	Bytes          int64     `json:"bytes"`                     // bytes read in this check
-	TotalBytes     int64     `json:"total_bytes,omitempty"`     // approximate number of bytes to read
-	Finished       mail.Time `json:"finished,omitzero"`         // when the last check ended
-	Damaged        int64     `json:"damaged"`                   // damaged contents found since the start of the member
-	LastDamage     string    `json:"last_damage,omitempty"`     // the last damage that was found
+	Pass           int64     `json:"pass"`                      // number of the current or most recent pass
+	Bytes          int64     `json:"bytes"`                     // bytes read in this pass
+	TotalBytes     int64     `json:"total_bytes,omitempty"`     // approximate total bytes to read
+	Finished       mail.Time `json:"finished,omitzero"`         // when the last pass finished
+	Damaged        int64     `json:"damaged"`                   // corrupt blobs found since the member started
+	LastDamage     string    `json:"last_damage,omitempty"`     // description of the most recent corruption
 	LastDamageTime mail.Time `json:"last_damage_time,omitzero"` // when it was found
-	Urgent         bool      `json:"urgent,omitempty"`          // damage was found, and not all content was checked since
-	Unchecked      int       `json:"unchecked,omitempty"`       // number of files whose check has failed
-	Error          string    `json:"error,omitempty"`           // why the check of the oldest of these files has failed
+	Urgent         bool      `json:"urgent,omitempty"`          // whether corruption has been found and a full pass is still needed
+	Unchecked      int       `json:"unchecked,omitempty"`       // number of files that couldn't be checked
+	Error          string    `json:"error,omitempty"`           // error for the oldest of those files
 }
 
-// IsPending reports whether some content does not count as intact until it is checked.
+// IsPending reports whether some content needs to be checked before it can be
+// considered intact.
 func (s Scrub) IsPending() bool { return s.Urgent || s.Unchecked > 0 }
 
-// Milter is a mail filter that checks messages before they are accepted. The counts begin
-// with the start of the member.
+// Milter describes a mail filter that checks messages before they're accepted.
+// The counts are reset when the member restarts.
 type Milter struct {
 	Name    string `json:"name"`
 	Address string `json:"address"`
-	// what happens to mail while the milter is away: tempfail, accept, quarantine
+	// what to do with mail while the milter is unavailable: tempfail, accept or
+	// quarantine
 	WhenAway    string           `json:"when_away"`
-	Away        bool             `json:"away,omitempty"` // the milter is unreachable or failing
+	Away        bool             `json:"away,omitempty"` // whether the milter is unreachable or failing
 	AwayFor     mail.Duration    `json:"away_for,omitempty"`
 	Error       string           `json:"error,omitempty"`
 	Connections int              `json:"connections"`
-	Verdicts    map[string]int64 `json:"verdicts,omitempty"` // messages by decision
+	Verdicts    map[string]int64 `json:"verdicts,omitempty"` // message counts by verdict
 }
 
-// UnusableDestination is a next hop or database that accepts no mail: it is unreachable, lacks the
-// required TLS or password, or defers every message.
+// UnusableDestination is a next hop or database that mail can't be delivered
+// to. It may be unreachable or deferring every message, or the required TLS or
+// password may be unavailable.
 type UnusableDestination struct {
-	Name  string        `json:"name"`            // people know the destination by this name
-	Queue mail.QueueKey `json:"queue,omitempty"` // missing for the domains whose MX records cannot be found
-	Since mail.Time     `json:"since"`           // time of the first of the failures in a row
+	Name  string        `json:"name"`            // display name
+	Queue mail.QueueKey `json:"queue,omitempty"` // omitted for domains whose MX lookup failed
+	Since mail.Time     `json:"since"`           // time of the first consecutive failure
 	Error string        `json:"error"`
 }
 
-// Certificate is a certificate that SMTP clients see.
+// Certificate describes a TLS certificate presented to SMTP clients.
 type Certificate struct {
 	File      string    `json:"file"`
 	NotBefore mail.Time `json:"not_before"`

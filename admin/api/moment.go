@@ -8,19 +8,21 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Moment is a point in time as people write it: in RFC 3339, or as the time that has passed
-// since then, such as 2h or 1d12h. The member that replies subtracts such a duration from the time of the
-// boundary, so that the client's clock does not matter. The zero Moment means that no time was given.
+// Moment is a point in time, written either as an RFC 3339 timestamp or as an
+// age such as 2h or 1d12h. The member resolves an age against the cluster time,
+// so the client's clock doesn't matter. The zero Moment means that no time was
+// specified.
 type Moment struct {
 	at    mail.Time
 	ago   time.Duration
-	isAgo bool // distinguishes "0", which is now, from no time
+	isAgo bool // distinguishes an age of 0 (now) from the zero Moment
 }
 
-// MomentAt returns the moment of an absolute time.
+// MomentAt returns the Moment for the absolute time t.
 func MomentAt(t mail.Time) Moment { return Moment{at: t} }
 
-// ParseMoment parses a moment. The empty string is the zero Moment.
+// ParseMoment parses an RFC 3339 timestamp or an age. An empty string yields
+// the zero Moment.
 func ParseMoment(text string) (m Moment, err error) {
 	err = m.UnmarshalText([]byte(text))
 	return m, err
@@ -32,7 +34,7 @@ func (m *Moment) UnmarshalText(text []byte) error {
 	if len(text) == 0 {
 		return nil
 	}
-	hasTimeOfDay := bytes.ContainsRune(text, ':') // 12:30 does not mean twelve and a half hours ago
+	hasTimeOfDay := bytes.ContainsRune(text, ':') // don't read 12:30 as an age of 12.5 hours
 	if d, err := mail.ParseDuration(string(text)); err == nil && !hasTimeOfDay {
 		m.ago, m.isAgo = d, true
 		return nil
@@ -51,25 +53,27 @@ func (m Moment) MarshalText() ([]byte, error) {
 	return m.at.MarshalText()
 }
 
-// CheckInterval returns an error if both moments are given, and start is not before end. Otherwise a
-// search with swapped times would find nothing, which looks as if there was no mail.
+// CheckInterval returns a 400 [*Problem] if both moments are set and start
+// isn't before end. A search with its times swapped would otherwise find
+// nothing, wrongly suggesting that there's no such mail.
 func CheckInterval(start, end Moment, now mail.Time) error {
-	if !start.IsZero() && !end.IsZero() && start.Of(now) >= end.Of(now) {
-		return BadRequestf("the start (%s) is not before the end (%s)", start.Of(now), end.Of(now))
+	if !start.IsZero() && !end.IsZero() && start.Resolve(now) >= end.Resolve(now) {
+		return BadRequestf("the start (%s) is not before the end (%s)", start.Resolve(now), end.Resolve(now))
 	}
 	return nil
 }
 
-// IsZero reports whether no time was given.
+// IsZero reports whether m is the zero Moment.
 func (m Moment) IsZero() bool { return m == Moment{} }
 
-// Relative reports whether the moment depends on the current time.
-func (m Moment) Relative() bool { return m.isAgo }
+// IsRelative reports whether m is an age rather than an absolute time.
+func (m Moment) IsRelative() bool { return m.isAgo }
 
-// Of returns the point in time, or 0 for the zero Moment. now is the time of the boundary.
-func (m Moment) Of(now mail.Time) mail.Time {
+// Resolve returns m as an absolute time, given the current cluster time. It
+// returns 0 for the zero Moment.
+func (m Moment) Resolve(now mail.Time) mail.Time {
 	if m.isAgo {
-		return max(now.Add(-m.ago), 1) // 0 means that no time was given
+		return max(now.Add(-m.ago), 1) // 0 is reserved for the zero Moment
 	}
 	return m.at
 }

@@ -23,8 +23,8 @@ func TestMoment(t *testing.T) {
 	} {
 		m, err := ParseMoment(tt.text)
 		back, _ := m.MarshalText()
-		if err != nil || m.Of(now) != tt.want || string(back) != tt.back || m.IsZero() != (tt.want == 0) {
-			t.Errorf("%q: %v %q %v, want %v %q", tt.text, m.Of(now), back, err, tt.want, tt.back)
+		if err != nil || m.Resolve(now) != tt.want || string(back) != tt.back || m.IsZero() != (tt.want == 0) {
+			t.Errorf("%q: %v %q %v, want %v %q", tt.text, m.Resolve(now), back, err, tt.want, tt.back)
 		}
 	}
 	for _, text := range []string{"yesterday", "-2h", "2026-03-01", "12"} {
@@ -34,7 +34,7 @@ func TestMoment(t *testing.T) {
 	}
 }
 
-func TestTimeOfDayIsNoTimeSpan(t *testing.T) {
+func TestTimeOfDayIsNotParsedAsDuration(t *testing.T) {
 	if m, err := ParseMoment("12:30"); err == nil {
 		t.Errorf("12:30 is accepted as %+v", m)
 	}

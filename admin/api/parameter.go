@@ -1,22 +1,24 @@
 package api
 
-// Parameter is a setting that applies to all members, such as a timeout. Many parameters are modeled on those of
-// Microsoft Exchange Server, so its value is shown for comparison.
+// Parameter is a cluster-wide setting, such as a timeout. Many parameters are
+// modeled on Microsoft Exchange Server, whose values are included for
+// comparison.
 type Parameter struct {
 	Name     string   `json:"name"`
 	Value    string   `json:"value"`
 	Default  string   `json:"default"`
-	Exchange string   `json:"exchange,omitempty"` // value in Exchange Server, if it has such a parameter
+	Exchange string   `json:"exchange,omitempty"` // Exchange Server's value, if it has an equivalent
 	Doc      string   `json:"doc"`
-	Allowed  string   `json:"allowed"`           // describes the valid values, such as "1s to 90d"
-	Choices  []string `json:"choices,omitempty"` // all valid values, if the parameter is a choice between words
+	Allowed  string   `json:"allowed"`           // description of the valid values, such as "1s to 90d"
+	Choices  []string `json:"choices,omitempty"` // the valid values, if the parameter is an enumeration
 }
 
-// ParameterOrder is the body of POST /v1/parameters.
-type ParameterOrder struct {
-	Order
-	Set    map[string]string `json:"set,omitempty"`    // values by name; an empty value restores the default
-	Preset string            `json:"preset,omitempty"` // "exchange" sets the values of Exchange Server
-	// name of the boundary, to accept that the change deletes or returns mail at once
+// ParameterRequest is the body of POST /v1/parameters.
+type ParameterRequest struct {
+	ChangeRequest
+	Set    map[string]string `json:"set,omitempty"`    // new values by name; an empty value restores the default
+	Preset string            `json:"preset,omitempty"` // "exchange" applies Exchange Server's values
+	// The cluster name, to confirm a change that would immediately delete or
+	// bounce mail.
 	Consent string `json:"consent,omitempty"`
 }

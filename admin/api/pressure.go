@@ -10,44 +10,46 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// Pressure is the back pressure of a member, which slows down and then refuses mail before the member runs out of
-// a resource. Its level is the highest level of these resources.
+// Pressure describes a member's back pressure, which first slows mail down and
+// then stops accepting it, so that the member doesn't run out of a resource.
+// The overall level is the highest level of any resource.
 type Pressure struct {
-	Level     string     `json:"level"` // normal, medium, high
+	Level     string     `json:"level"` // normal, medium or high
 	Resources []Resource `json:"resources"`
 }
 
-// Resource is a resource that a member may run out of.
+// Resource describes a resource that is monitored for back pressure.
 type Resource struct {
-	Name string `json:"name"` // disk, memory, queue
-	// free bytes (disk), used bytes (memory), active messages (queue)
+	Name string `json:"name"` // disk, memory or queue
+	// free bytes for disk, used bytes for memory, or active messages for queue
 	Value    int64  `json:"value"`
-	Unknown  bool   `json:"unknown,omitempty"` // the value could not be measured
+	Unknown  bool   `json:"unknown,omitempty"` // whether the value couldn't be measured
 	Level    string `json:"level"`
-	Medium   int64  `json:"medium"`   // limit at which the level becomes medium
-	High     int64  `json:"high"`     // limit at which the level becomes high
-	Headroom int64  `json:"headroom"` // distance from the value to the next limit; 0 at the level high
+	Medium   int64  `json:"medium"`   // threshold for the medium level
+	High     int64  `json:"high"`     // threshold for the high level
+	Headroom int64  `json:"headroom"` // distance to the next threshold; 0 if the level is high
 }
 
-// The names of resources.
+// Resource names.
 const (
 	ResourceDisk   = "disk"
 	ResourceMemory = "memory"
 	ResourceQueue  = "queue"
 )
 
-// The levels of back pressure.
+// Back pressure levels.
 const (
 	PressureNormal = "normal"
-	PressureMedium = "medium" // resubmission waits
-	PressureHigh   = "high"   // no new mail is accepted
+	PressureMedium = "medium" // resubmission is paused
+	PressureHigh   = "high"   // new mail isn't accepted
 )
 
-// PressureLevels are the levels of back pressure, from the lowest to the highest.
+// PressureLevels lists the back pressure levels from lowest to highest.
 var PressureLevels = []string{PressureNormal, PressureMedium, PressureHigh}
 
-// Distance describes how far each resource is from its next level, such as "disk 3.0 GiB to medium".
-func (p *Pressure) Distance() string {
+// DescribeHeadroom returns a summary of how far each resource is from its next
+// level, such as "disk 3.0 GiB to medium".
+func (p *Pressure) DescribeHeadroom() string {
 	var parts []string
 	for i := range p.Resources {
 		r := &p.Resources[i]
@@ -55,7 +57,7 @@ func (p *Pressure) Distance() string {
 		switch {
 		case !r.HasLimit():
 		case next < len(PressureLevels):
-			parts = append(parts, fmt.Sprintf("%s %s to %s", r.Name, r.Amount(r.Headroom), PressureLevels[next]))
+			parts = append(parts, fmt.Sprintf("%s %s to %s", r.Name, r.FormatAmount(r.Headroom), PressureLevels[next]))
 		default:
 			parts = append(parts, r.Name+" "+r.Level)
 		}
@@ -63,14 +65,15 @@ func (p *Pressure) Distance() string {
 	return strings.Join(parts, ", ")
 }
 
-// Number returns the level as a number: 0 for normal, 1 for medium, 2 for high.
+// Number returns 0 if the level is normal, 1 if it's medium and 2 if it's high.
 func (p *Pressure) Number() int { return max(slices.Index(PressureLevels, p.Level), 0) }
 
-// HasLimit reports whether the value is known and has a limit that it can reach.
+// HasLimit reports whether the resource's value is known and its thresholds are
+// enabled.
 func (r *Resource) HasLimit() bool { return !r.Unknown && r.Medium > 0 && r.Medium < math.MaxInt64 }
 
-// Amount formats a value of the resource with its unit.
-func (r *Resource) Amount(n int64) string {
+// FormatAmount formats n in the resource's unit, either bytes or messages.
+func (r *Resource) FormatAmount(n int64) string {
 	if r.Name == ResourceQueue {
 		return english.Plural(int(n), "message", "")
 	}

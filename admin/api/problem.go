@@ -7,29 +7,30 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Problem is an error reply of the API. It is also a Go error, so that it keeps its HTTP status on the way from a
-// handler to the caller of a Client.
+// Problem describes why an API request failed.
 type Problem struct {
-	Status   int    `json:"status"`                  // HTTP status
-	Code     int    `json:"code,omitempty"`          // SMTP reply code, if a command was refused or not committed in time
-	Enhanced string `json:"enhanced_code,omitempty"` // enhanced status code (RFC 3463) that belongs to it
+	Status   int    `json:"status"`                  // HTTP status code
+	Code     int    `json:"code,omitempty"`          // SMTP reply code, if a command was rejected or not committed in time
+	Enhanced string `json:"enhanced_code,omitempty"` // the corresponding enhanced status code (RFC 3463)
 	Text     string `json:"text"`
-	// Objects has the problem of each object, if a change of the directory is refused because of
-	// one or more objects.
+	// The problem with each object, if a directory change was rejected because
+	// of specific objects.
 	Objects []ObjectProblem `json:"objects,omitempty"`
-	// Forceable means that the request is valid, and is carried out if it contains "force": true.
+	// Whether the request is valid and would be carried out with "force": true.
 	Forceable bool `json:"forceable,omitempty"`
 }
 
-// ObjectProblem is the problem of one object in a request.
+// ObjectProblem describes what's wrong with one object in a request.
 type ObjectProblem struct {
 	Kind ops.Object `json:"kind"`
 	Name string     `json:"name"`
 	Text string     `json:"text"`
 }
 
-// Error returns the text, followed by the problem of each object. The problem of a single object is part of
-// the text already.
+// Error implements the error interface, which lets a Problem keep its HTTP
+// status all the way from a handler to the caller of a [Client]. It returns
+// p.Text followed by a line for each object. If there's only one object, p.Text
+// already covers it.
 func (p *Problem) Error() string {
 	text := p.Text
 	if len(p.Objects) == 1 {
@@ -41,25 +42,26 @@ func (p *Problem) Error() string {
 	return text
 }
 
-// Problemf returns a problem with an HTTP status.
+// Problemf returns a Problem with the given HTTP status and formatted text.
 func Problemf(status int, format string, a ...any) *Problem {
 	return &Problem{Status: status, Text: fmt.Sprintf(format, a...)}
 }
 
-// BadRequestf returns a problem for a request that cannot be understood.
+// BadRequestf returns a 400 Problem, for a malformed request.
 func BadRequestf(format string, a ...any) *Problem {
 	return Problemf(http.StatusBadRequest, format, a...)
 }
 
-// NotFoundf returns a problem for an object or operation that does not exist.
+// NotFoundf returns a 404 Problem, for an object or operation that doesn't exist.
 func NotFoundf(format string, a ...any) *Problem {
 	return Problemf(http.StatusNotFound, format, a...)
 }
 
-// Conflictf returns a problem for a request that the present state does not allow.
+// Conflictf returns a 409 Problem, for a request that conflicts with the current state.
 func Conflictf(format string, a ...any) *Problem { return Problemf(http.StatusConflict, format, a...) }
 
-// Forbiddenf returns a problem for a request that needs other rights, or the consent of an administrator.
+// Forbiddenf returns a 403 Problem, for a request that needs more privileges or
+// an administrator's confirmation.
 func Forbiddenf(format string, a ...any) *Problem {
 	return Problemf(http.StatusForbidden, format, a...)
 }

@@ -6,8 +6,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Queue sums up the mail that waits for one destination, such as a mailbox database or a next hop, and tells
-// whether an administrator has suspended its delivery.
+// Queue summarizes the mail queued for one destination, such as a mailbox
+// database or next hop, and shows whether an administrator has suspended
+// delivery to it.
 type Queue struct {
 	QueueGroup
 	Suspended   bool      `json:"suspended,omitempty"`
@@ -15,45 +16,50 @@ type Queue struct {
 	SuspendedAt mail.Time `json:"suspended_at,omitzero"`
 	Reason      string    `json:"reason,omitempty"`
 
-	// the mail waits for a planned activation of its database, until this time at the latest
+	// If the mail is waiting for its database to switch over, the deadline for
+	// that switchover.
 	Switchover mail.Time `json:"switchover,omitzero"`
 }
 
-// QueueGroup counts the unfinished messages with a common property, such as the destination or the sender.
+// QueueGroup summarizes the queued messages that share a property, such as
+// their destination or sender.
 type QueueGroup struct {
 	Name        string    `json:"name"`
 	Messages    int       `json:"messages"`
 	Recipients  int       `json:"recipients"` // pending recipients
 	Bytes       int64     `json:"bytes"`
-	Deferred    int       `json:"deferred"` // pending recipients that were tried at least once
+	Deferred    int       `json:"deferred"` // pending recipients that have been attempted at least once
 	Oldest      mail.Time `json:"oldest,omitzero"`
 	NextAttempt mail.Time `json:"next_attempt,omitzero"`
 	LastError   string    `json:"last_error,omitempty"`
-	// pending recipients by the age of their message: up to 5m, 15m, 1h, 4h, 12h, 1d, 2d, and older
+	// histogram of pending recipients by message age: up to 5m, 15m, 1h, 4h,
+	// 12h, 1d, 2d, and older
 	Ages []int `json:"ages"`
 }
 
-// QueueAges are the upper limits of the classes in QueueGroup.Ages. The last class has no limit.
+// QueueAges holds the upper bounds of the buckets in [QueueGroup.Ages]. There
+// is one more bucket for anything older.
 var QueueAges = []time.Duration{
 	5 * time.Minute, 15 * time.Minute, time.Hour, 4 * time.Hour, 12 * time.Hour, 24 * time.Hour, 48 * time.Hour,
 }
 
-// QueueOrder is the body of POST /v1/queues/{op}. A key is "db/NAME", "resubmit/NAME" or
-// "relay/NEXTHOP". The name of a database stands for "db/NAME", and a next hop for
-// "relay/NEXTHOP". Suspending "db/NAME" also stops resubmissions to that database.
-type QueueOrder struct {
-	Order
+// QueueRequest is the body of POST /v1/queues/{op}. Keys have the form
+// "db/NAME", "resubmit/NAME" or "relay/NEXTHOP". A bare database name is short
+// for "db/NAME", and a bare next hop for "relay/NEXTHOP". Suspending "db/NAME"
+// also stops resubmissions to that database.
+type QueueRequest struct {
+	ChangeRequest
 	Keys []mail.QueueKey `json:"keys,omitempty"`
 	All  bool            `json:"all,omitempty"`
 }
 
-// AllQueues is the name under which a suspension of all queues is listed.
+// AllQueues is the queue name listed when all queues are suspended.
 const AllQueues = "(all)"
 
-// Grouping is a property by which a summary of the queue groups messages.
+// Grouping is a property that a queue summary can group messages by.
 type Grouping string
 
-// The groupings.
+// Groupings for a queue summary.
 const (
 	ByDatabase    Grouping = "database"
 	ByDestination Grouping = "destination"
@@ -65,7 +71,7 @@ const (
 	ByUser        Grouping = "user"
 )
 
-// Groupings returns all groupings.
+// Groupings returns all valid groupings.
 func Groupings() []Grouping {
 	return []Grouping{ByDatabase, ByDestination, ByDomain, ByError, ByMember, BySender, ByState, ByUser}
 }

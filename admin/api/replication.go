@@ -12,36 +12,42 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// Replication tells how well a passive copy of a mailbox database follows the active copy. After a failover, the
-// mail that the copy lacks is sent again from the Safety Net, which keeps delivered mail only for a limited time.
-// So a copy that is too far behind would lose mail, and administrators must be warned before that.
+// Replication describes how closely a passive database copy is keeping up with
+// the active copy. After a failover, any mail that the copy is missing is
+// resubmitted from the Safety Net, which only retains mail for a limited time.
+// A copy that falls too far behind would therefore lose mail, and these fields
+// give advance warning.
 type Replication struct {
-	// time since the copy was last known to be complete, without its replay lag; if it never was, the
-	// time since it was added
+	// Time since the copy was last known to be in sync, excluding its replay
+	// lag. If it has never been in sync, the time since it was added.
 	Behind mail.Duration `json:"behind"`
-	Stale  bool          `json:"stale,omitempty"` // it is so far behind that an administrator must act
-	// from this time on, the Safety Net deletes mail that the copy may lack; missing if it is not known
-	// which mail the copy has
+	Stale  bool          `json:"stale,omitempty"` // whether the copy is so far behind that it needs attention
+	// When the Safety Net starts expiring mail that the copy may be missing.
+	// Omitted if the copy's data-through time is unknown.
 	LossFrom mail.Time       `json:"loss_from,omitzero"`
 	Failures int             `json:"failures,omitempty"` // number of mailboxes that failed in the last report
-	Failed   []FailedMailbox `json:"failed,omitempty"`   // the first ones of these mailboxes; not for the role monitor
-	Unseeded bool            `json:"unseeded,omitempty"` // it is new or was emptied, and is not activated automatically
-	Waiting  int             `json:"waiting,omitempty"`  // number of mailboxes that wait for their first copy, or for more than a minute
-	Seeding  Seeding         `json:"seeding,omitzero"`   // missing if no mailbox is being seeded
-	// number of mailboxes whose folder subscriptions couldn't be replicated
+	Failed   []FailedMailbox `json:"failed,omitempty"`   // the first few failed mailboxes; hidden from the monitor role
+	Unseeded bool            `json:"unseeded,omitempty"` // the copy is new or was emptied, and won't be activated automatically
+	Waiting  int             `json:"waiting,omitempty"`  // mailboxes awaiting their initial sync, or waiting for over a minute
+	Seeding  Seeding         `json:"seeding,omitzero"`   // omitted if no mailbox is being seeded
+	// Number of mailboxes whose folder subscriptions couldn't be replicated.
 	StaleSubscriptions int `json:"stale_subscriptions,omitempty"`
-	// its server lacks the mail disk, or has not reported since it returned; it is not activated automatically
+	// Whether the copy's server is missing its mail disk or hasn't reported
+	// since it came back up. If so, the copy won't be activated automatically.
 	MayBeEmpty bool `json:"may_be_empty,omitempty"`
-	// mailboxes that are behind the others; the times above, and data_through of the copy, do not hold for them
+	// Mailboxes that are further behind than the rest. The behind and loss_from
+	// fields and the copy's data_through don't apply to them.
 	Exceptions *Exceptions `json:"exceptions,omitempty"`
-	// like loss_from, for the earliest exception that is not a disabled account
+	// Like loss_from, but for the exception that is furthest behind, ignoring
+	// disabled accounts.
 	ExceptionsLossFrom mail.Time `json:"exceptions_loss_from,omitzero"`
 }
 
-// Seeding is the progress of the first copies.
+// Seeding is the progress of the initial sync.
 type Seeding = tables.Seeding
 
-// DescribeSeeding returns how much of the first copies is done, and an estimate of the rest. It returns "" if there are none.
+// DescribeSeeding describes the progress of the initial sync and the estimated
+// time left. It returns "" if r is nil or no mailboxes are being seeded.
 func (r *Replication) DescribeSeeding() string {
 	if r == nil || r.Seeding.Mailboxes == 0 {
 		return ""
@@ -58,12 +64,15 @@ func (r *Replication) DescribeSeeding() string {
 	return text
 }
 
-// NeedsRepair reports whether a mailbox is behind the others, although its account is not disabled.
+// NeedsRepair reports whether any mailbox with an enabled account is behind the
+// rest. It returns false if r is nil.
 func (r *Replication) NeedsRepair() bool {
 	return r != nil && r.Exceptions != nil && r.Exceptions.Count > r.Exceptions.Disabled
 }
 
-// DescribeLoss returns a clause with the time at which a failover would lose mail of the exceptions, or "" if none needs a repair.
+// DescribeLoss returns a clause, starting with "; ", that says when a failover
+// would start losing mail for the mailboxes that are behind. It returns "" if
+// none of them needs repair.
 func (r *Replication) DescribeLoss(now mail.Time) string {
 	switch {
 	case !r.NeedsRepair():
@@ -74,7 +83,8 @@ func (r *Replication) DescribeLoss(now mail.Time) string {
 	return fmt.Sprintf("; in %s, a failover would start losing these users' mail", formatRounded(r.ExceptionsLossFrom.Sub(now)))
 }
 
-// DescribeExceptions returns the number of exceptions, and the names and times that are known.
+// DescribeExceptions describes how many mailboxes are behind, with their names
+// and data-through times where known.
 func DescribeExceptions(x *Exceptions) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "mailboxes that are behind: %d (%d disabled)", x.Count, x.Disabled)
@@ -90,7 +100,8 @@ func DescribeExceptions(x *Exceptions) string {
 	return b.String()
 }
 
-// DescribeQuarantine returns the number of mailboxes with quarantined mail, the names that are known, and the remedy.
+// DescribeQuarantine describes how many mailboxes have quarantined mail, with
+// their names where known and the commands for dealing with it.
 func DescribeQuarantine(q *Quarantine) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "mailboxes with possibly lost mail in quarantine: %d", q.Count)
@@ -102,13 +113,14 @@ func DescribeQuarantine(q *Quarantine) string {
 	return b.String()
 }
 
-// DescribeUnreplicated returns the number of mailboxes that only one copy has, and the names that are known.
+// DescribeUnreplicated describes how many mailboxes exist on only one copy,
+// with their names where known.
 func DescribeUnreplicated(u *Unreplicated) string {
 	return fmt.Sprintf("only copy %s has %s (disabled or not yet replicated)%s",
 		u.Copy, english.Plural(u.Count, "mailbox", ""), mail.Prefix(": ", strings.Join(u.Named, ", ")))
 }
 
-// Describe returns how far the copy is behind, and when a failover would begin to lose mail.
+// Describe says how far behind the copy is and when a failover would start losing mail.
 func (r *Replication) Describe(now mail.Time) string {
 	switch behind := formatRounded(r.Behind.Std()); {
 	case r.LossFrom == 0:
@@ -131,10 +143,11 @@ func formatRounded(d time.Duration) string {
 	return mail.FormatDuration(d.Round(time.Second))
 }
 
-// AllMailboxes is the name of the failed mailbox in a report about a run that has failed as a whole.
+// AllMailboxes is reported as the failed mailbox when an entire replication run fails.
 const AllMailboxes = tables.AllMailboxes
 
-// DescribeFailures returns the number of failed mailboxes, and the names and errors that are known.
+// DescribeFailures describes how many mailboxes failed to replicate, with their
+// names and errors where known.
 func (r *Replication) DescribeFailures() string {
 	if len(r.Failed) == 1 && r.Failed[0].Mailbox == AllMailboxes {
 		return "replication failed: " + r.Failed[0].Error
@@ -147,9 +160,10 @@ func (r *Replication) DescribeFailures() string {
 	return b.String()
 }
 
-// MayBeLive reports whether an administrator may be advised to declare the copies of the database live, which
-// means that they are replicated all the time. A live copy counts as complete whenever it answers. That would be
-// wrong if a tool replicates and sends reports, or for an empty third server that was added to a pair.
+// MayBeLive reports whether it's reasonable to suggest declaring d's copies
+// live, meaning continuously in sync. A live copy is assumed to have all mail
+// whenever it responds. That would be wrong for copies that a replication tool
+// is reporting on, or for an empty third server added to a pair.
 func (d *Database) MayBeLive() bool {
 	return d.Reported == 0 && len(d.Copies) <= 2
 }

@@ -10,63 +10,72 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file has the documents about resubmit requests. The Safety Net keeps delivered mail for a limited time, the
-// hold time. A delivery is one message that has reached one mailbox. A request counts in this order:
+// This file defines the types for resubmit requests, which redeliver mail from
+// the Safety Net. The Safety Net retains each delivery (one message to one
+// mailbox) for a period called the hold time.
 //
-//  1. It searches the Safety Net. Matched counts the deliveries that fit its filter.
-//  2. It leaves some of them out (LeftOut), and creates new messages for the others. Sent counts their recipients.
-//  3. Each of these recipients ends as Delivered or Failed.
-//  4. Delivered includes the mailboxes that had the message already (Duplicates), those that were found to lack it
-//     (Missing), and those of which neither is known (Unchecked).
+// A request's counts follow its progress:
+//
+//  1. It scans the Safety Net. Matched is the number of deliveries that match
+//     its filter.
+//  2. It skips some of those (LeftOut) and creates new messages for the rest.
+//     Sent is the number of recipients of those messages.
+//  3. Each recipient ends up as either Delivered or Failed.
+//  4. Delivered is broken down by whether the mailbox already had the message
+//     (Duplicates), didn't have it (Missing), or might have had it (Unchecked).
 
-// Request describes a resubmit request. It sends delivered mail again from the Safety Net, for example after a
-// failover of a mailbox database. Two members keep each delivered message: its primary server and its shadow
-// server. Mail that the primary server cannot send is sent by a shadow request, which has its own counts.
+// Request describes a resubmit request, which redelivers mail from the Safety
+// Net, for example after a mailbox database fails over. Each delivered message
+// is retained by both its primary server and its shadow server. Mail that the
+// primary server can't resubmit is handled by a shadow request, which has its
+// own counts.
 type Request struct {
 	ID string `json:"id"`
-	// running, waiting-for-primary, suspended, completed, completed-with-gaps, completed-with-failures, cancelled, failed
+	// running, waiting-for-primary, suspended, completed, completed-with-gaps,
+	// completed-with-failures, cancelled or failed
 	State      RequestState `json:"state"`
-	Parent     string       `json:"parent,omitempty"`       // for a shadow request: the request that it belongs to
-	OnBehalfOf string       `json:"on_behalf_of,omitempty"` // for a shadow request: the member whose Primary Safety Net it replaces
+	Parent     string       `json:"parent,omitempty"`       // for a shadow request, the parent request's ID
+	OnBehalfOf string       `json:"on_behalf_of,omitempty"` // for a shadow request, the primary server that it substitutes for
 	RequestFilter
-	ResubmitTo    string    `json:"resubmit_to,omitempty"`          // address of the mailbox that gets the mail instead
-	Unresponsive  []string  `json:"unresponsive_primary,omitempty"` // members that the request does not wait for
+	ResubmitTo    string    `json:"resubmit_to,omitempty"`          // mailbox that replaces the original recipients
+	Unresponsive  []string  `json:"unresponsive_primary,omitempty"` // members that the request won't wait for
 	CorrelationID string    `json:"correlation_id,omitempty"`
-	Activation    uint64    `json:"activation,omitempty"` // number of the database activation that created the request, if any
-	Again         bool      `json:"again,omitempty"`      // store the mail even if the mailbox has it
-	Rate          int       `json:"rate,omitempty"`       // messages per second, at most; 0 if only the parameter resubmit-rate limits it
+	Activation    uint64    `json:"activation,omitempty"` // activation number, if an activation created the request
+	Again         bool      `json:"again,omitempty"`      // deliver messages even if the mailbox already has them
+	Rate          int       `json:"rate,omitempty"`       // maximum messages per second; omitted if only resubmit-rate applies
 	Reason        string    `json:"reason,omitempty"`
 	By            string    `json:"by,omitempty"`
 	Created       mail.Time `json:"created"`
 	Ended         mail.Time `json:"ended,omitzero"`
-	BackPressure  bool      `json:"back_pressure,omitempty"` // suspended because of back pressure; it continues automatically
-	StateReason   string    `json:"state_reason,omitempty"`  // why it was suspended or cancelled, failed, or matched nothing
-	StateBy       string    `json:"state_by,omitempty"`      // name of the administrator for the last suspension or cancellation
+	BackPressure  bool      `json:"back_pressure,omitempty"` // suspended by back pressure, and will resume automatically
+	StateReason   string    `json:"state_reason,omitempty"`  // why it was suspended or canceled, failed, or matched nothing
+	StateBy       string    `json:"state_by,omitempty"`      // administrator who last suspended or canceled it
 	RequestCounts
-	Position      mail.Time     `json:"position,omitzero"`         // delivery time that the search has reached
-	Scanned       bool          `json:"scanned,omitempty"`         // the search is finished; some deliveries may still wait for a member
-	Progress      float64       `json:"progress"`                  // from 0 to 1, including the shadow requests
-	RemainingTime mail.Duration `json:"remaining_time,omitempty"`  // estimated remaining time
-	Waiting       []RequestWait `json:"waiting,omitempty"`         // deliveries that wait for a member
-	Children      []string      `json:"shadow_requests,omitempty"` // IDs of its shadow requests
-	NoMatch       bool          `json:"no_match,omitempty"`        // it is completed, but its filter has matched no mail
+	Position      mail.Time     `json:"position,omitzero"`         // delivery time that the scan has reached
+	Scanned       bool          `json:"scanned,omitempty"`         // the scan is done, but deliveries may still be waiting for a member
+	Progress      float64       `json:"progress"`                  // from 0 to 1, including shadow requests
+	RemainingTime mail.Duration `json:"remaining_time,omitempty"`  // estimated time to finish
+	Waiting       []RequestWait `json:"waiting,omitempty"`         // deliveries that are waiting for a member
+	Children      []string      `json:"shadow_requests,omitempty"` // shadow request IDs
+	NoMatch       bool          `json:"no_match,omitempty"`        // the request completed without matching any mail
 }
 
-// RequestFilter selects the deliveries that a resubmit request sends again. They must match
-// all given fields.
+// RequestFilter selects the deliveries to resubmit. A delivery must match every
+// field that is set.
 type RequestFilter struct {
 	IDs        []mail.ID `json:"ids,omitempty"` // queue IDs
 	Database   string    `json:"database,omitempty"`
-	Recipients []string  `json:"recipients,omitempty"` // any of them
+	Recipients []string  `json:"recipients,omitempty"` // matches any of these addresses
 	Sender     string    `json:"sender,omitempty"`     // "<>" for the null reverse-path
 	MessageID  string    `json:"message_id,omitempty"`
-	Start      mail.Time `json:"start,omitzero"`       // delivered at this time or later; none for everything that is kept
+	Start      mail.Time `json:"start,omitzero"`       // delivered at or after this time; omitted if there's no lower bound
 	End        mail.Time `json:"end"`                  // delivered before this time
-	Returned   bool      `json:"returned,omitempty"`   // mail that was returned in that time, instead of delivered mail
-	Unrestored string    `json:"unrestored,omitempty"` // ID of a failover's request: only the mail it failed to restore
+	Returned   bool      `json:"returned,omitempty"`   // select mail that bounced in this period instead of delivered mail
+	Unrestored string    `json:"unrestored,omitempty"` // ID of a failover's request; selects the mail it failed to restore
 }
 
-// DescribeIDs names the messages that the filter selects by queue ID. It returns "" if there are none.
+// DescribeIDs summarizes the filter's queue IDs as the first one plus a count
+// of the rest. It returns "" if there are none.
 func (f RequestFilter) DescribeIDs() string {
 	switch len(f.IDs) {
 	case 0:
@@ -77,7 +86,7 @@ func (f RequestFilter) DescribeIDs() string {
 	return fmt.Sprintf("%s and %d more", f.IDs[0], len(f.IDs)-1)
 }
 
-// Verb returns what has happened to the selected mail, for texts.
+// Verb returns "bounced" or "delivered", depending on which mail the filter selects.
 func (f RequestFilter) Verb() string {
 	if f.Returned {
 		return "bounced"
@@ -85,22 +94,25 @@ func (f RequestFilter) Verb() string {
 	return "delivered"
 }
 
-// RequestCounts has the results of a resubmit request, or the expected results in a plan.
+// RequestCounts holds the results of a resubmit request, or the expected
+// results in a plan.
 type RequestCounts struct {
 	RequestTotal
 	First    mail.Time      `json:"first_delivery,omitzero"`
 	Last     mail.Time      `json:"last_delivery,omitzero"`
 	ServedBy []ServedBy     `json:"served_by,omitempty"`
-	LeftOut  []LeftOut      `json:"left_out,omitempty"` // matching deliveries that were not sent again
-	Aliases  []RequestAlias `json:"aliases,omitempty"`  // the first addresses that may lack mail which was left out as "alias"
-	Gaps     []RequestGap   `json:"gaps,omitempty"`     // times for which deliveries are missing
+	LeftOut  []LeftOut      `json:"left_out,omitempty"` // matching deliveries that were skipped
+	Aliases  []RequestAlias `json:"aliases,omitempty"`  // the first few addresses skipped as "alias", which may be missing mail
+	Gaps     []RequestGap   `json:"gaps,omitempty"`     // periods for which deliveries are missing
 }
 
-// Unchecked returns the number of delivered recipients of which it is unknown whether they had the message.
+// Unchecked returns the number of delivered recipients for which it's unknown
+// whether the mailbox already had the message.
 func (t *RequestTotal) Unchecked() int { return t.Delivered - t.Duplicates - t.Missing }
 
-// CountLeftOut returns the number of deliveries that this request does not send, although they match. Further
-// deliveries of a message that the request sends to the same mailbox do not count.
+// CountLeftOut returns the number of matching deliveries that were skipped. It
+// excludes [LeftOutAlready], since the request did send those messages to their
+// mailboxes.
 func (c RequestCounts) CountLeftOut() (n int) {
 	for _, l := range c.LeftOut {
 		if l.Reason != LeftOutAlready {
@@ -110,10 +122,11 @@ func (c RequestCounts) CountLeftOut() (n int) {
 	return n
 }
 
-// LeftOutReason is why a matching delivery is not sent again.
+// LeftOutReason is the reason why a matching delivery was skipped.
 type LeftOutReason string
 
-// The reasons. With LeftOutAlready, the mailbox has the message. With all others, it may lack the message.
+// Reasons for skipping a delivery, which are explained at [LeftOut]. For all
+// but LeftOutAlready, the mailbox may be missing the message.
 const (
 	LeftOutAlready  LeftOutReason = "already"
 	LeftOutUnderway LeftOutReason = "underway"
@@ -123,100 +136,110 @@ const (
 	LeftOutAlias    LeftOutReason = "alias"
 )
 
-// ServedBy counts the recipients to which one member sends the mail again.
+// ServedBy counts the recipients whose mail one member resubmits.
 type ServedBy struct {
 	Member    string `json:"member"`
-	SafetyNet string `json:"safety_net"` // primary or shadow: the Safety Net that the mail comes from
+	SafetyNet string `json:"safety_net"` // the Safety Net that the mail comes from: primary or shadow
 	Count     int    `json:"count"`
 }
 
-// LeftOut counts matching deliveries that are not sent again, by reason: "already" (this
-// request has sent the message for another delivery to the same mailbox), "underway" (another
-// request is sending it, and reports the result), "moved" (the mailbox is in another
-// database now), "gone" (the mailbox was removed), "outside" (the address now leads to a
-// recipient outside the boundary), "alias" (the address is an alias or a group now).
+// LeftOut counts the matching deliveries that were skipped for one reason. The
+// reasons are:
+//   - "already": this request has already sent the message to the same mailbox.
+//   - "underway": another request is sending it and will report the result.
+//   - "moved": the mailbox has moved to another database.
+//   - "gone": the mailbox has been removed.
+//   - "outside": the address now resolves to an external recipient.
+//   - "alias": the address is now an alias or group.
 type LeftOut struct {
 	Reason LeftOutReason `json:"reason"`
 	Count  int           `json:"count"`
 }
 
-// RequestAlias names an address whose mail was left out, because it is an alias now.
+// RequestAlias describes an address whose mail was skipped because it's now an alias.
 type RequestAlias = tables.RequestAlias
 
-// AdviseAlias returns the command that sends such mail to its owner, whose address the administrator must fill in.
-// The interval has whole seconds, because texts for people show no fractions.
-func AdviseAlias(a RequestAlias) string {
+// AliasResubmitCommand returns a shell command that resubmits the mail skipped
+// for a. The administrator has to fill in the owner's new address. The interval
+// is widened to whole seconds for readability.
+func AliasResubmitCommand(a RequestAlias) string {
 	format := func(t mail.Time) string { return t.Std().Format(time.RFC3339) }
 	return mail.ShellCommand("mailraft resubmit add", "--recipient", a.Address, "--resubmit-to", "NEW_ADDRESS",
 		"--start", format(a.First), "--end", format(a.Last.Add(time.Second)), "--watch")
 }
 
-// RequestGap is a time for which deliveries are missing from the Safety Net.
+// RequestGap is a period for which deliveries are missing from the Safety Net.
 type RequestGap struct {
 	Start  mail.Time `json:"start"`
 	End    mail.Time `json:"end"`
-	Member string    `json:"member,omitempty"` // member that lost them; empty if they expired after the hold time
-	Count  int       `json:"count,omitempty"`  // number of missing deliveries, or 0 if it is unknown
-	// an administrator has purged some mail of this time, which the request might have sent
+	Member string    `json:"member,omitempty"` // member that lost them; omitted if they expired after the hold time
+	Count  int       `json:"count,omitempty"`  // number of missing deliveries; omitted if unknown
+	// Whether an administrator purged mail from this period that the request
+	// might have resubmitted.
 	Purged bool `json:"purged,omitempty"`
 }
 
-// RequestWait counts deliveries that wait until a member is up.
+// RequestWait counts the deliveries that are waiting for a member to come back up.
 type RequestWait struct {
 	Member         string    `json:"member"`
 	Count          int       `json:"count"`
 	Since          mail.Time `json:"since"`
-	ContentMissing bool      `json:"content_missing,omitempty"` // they wait for the content, which no running member has
+	ContentMissing bool      `json:"content_missing,omitempty"` // they're waiting for content that no running member has
 }
 
-// OneRequest is the reply of the API that describes a single resubmit request.
+// OneRequest is the response to GET /v1/requests/{id}.
 type OneRequest struct {
 	AsOf
 	Request
-	Total   RequestTotal `json:"total"` // counts of the request and its shadow requests
+	Total   RequestTotal `json:"total"` // totals including shadow requests
 	Shadows []Request    `json:"shadow_request_items,omitempty"`
 }
 
-// RequestTotal has the counts that can be summed up over a request and its shadow requests.
+// RequestTotal holds the counts that can be added up across a request and its
+// shadow requests.
 type RequestTotal struct {
-	Matched    int   `json:"matched"`    // deliveries that match
-	Messages   int   `json:"messages"`   // messages that were created from them
-	Sent       int   `json:"sent"`       // recipients of these messages
-	Bytes      int64 `json:"bytes"`      // content of these messages
-	Delivered  int   `json:"delivered"`  // recipients that got the message
+	Matched    int   `json:"matched"`    // matching deliveries
+	Messages   int   `json:"messages"`   // messages created from the matching deliveries
+	Sent       int   `json:"sent"`       // recipients of the created messages
+	Bytes      int64 `json:"bytes"`      // total size of the created messages
+	Delivered  int   `json:"delivered"`  // recipients that received the message
 	Duplicates int   `json:"duplicates"` // delivered recipients that already had the message
-	Missing    int   `json:"missing"`    // delivered recipients whose mailboxes were searched, and lacked the message
-	Failed     int   `json:"failed"`     // recipients that did not get the message
+	Missing    int   `json:"missing"`    // delivered recipients whose mailboxes were checked and didn't have the message
+	Failed     int   `json:"failed"`     // recipients that didn't receive the message
 }
 
-// AddRequestOrder is the body of POST /v1/requests. It needs a database, a recipient, a
-// sender, a Message-ID, queue IDs or "unrestored".
-type AddRequestOrder struct {
-	Order
+// CreateResubmitRequest is the body of POST /v1/requests. At least one of
+// database, recipients, sender, message_id, ids and unrestored is required.
+type CreateResubmitRequest struct {
+	ChangeRequest
 	IDs           []mail.ID `json:"ids,omitempty"` // queue IDs
 	Database      string    `json:"database,omitempty"`
-	Recipients    []string  `json:"recipients,omitempty"` // any of them
+	Recipients    []string  `json:"recipients,omitempty"` // matches any of these addresses
 	Sender        string    `json:"sender,omitempty"`     // "<>" for the null reverse-path
 	MessageID     string    `json:"message_id,omitempty"`
-	Start         Moment    `json:"start,omitzero"`                 // delivered at this time or later; default: everything that is kept
-	End           Moment    `json:"end,omitzero"`                   // delivered before this time; default: now
-	ResubmitTo    string    `json:"resubmit_to,omitempty"`          // address of the mailbox that gets the mail instead
-	Unresponsive  string    `json:"unresponsive_primary,omitempty"` // name of a member that the request does not wait for
+	Start         Moment    `json:"start,omitzero"`                 // delivered at or after this time; defaults to all retained mail
+	End           Moment    `json:"end,omitzero"`                   // delivered before this time; defaults to now
+	ResubmitTo    string    `json:"resubmit_to,omitempty"`          // mailbox to deliver to instead of the original recipients
+	Unresponsive  string    `json:"unresponsive_primary,omitempty"` // name of a member not to wait for
 	CorrelationID string    `json:"correlation_id,omitempty"`
-	Rate          int       `json:"rate,omitempty"`  // messages per second
-	Again         bool      `json:"again,omitempty"` // store the mail even if the mailbox has it
-	// only the mail that the mailbox in recipients got itself, and no mail that this address has led to others or that
-	// is suspended or poison; always set for the role helpdesk
+	Rate          int       `json:"rate,omitempty"`  // maximum messages per second
+	Again         bool      `json:"again,omitempty"` // deliver messages even if the mailbox already has them
+	// Only resubmit mail that the mailbox in recipients itself received. This
+	// excludes mail that its address routed to other mailboxes, as well as
+	// suspended and poison messages. Always set for the helpdesk role.
 	OwnMail bool `json:"own_mail,omitempty"`
-	// mail for mailboxes that was returned to its sender, instead of delivered mail
+	// Select mail for mailboxes that bounced, instead of mail that was delivered.
 	Returned bool `json:"returned,omitempty"`
-	// ID of a failover's request: only the mail it failed to restore
+	// ID of a failover's resubmit request. Selects only the mail that it failed
+	// to restore.
 	Unrestored string `json:"unrestored,omitempty"`
 }
 
-// UnmarshalJSON refuses unknown fields, and selectors that are present but empty. An empty one is probably an unset variable of a
-// script, and would bring back the deleted mail of a whole database.
-func (o *AddRequestOrder) UnmarshalJSON(data []byte) error {
+// UnmarshalJSON implements json.Unmarshaler. It rejects unknown fields and
+// selectors that are present but empty. An empty selector probably comes from
+// an unset variable in a script, and ignoring it could restore a whole
+// database's deleted mail.
+func (r *CreateResubmitRequest) UnmarshalJSON(data []byte) error {
 	var fields map[string]any
 	if err := json.Unmarshal(data, &fields); err != nil {
 		return err
@@ -228,55 +251,56 @@ func (o *AddRequestOrder) UnmarshalJSON(data []byte) error {
 		}
 	}
 
-	type plainOrder AddRequestOrder // without this method
+	type plainRequest CreateResubmitRequest // drops this method to avoid infinite recursion
 	d := json.NewDecoder(bytes.NewReader(data))
 	d.DisallowUnknownFields()
-	return d.Decode((*plainOrder)(o))
+	return d.Decode((*plainRequest)(r))
 }
 
-// AddedRequest is the reply to a new resubmit request.
+// AddedRequest is the response to POST /v1/requests.
 type AddedRequest struct {
 	AsOf
 	DryRun   bool     `json:"dry_run"`
 	Index    uint64   `json:"index,omitempty"` // log index of the request
-	ID       string   `json:"id,omitempty"`    // ID of the request; none after a dry run
-	Plan     *Plan    `json:"plan,omitempty"`  // expected results; only after a dry run
+	ID       string   `json:"id,omitempty"`    // request ID; omitted for a dry run
+	Plan     *Plan    `json:"plan,omitempty"`  // expected results; only for a dry run
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// Plan is the expected result of a resubmit request that starts now, if all members stay as
-// they are.
+// Plan is the expected result of starting a resubmit request now, assuming that
+// no member changes state.
 type Plan struct {
 	AsOf
 	RequestFilter
 	RequestCounts
 	Waiting  []RequestWait `json:"waiting,omitempty"`              // deliveries that would wait for a member that is down
 	Shadows  []Request     `json:"shadow_request_items,omitempty"` // expected shadow requests
-	Total    RequestTotal  `json:"total"`                          // counts including the shadow requests
+	Total    RequestTotal  `json:"total"`                          // totals including shadow requests
 	Rate     int           `json:"rate"`                           // messages per second
-	Duration mail.Duration `json:"duration"`                       // time that sending takes at this rate
-	Partial  bool          `json:"partial,omitempty"`              // planning took too long, so that the counts are too low
+	Duration mail.Duration `json:"duration"`                       // time needed to resubmit the mail at this rate
+	Partial  bool          `json:"partial,omitempty"`              // planning timed out, so the counts are too low
 }
 
-// ChangeRequestsOrder is the body of POST /v1/requests/{op}.
-type ChangeRequestsOrder struct {
-	Order
+// UpdateResubmitRequest is the body of POST /v1/requests/{op}.
+type UpdateResubmitRequest struct {
+	ChangeRequest
 	IDs []string `json:"ids"`
 }
 
 // RequestState is the state of a resubmit request.
 type RequestState string
 
-// The states that clients treat specially. tables.RequestState describes all states.
+// Request states that clients handle specially. See tables.RequestState for the
+// full list.
 const (
 	RequestRunning   RequestState = "running"
 	RequestSuspended RequestState = "suspended"
-	RequestCompleted RequestState = "completed" // it has delivered everything
+	RequestCompleted RequestState = "completed" // everything was delivered
 	RequestCancelled RequestState = "cancelled"
 	RequestFailed    RequestState = "failed"
 )
 
-// Add adds the counts of one request.
+// Add adds r's counts to t.
 func (t *RequestTotal) Add(r *Request) {
 	t.Matched += r.Matched
 	t.Messages += r.Messages

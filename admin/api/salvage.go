@@ -5,50 +5,57 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Salvage rescues mail from a data directory that is out of use, for example after the boundary was recovered
-// without that member. The directory may have accepted messages that the running boundary has never received.
-// These messages are called stranded. A client first sends a SalvageOrder to learn which messages are stranded,
-// and then uploads each of them to PathSalvaged. The directory may also have the only content of a message that the
-// boundary knows. The client uploads such a content to PathSupplied.
+// Salvaging recovers mail from a data directory that is no longer in use, for
+// example because the cluster was recovered without that member. The directory
+// may contain stranded messages, which were accepted but never reached the
+// running cluster.
+//
+// A client first sends a SalvageRequest to find out which messages are
+// stranded, then uploads each one to PathSalvaged. The directory may also have
+// the only copy of the content for a message that the cluster does know about.
+// The client uploads that content to PathSupplied.
 
-// SalvageOrder describes a data directory that is out of use, and its undelivered messages.
-type SalvageOrder struct {
-	Order
-	Boundary string          `json:"boundary"` // ID of the boundary that the directory belonged to
-	Terms    []tables.Term   `json:"terms"`    // its Raft terms, which show where the two histories have split
-	End      uint64          `json:"end"`      // its last log index
+// SalvageRequest is the body of POST /v1/salvage. It describes an old data
+// directory and the undelivered messages in it.
+type SalvageRequest struct {
+	ChangeRequest
+	Boundary string          `json:"boundary"` // ID of the cluster that the directory belonged to
+	Terms    []tables.Term   `json:"terms"`    // the directory's Raft terms, used to find where the logs diverged
+	End      uint64          `json:"end"`      // the directory's last log index
 	Messages []StrandedEntry `json:"messages"` // sorted by queue ID
 }
 
-// StrandedEntry is an undelivered message in a data directory that is out of use.
+// StrandedEntry is an undelivered message in an old data directory.
 type StrandedEntry struct {
 	tables.Stranded
-	Root uint64 `json:"root"` // log index of the message that it was created from, or its own
+	Root uint64 `json:"root"` // log index of the message it was created from, or else its own index
 }
 
-// Salvage lists the messages that the boundary has never received, and the contents that the member lacks.
+// Salvage is the response to POST /v1/salvage. It lists the messages that the
+// cluster never received and the content that the responding member is missing.
 type Salvage struct {
-	Name        string            `json:"name"`         // name of the boundary
-	CommonIndex uint64            `json:"common_index"` // last log index that the directory and the boundary have in common
+	Name        string            `json:"name"`         // cluster name
+	CommonIndex uint64            `json:"common_index"` // last log index shared by the directory and the cluster
 	Messages    []StrandedMessage `json:"messages"`
 
-	Absent map[mail.ID]mail.ContentID `json:"absent"` // by queue ID, each content that the member lacks
+	Absent map[mail.ID]mail.ContentID `json:"absent"` // content that the member is missing, by queue ID
 }
 
-// StrandedMessage is a message that the boundary has never received.
+// StrandedMessage is a message that the cluster never received.
 type StrandedMessage struct {
 	tables.Stranded
 	Term tables.Term `json:"term"` // Raft term in which the message was accepted
 }
 
-// Salvaged is the reply when a stranded message was accepted.
+// Salvaged is the response to a successful upload of a stranded message.
 type Salvaged struct {
-	ID mail.ID `json:"id"` // the new queue ID
+	ID mail.ID `json:"id"` // the message's new queue ID
 }
 
-// PathSalvaged is where a client sends a stranded message. The body is an Accept
-// command in CBOR, followed by the content.
+// PathSalvaged is the endpoint for uploading a stranded message. The body is a
+// CBOR-encoded Accept command followed by the message content.
 const PathSalvaged = "/v1/salvage/message"
 
-// PathSupplied, followed by a queue ID, is where a client sends a content that the member lacks.
+// PathSupplied, followed by a queue ID, is the endpoint for uploading message
+// content that the member is missing.
 const PathSupplied = "/v1/salvage/content/"

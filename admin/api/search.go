@@ -11,34 +11,37 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A user who misses mail does not know filters, and says "from lieferant to anna since Friday". This file translates
-// such a text for the console and the command line. They call it themselves, because only they know the time zone.
+// This file turns free-text searches, such as "from supplier to anna since
+// Friday", into filters. The web console and the command line do this on the
+// client side, because only they know the user's time zone.
 
-// timePhrase matches a text that may limit the time of a search, such as "since last Friday 13:50" or "yesterday".
+// timePhrase matches phrases that may specify a time, such as "since last
+// Friday 13:50" or "yesterday".
 var timePhrase = regexp.MustCompile(`(?i)(?:^| )(?:(since|before) (?:last )?(\S+(?: \d\d?:[\d:]+)?)|(today|yesterday)(?: |$))`)
 
-// punctuation is ignored at the ends of a word.
+// punctuation lists the characters trimmed from both ends of a word.
 const punctuation = `,;.!?/"'()[]„“”「」、。`
 
-// ParseSearch returns the query parameters of GET /v1/tracking for a text. The text can have times after "since" and
-// "before", addresses after "from" and "to", a queue ID, and the IP address of a client. The rest becomes
-// Filter.Words.
+// ParseSearch converts a free-text search into query parameters for GET
+// /v1/tracking. It recognizes times after "since" and "before", addresses after
+// "from" and "to", queue IDs, and client IP addresses. Everything else goes
+// into [Filter.Words]. Times are interpreted in now's time zone.
 func ParseSearch(text string, now time.Time) url.Values {
 	q := url.Values{}
 	text = strings.Join(strings.Fields(text), " ")
 
-	// Take the times out of the text first, because a time can have several words.
+	// Extract the times before splitting the text, since they can span several words.
 	text = timePhrase.ReplaceAllStringFunc(text, func(phrase string) string {
 		parts := timePhrase.FindStringSubmatch(phrase)
 		keyword, when := parts[1], strings.Trim(parts[2]+parts[3], punctuation)
-		filter, edge := "newer", Beginning
+		filter, edge := "newer", EdgeStart
 		if strings.EqualFold(keyword, "before") {
-			filter, edge = "older", End
+			filter, edge = "older", EdgeEnd
 		}
 
 		moment, err := ParseLocalMoment(when, now, edge)
 		if err != nil || moment.IsZero() {
-			return phrase // perhaps a part of the subject
+			return phrase // not a time, so it may be part of the subject
 		}
 
 		value, _ := moment.MarshalText()
@@ -46,24 +49,24 @@ func ParseSearch(text string, now time.Time) url.Values {
 		return " "
 	})
 
-	// Each remaining word goes into the filter that its form suggests.
+	// Assign each remaining word to a filter based on what it looks like.
 	roles := map[string]string{"from": "sender", "to": "recipient"}
-	var role string // that the previous word has announced
+	var role string // "sender" or "recipient" if the previous word was "from" or "to"
 	var words []string
 	for word := range strings.FieldsSeq(text) {
 		word = strings.Trim(word, punctuation)
-		_, notID := mail.ParseID(word)
-		_, notIP := netip.ParseAddr(word)
+		_, idErr := mail.ParseID(word)
+		_, ipErr := netip.ParseAddr(word)
 		nextRole := roles[strings.ToLower(word)]
 		switch {
 		case word == "" || nextRole != "":
 		case role != "" && IsAddress(word):
 			q.Set(role, word)
-		case notID == nil:
+		case idErr == nil:
 			q.Set("id", word)
-		case notIP == nil:
+		case ipErr == nil:
 			q.Set("client", word)
-		default: // also a word after "from", because "Greetings from Rome" names no sender
+		default: // includes non-addresses after "from", as in "Greetings from Rome"
 			words = append(words, word)
 		}
 		role = nextRole
@@ -75,39 +78,46 @@ func ParseSearch(text string, now time.Time) url.Values {
 	return q
 }
 
-// IsAddress reports whether a word of a search is a complete address, @DOMAIN, a pattern for addresses, or a
-// Message-ID. Any other word is only a part of an address or of the subject.
+// IsAddress reports whether a search term looks like a complete address,
+// @DOMAIN, an address pattern or a Message-ID. Other terms are treated as
+// substrings of an address or subject.
 func IsAddress(word string) bool {
 	_, domain, hasAt := strings.Cut(word, "@")
-	hasFullDomain := strings.Contains(domain, ".")                               // anna@example.org, or @example.org
+	hasFullDomain := strings.Contains(domain, ".")                               // anna@example.org or @example.org
 	isPattern := hasAt && strings.Contains(word, "*")                            // anna@*
 	isMessageID := strings.HasPrefix(word, "<") || strings.Contains(domain, ">") // <1234@host>
 	return hasFullDomain || isPattern || isMessageID
 }
 
-// Edge says which end of an interval a time is. When summer time ends, local times occur twice. The interval then gets
-// the longer meaning, so that a resubmission misses no mail.
+// Edge indicates whether a time is the start or end of an interval. When
+// daylight saving time ends, some local times occur twice. We pick the
+// occurrence that makes the interval longer, so a resubmission won't miss any
+// mail.
 type Edge int
 
-// The edges.
+// Interval edges.
 const (
-	Beginning Edge = -1
-	End       Edge = 1
+	EdgeStart Edge = -1
+	EdgeEnd   Edge = 1
 )
 
-// chooseOccurrence returns the first or the last moment that has the local time of t.
+// chooseOccurrence returns the first (EdgeStart) or last (EdgeEnd) instant that
+// has the same local time as t.
 func (e Edge) chooseOccurrence(t time.Time) time.Time {
 	_, offset := t.Zone()
-	_, beyond := t.Add(time.Duration(e) * 3 * time.Hour).Zone() // no clock is set back by more
-	other := t.Add(time.Duration(offset-beyond) * time.Second)
+	_, otherOffset := t.Add(time.Duration(e) * 3 * time.Hour).Zone() // clocks never go back by more than 3 hours
+	other := t.Add(time.Duration(offset-otherOffset) * time.Second)
 	if other.Format(time.DateTime) == t.Format(time.DateTime) {
 		return other
 	}
 	return t
 }
 
-// ParseLocalMoment is like ParseMoment, but also understands days and times of day in the time zone of now. A day
-// stands for its beginning, and a time without a day is one of today. A weekday is the last one before today.
+// ParseLocalMoment is like [ParseMoment], but also accepts dates, day names and
+// times of day in now's time zone. A day without a time means the start of that
+// day, and a time without a day means today. A weekday means its most recent
+// occurrence before today. If the local time is ambiguous, edge determines
+// which occurrence is used.
 func ParseLocalMoment(text string, now time.Time, edge Edge) (Moment, error) {
 	days := map[string]time.Time{"today": now, "yesterday": now.AddDate(0, 0, -1)}
 	for ago := 1; ago <= 7; ago++ {
@@ -115,7 +125,7 @@ func ParseLocalMoment(text string, now time.Time, edge Edge) (Moment, error) {
 		days[strings.ToLower(day.Weekday().String())] = day
 	}
 
-	// Turn the name of a day, or a time without a day, into a date.
+	// Replace a day name with its date, or prefix a bare time with today's date.
 	local := text
 	name, _, _ := strings.Cut(text, " ")
 	if day, ok := days[strings.ToLower(name)]; ok {
@@ -133,25 +143,28 @@ func ParseLocalMoment(text string, now time.Time, edge Edge) (Moment, error) {
 	return ParseMoment(text)
 }
 
-// subjectWordsMax limits how many words of a subject can be found.
-const subjectWordsMax = 24
+// maxSubjectWords is the number of words in a subject that are searchable.
+const maxSubjectWords = 24
 
-// isUnspaced reports whether a character belongs to a script whose words have no spaces between them, or have
-// endings attached. The index cannot have such words.
+// isUnspaced reports whether r belongs to a script that doesn't separate words
+// with spaces, or that attaches suffixes to them. Text in these scripts can't
+// be indexed by word.
 func isUnspaced(r rune) bool {
 	return r > unicode.MaxLatin1 && unicode.In(r, unicode.Han, unicode.Hiragana, unicode.Katakana, unicode.Hangul, unicode.Thai)
 }
 
-// SubjectWords returns the words of a subject that the filter "subject" and the tracking index know, in lower case.
+// SubjectWords returns the lowercased words of subject that are used by the
+// "subject" filter and the tracking index. It returns at most maxSubjectWords.
 func SubjectWords(subject string) []string {
 	isSeparator := func(r rune) bool { return !isPartOfWord(r) || isUnspaced(r) }
 	words := strings.FieldsFunc(strings.ToLower(subject), isSeparator)
-	return words[:min(len(words), subjectWordsMax)]
+	return words[:min(len(words), maxSubjectWords)]
 }
 
 func isPartOfWord(r rune) bool { return unicode.IsLetter(r) || unicode.IsDigit(r) }
 
-// UnspacedParts returns the parts of a subject that SubjectWords leaves out because of their script.
+// UnspacedParts returns the runs of Chinese, Japanese, Korean and Thai text in
+// subject, which [SubjectWords] omits.
 func UnspacedParts(subject string) []string {
 	return strings.FieldsFunc(subject, func(r rune) bool { return !isUnspaced(r) })
 }

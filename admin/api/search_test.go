@@ -9,10 +9,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// sunday is half an hour after midnight, so that it is still Saturday in UTC.
+// sunday is 00:30 local time, when it's still Saturday in UTC.
 var sunday = time.Date(2026, 3, 1, 0, 30, 0, 0, time.FixedZone("", 3600))
 
-func TestSearchUnderstandsWhatCallersSay(t *testing.T) {
+func TestSearchParsesFreeText(t *testing.T) {
 	const friday, saturday = "2026-02-26T23:00:00.000Z", "2026-02-27T23:00:00.000Z"
 	id := mail.NewID(mail.At(sunday), 7, 0).String()
 	for text, want := range map[string]string{
@@ -42,7 +42,7 @@ func TestSearchUnderstandsWhatCallersSay(t *testing.T) {
 	}
 }
 
-func TestTimesInTheTimeZoneOfTheUser(t *testing.T) {
+func TestTimesAreParsedInUserTimeZone(t *testing.T) {
 	for text, want := range map[string]string{
 		"today":                "2026-03-01T00:00:00+01:00",
 		"yesterday":            "2026-02-28T00:00:00+01:00",
@@ -58,17 +58,17 @@ func TestTimesInTheTimeZoneOfTheUser(t *testing.T) {
 		"2026-12-21T13:50:00Z": "2026-12-21T14:50:00+01:00",
 		"2h":                   "2026-02-28T22:30:00+01:00",
 	} {
-		m, err := ParseLocalMoment(text, sunday, Beginning)
-		if got := m.Of(mail.At(sunday)).Std().In(sunday.Location()).Format(time.RFC3339); err != nil || got != want {
+		m, err := ParseLocalMoment(text, sunday, EdgeStart)
+		if got := m.Resolve(mail.At(sunday)).Std().In(sunday.Location()).Format(time.RFC3339); err != nil || got != want {
 			t.Errorf("%q: %s (%v), want %s", text, got, err, want)
 		}
 	}
-	if _, err := ParseLocalMoment("25:00", sunday, Beginning); err == nil {
+	if _, err := ParseLocalMoment("25:00", sunday, EdgeStart); err == nil {
 		t.Error("25:00 is taken for a time")
 	}
 }
 
-func TestRepeatedLocalTimeWidensTheInterval(t *testing.T) {
+func TestAmbiguousLocalTimeWidensInterval(t *testing.T) {
 	for _, tt := range []struct{ zone, text, beginning, end string }{
 		{"Europe/Berlin", "2026-10-25 02:30", "2026-10-25T00:30:00Z", "2026-10-25T01:30:00Z"},
 		{"America/New_York", "2026-11-01 01:30", "2026-11-01T05:30:00Z", "2026-11-01T06:30:00Z"},
@@ -80,9 +80,9 @@ func TestRepeatedLocalTimeWidensTheInterval(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for edge, want := range map[Edge]string{Beginning: tt.beginning, End: tt.end} {
+		for edge, want := range map[Edge]string{EdgeStart: tt.beginning, EdgeEnd: tt.end} {
 			m, err := ParseLocalMoment(tt.text, time.Now().In(zone), edge)
-			if got := m.Of(0).Std().UTC().Format(time.RFC3339); err != nil || got != want {
+			if got := m.Resolve(0).Std().UTC().Format(time.RFC3339); err != nil || got != want {
 				t.Errorf("%s in %s, edge %d: got %s, %v, want %s", tt.text, tt.zone, edge, got, err, want)
 			}
 		}

@@ -7,44 +7,49 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A site behind Postfix has two servers, each with Postfix, HAProxy, Dovecot and a member. The service that "mailraft host
-// connect" starts on each of them tries these programs, and reports their faults. This file has the documents about that.
+// A site behind Postfix has two servers, each running Postfix, HAProxy, Dovecot
+// and a member. On each server, the service started by "mailraft host connect"
+// probes these programs and reports any problems. This file defines the types
+// for those reports.
 
-// ServerOrder is the body of POST /v1/databases/{name}/server. A server sends it to the member on its own host.
-type ServerOrder struct {
-	Order
+// ServerRequest is the body of POST /v1/databases/{name}/server. Each server
+// sends it to its local member.
+type ServerRequest struct {
+	ChangeRequest
 	Copy string `json:"copy"` // name of the copy on this host
 	ServerReport
 }
 
-// Server describes one server of a site.
+// Server describes the health of one of a site's mail servers.
 type Server struct {
-	Name     string    `json:"name"` // name of its member; for a server that has never reported, the host of its copy
+	Name     string    `json:"name"` // member name, or the copy's host if the server has never reported
 	Database string    `json:"database"`
 	Copy     string    `json:"copy"`
 	Active   bool      `json:"active"`
-	Reported mail.Time `json:"reported,omitzero"` // time of its last report; missing if there was none
-	Silent   bool      `json:"silent,omitempty"`  // it has stopped reporting, so that its last report is left out
+	Reported mail.Time `json:"reported,omitzero"` // time of the last report; omitted if there hasn't been one
+	Silent   bool      `json:"silent,omitempty"`  // the server has stopped reporting, so its last report is omitted
 	ServerReport
-	// how far the mailboxes of a passive server are behind; missing for the active server, and while it is not seeded
+	// How far behind a passive server's mailboxes are. Omitted for the active
+	// server and for one that hasn't been seeded.
 	Behind *mail.Duration `json:"behind,omitempty"`
 
 	Postfix Condition `json:"postfix"`
-	Proxy   Condition `json:"proxy"` // the HAProxy that leads mail programs to the active Dovecot
+	Proxy   Condition `json:"proxy"` // HAProxy, which routes mail clients to the active Dovecot
 	Dovecot Condition `json:"dovecot"`
-	Disk    Condition `json:"disk"` // the disk with the mailboxes
+	Disk    Condition `json:"disk"` // the disk that holds the mailboxes
 
-	Problems []string `json:"problems,omitempty"` // its findings as sentences
+	Problems []string `json:"problems,omitempty"` // the server's findings in human-readable form
 }
 
-// Condition is the judgement of one part of a server.
+// Condition is the health of one component of a server.
 type Condition struct {
-	Value string `json:"value"` // ok, warn, no, or none if it is not known
-	Short string `json:"short"` // the condition in a few fixed words, such as "works" or "does not answer"
+	Value string `json:"value"` // ok, warn, no, or none if unknown
+	Short string `json:"short"` // one of a fixed set of short descriptions, such as "works"
 }
 
-// DescribeCopies says how much of the mail in the server's Postfix lacks a copy. It returns "" if no mail waits.
-func (s *Server) DescribeCopies() string {
+// DescribeMirror says how many messages in the server's Postfix queue aren't
+// mirrored, or that the mirror is off. It returns "" if the queue is empty.
+func (s *Server) DescribeMirror() string {
 	switch {
 	case s.Queued == 0:
 		return ""
@@ -54,8 +59,9 @@ func (s *Server) DescribeCopies() string {
 	return strconv.Itoa(s.Uncopied) + " not mirrored"
 }
 
-// FindComparison returns the newest comparison of the servers of a database, or an empty one.
-func (st *Status) FindComparison(database string) (newest Comparison) {
+// LatestComparison returns the most recent comparison between a database's
+// servers, or the zero value if there isn't one.
+func (st *Status) LatestComparison(database string) (newest Comparison) {
 	for _, s := range st.Servers {
 		isNewer := s.Comparison != nil && s.Comparison.At > newest.At
 		if s.Database == database && isNewer {
@@ -65,7 +71,7 @@ func (st *Status) FindComparison(database string) (newest Comparison) {
 	return newest
 }
 
-// The parts of a report.
+// Types used in a server's report.
 type (
 	ServerReport = tables.ServerReport
 	UserService  = tables.UserService
@@ -74,17 +80,17 @@ type (
 	Comparison   = tables.Comparison
 )
 
-// The results of trying some users.
+// Results of testing Dovecot with a sample of users.
 const (
 	UsersUntried = tables.UsersUntried
 	UsersServed  = tables.UsersServed
 	UsersFailed  = tables.UsersFailed
 )
 
-// DifferencesMax is the number of differences that a report names.
-const DifferencesMax = tables.DifferencesMax
+// MaxDifferences is the maximum number of differences named in a [Comparison].
+const MaxDifferences = tables.MaxDifferences
 
-// The faults that a server can find. Package tables explains them.
+// Problems that a server can report. They're documented in package tables.
 const (
 	FindingPostfixDown         = tables.FindingPostfixDown
 	FindingPostfixDefers       = tables.FindingPostfixDefers
@@ -101,7 +107,7 @@ const (
 	FindingUserList            = tables.FindingUserList
 	FindingLookupSlow          = tables.FindingLookupSlow
 	FindingUserReplication     = tables.FindingUserReplication
-	FindingRehearsal           = tables.FindingRehearsal
+	FindingSelfTest            = tables.FindingSelfTest
 	FindingIMAPBroken          = tables.FindingIMAPBroken
 	FindingCertificateExpiring = tables.FindingCertificateExpiring
 	FindingCertificateExpired  = tables.FindingCertificateExpired

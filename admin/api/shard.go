@@ -2,15 +2,16 @@ package api
 
 import "slices"
 
-// Shard has the members that store the same mail. The status, the console and the command line all judge the shape
-// of a boundary by its shards and its witness, which is a member without a shard.
+// Shard is a group of members that store the same mail. The status, web console
+// and command line all use shards to evaluate the cluster's topology. A witness
+// doesn't belong to any shard.
 type Shard struct {
 	Number  int
-	Members []*MemberInfo // without retired ones; empty if mail waits for members that were lost
-	Running []*MemberInfo // those of Members that are not down
+	Members []*MemberInfo // excludes retired members; empty if mail is still waiting for lost members
+	Running []*MemberInfo // the subset of Members that aren't down
 }
 
-// Shards returns the shards in the order of their numbers.
+// Shards groups the members by shard and returns the shards in numerical order.
 func (st *Status) Shards() (shards []Shard) {
 	for i := range st.Members {
 		m := &st.Members[i]
@@ -34,7 +35,8 @@ func (st *Status) Shards() (shards []Shard) {
 	return shards
 }
 
-// IsUniform reports whether all members are in the first shard, so that there is no need to speak of shards.
+// IsUniform reports whether all members are in the first shard, with no
+// witness. If so, output doesn't need to mention shards.
 func (st *Status) IsUniform() bool {
 	return !slices.ContainsFunc(st.Members, func(m MemberInfo) bool { return m.Witness || m.Shard > 1 })
 }

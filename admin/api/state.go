@@ -2,49 +2,49 @@ package api
 
 import "slices"
 
-// State is the state of a message or of a recipient, as administrators see it. Both share one type, because the
-// filter "state" selects by both.
+// State is the state of a message or recipient, as shown to administrators.
+// They share a type because the "state" filter accepts both.
 type State string
 
-// The states of messages. Each message is in one of them.
+// Message states. Every message is in exactly one of these.
 const (
 	StateReady     State = "ready"               // a delivery attempt is due
-	StateDeferred  State = "deferred"            // all pending recipients were tried, and wait for their next attempt
-	StateSuspended State = "suspended"           // by an administrator, or by a milter (quarantine)
-	StatePoison    State = "poison"              // caused internal errors twice in a row, and waits for an administrator
+	StateDeferred  State = "deferred"            // every pending recipient has been attempted and is awaiting a retry
+	StateSuspended State = "suspended"           // suspended by an administrator or quarantined by a milter
+	StatePoison    State = "poison"              // caused two internal errors in a row, and needs an administrator
 	StateWaiting   State = "waiting-for-content" // no running member has the content
-	StateExpanding State = "expanding"           // the members of a large group are being added
-	StateSafetyNet State = "safety-net"          // finished for all recipients, and kept so that it can be sent again
+	StateExpanding State = "expanding"           // a large group is being expanded
+	StateSafetyNet State = "safety-net"          // finished for all recipients, and retained for resubmission
 )
 
-// Missing protection of messages, in addition to their state.
+// Protection states, which a message can have in addition to its main state.
 const (
-	StateNoShadow   State = "without-shadow" // active, and no second member stands by to deliver it
-	StateFewHolders State = "few-holders"    // active, and accepted with its content on too few members
+	StateNoShadow   State = "without-shadow" // active, with no shadow server to take over delivery
+	StateFewHolders State = "few-holders"    // active, and stored on too few members when it was accepted
 	StateLost       State = "content-lost"   // no member has the content
 )
 
-// StateUnrouted selects messages with pending recipients for which the directory has no
-// destination any more.
+// StateUnrouted selects messages with pending recipients that no longer have a
+// destination in the directory.
 const StateUnrouted State = "unrouted"
 
-// The states that stand for several others in a filter.
+// Filter values that match multiple states.
 const (
-	StateActive State = "active" // all states of messages except StateSafetyNet
+	StateActive State = "active" // every message state except StateSafetyNet
 	StateAll    State = "all"
 )
 
-// The states of recipients.
+// Recipient states.
 const (
 	StatePending     State = "pending"
-	StateDelivered   State = "delivered"   // to a mailbox
-	StateRelayed     State = "relayed"     // to a next hop
-	StateFailed      State = "failed"      // permanently
-	StateExpired     State = "expired"     // it was deferred for too long
-	StateDeleted     State = "deleted"     // by an administrator
+	StateDelivered   State = "delivered"   // delivered to a mailbox
+	StateRelayed     State = "relayed"     // sent to a next hop
+	StateFailed      State = "failed"      // failed permanently
+	StateExpired     State = "expired"     // deferred for too long
+	StateDeleted     State = "deleted"     // deleted by an administrator
 	StateUndelivered State = "undelivered" // a resubmission failed permanently
-	StateRedirected  State = "redirected"  // another recipient has replaced it
-	StateRejected    State = "rejected"    // only in message tracking: the message was never accepted
+	StateRedirected  State = "redirected"  // replaced by another recipient
+	StateRejected    State = "rejected"    // never accepted; only appears in message tracking
 )
 
 var (
@@ -57,5 +57,6 @@ var (
 	}
 )
 
-// IsOutcome reports whether the state is one that is stored for a recipient.
+// IsOutcome reports whether s is a recipient state that is stored, as opposed
+// to a message state or [StateUnrouted].
 func (s State) IsOutcome() bool { return s != StateUnrouted && slices.Contains(recipientStates, s) }

@@ -7,38 +7,42 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Status is the reply of GET /v1/status: everything that administrators and monitoring need in order to judge the
-// boundary. It begins with the verdict, and continues with the facts that the verdict was derived from.
+// Status is the response to GET /v1/status. It contains everything that
+// administrators and monitoring systems need to assess the cluster, including
+// an overall verdict and the facts behind it.
 type Status struct {
 	AsOf
-	Health      string        `json:"health"`             // healthy, degraded, critical
-	Reasons     []string      `json:"reasons"`            // why the boundary is not healthy
-	Warnings    []string      `json:"warnings,omitempty"` // weaknesses that do not change the health, such as too few sites
+	Health      string        `json:"health"`             // healthy, degraded or critical
+	Reasons     []string      `json:"reasons"`            // why the cluster isn't healthy
+	Warnings    []string      `json:"warnings,omitempty"` // risks that don't affect the health, such as too few sites
 	Headline    Headline      `json:"headline"`
 	Answers     Answers       `json:"answers"`
-	Actions     []Action      `json:"actions,omitempty"` // what helps now
+	Actions     []Action      `json:"actions,omitempty"` // suggested fixes
 	Boundary    BoundaryInfo  `json:"boundary"`
-	Member      MemberStatus  `json:"member"`      // the member that replies
-	Checks      []Check       `json:"checks"`      // whether that member accepts mail
-	LeaderView  LeaderView    `json:"leader_view"` // what only the leader knows
+	Member      MemberStatus  `json:"member"`      // the responding member
+	Checks      []Check       `json:"checks"`      // checks that determine whether the responding member accepts mail
+	LeaderView  LeaderView    `json:"leader_view"` // information that only the leader has
 	Members     []MemberInfo  `json:"members"`
 	Queue       QueueTotals   `json:"queue"`
 	Flow        Flow          `json:"flow"`
 	Suspensions []string      `json:"suspended_queues"`
 	Databases   []Database    `json:"databases"`
-	Servers     []Server      `json:"servers,omitempty"` // the servers of a site behind Postfix, by database and copy
+	Servers     []Server      `json:"servers,omitempty"` // servers of a site behind Postfix, sorted by database and copy
 	Requests    RequestsInfo  `json:"requests"`
 	SafetyNet   SafetyNetInfo `json:"safetynet"`
-	// The reasons by keys that stay the same while a problem lasts, although its counts and ages change.
+	// The reasons, indexed by stable keys. A problem keeps its key for as long
+	// as it lasts, even if the counts and ages in its text change.
 	Problems map[string]string `json:"problems,omitempty"`
-	// Imports that have changed nothing, because they need the consent of an administrator.
-	RefusedImports []tables.ImportRefusal `json:"refused_imports,omitempty"`
+	// Imports that weren't applied because they need an administrator's confirmation.
+	RefusedImports []tables.RejectedImport `json:"refused_imports,omitempty"`
 }
 
-// Now returns the present time of the boundary. Without a leader, the time of the state stands still.
+// Now returns the current cluster time. Unlike st.Time, it keeps advancing
+// while there is no leader.
 func (st *Status) Now() mail.Time { return st.Time.Add(st.Member.StateAge.Std()) }
 
-// Self returns the member that replies, or an empty member if the state does not have it yet.
+// Self returns the responding member, or the zero value if it isn't in the
+// replicated state yet.
 func (st *Status) Self() MemberInfo {
 	for _, m := range st.Members {
 		if m.ID == st.Member.ID {
@@ -48,8 +52,8 @@ func (st *Status) Self() MemberInfo {
 	return MemberInfo{}
 }
 
-// FindDatabase returns the database with a name, or nil.
-func (st *Status) FindDatabase(name string) *Database {
+// LookupDatabase returns the named database, or nil if there isn't one.
+func (st *Status) LookupDatabase(name string) *Database {
 	for i := range st.Databases {
 		if st.Databases[i].Name == name {
 			return &st.Databases[i]
@@ -58,70 +62,79 @@ func (st *Status) FindDatabase(name string) *Database {
 	return nil
 }
 
-// BoundaryInfo describes the boundary as a whole.
+// BoundaryInfo describes the cluster as a whole.
 type BoundaryInfo struct {
 	ID         string    `json:"id"`
 	Name       string    `json:"name"`
-	Generation uint64    `json:"generation"` // increases when the boundary is recovered after the loss of a majority
+	Generation uint64    `json:"generation"` // increases each time the cluster is recovered after losing its majority
 	Created    mail.Time `json:"created,omitzero"`
-	Opened     bool      `json:"opened"`    // min-voters members have joined, so that SMTP is open
-	Protected  bool      `json:"protected"` // the parameter shadow-redundancy-enabled
+	Opened     bool      `json:"opened"`    // whether SMTP has opened, which requires min-voters members to join
+	Protected  bool      `json:"protected"` // value of the shadow-redundancy-enabled parameter
 	Voters     int       `json:"voters"`
 	VotersUp   int       `json:"voters_up"`
-	Holders    int       `json:"holders"`             // disks that have a message before it is accepted, in the smallest shard
-	Tolerance  int       `json:"failure_tolerance"`   // members that may fail, whichever they are, without stopping any mail
-	Lost       int       `json:"content_lost"`        // messages without content on any member
-	CAExpires  mail.Time `json:"ca_expires,omitzero"` // when the CA expires, and all certificates with it
-	// until when queued mail from before an outage or a jump of the time does not expire; missing afterwards
+	Holders    int       `json:"holders"`             // disks that store a message before it's accepted, in the smallest shard
+	Tolerance  int       `json:"failure_tolerance"`   // how many members, whichever they are, can fail without stopping mail
+	Lost       int       `json:"content_lost"`        // messages whose content isn't on any member
+	CAExpires  mail.Time `json:"ca_expires,omitzero"` // when the CA, and therefore every certificate, expires
+	// End of the grace period after an outage or time jump, during which
+	// previously queued mail doesn't expire. Omitted once it has passed.
 	GraceUntil mail.Time `json:"grace_until,omitzero"`
-	// when the time of the boundary will follow clocks that have jumped ahead; missing without a jump
+	// When the cluster time will catch up with clocks that have jumped ahead.
+	// Omitted if there hasn't been a jump.
 	FollowJumpAt mail.Time `json:"follow_jump_at,omitzero"`
-	// until when the members can go back to the previous version; missing unless all know a newer format than is used
+	// Deadline for downgrading members to the previous version. Only included
+	// if all members support a newer data format than the one in use.
 	NextFormatAt mail.Time `json:"next_format_at,omitzero"`
-	// member whose thief has the key of the CA; missing when the CA was replaced
+	// A member whose disk, and with it the CA key, was stolen. Omitted once the
+	// CA has been replaced.
 	StolenMember string `json:"stolen_member,omitempty"`
-	// since when a rotation of the CA is in its current step; missing if there is none
+	// When the current step of a CA rotation started. Omitted unless a rotation
+	// is in progress.
 	CARotationSince mail.Time        `json:"ca_rotation_since,omitzero"`
-	Recovery        *tables.Recovery `json:"recovery,omitempty"` // how this generation began after the loss of a majority
-	Restored        *tables.Restored `json:"restored,omitempty"` // the backup that the boundary was restored from
-	// time whose mail may be missing, because all members continued with older disks
+	Recovery        *tables.Recovery `json:"recovery,omitempty"` // the recovery that started this generation
+	Restored        *tables.Restored `json:"restored,omitempty"` // the backup that the cluster was restored from
+	// The period whose mail may be missing because all members were rolled back
+	// to older disks.
 	Rollback *tables.Rollback `json:"rollback,omitempty"`
 }
 
-// QueueTotals counts the active messages.
+// QueueTotals summarizes all queued messages.
 type QueueTotals struct {
 	Messages   int       `json:"messages"`
 	Bytes      int64     `json:"bytes"`
-	Deferred   int       `json:"deferred"`            // messages of which no recipient is due
-	Waiting    int       `json:"waiting_for_content"` // no running member has the content
-	Poison     int       `json:"poison"`              // messages that are set aside because they caused internal errors
+	Deferred   int       `json:"deferred"`            // messages with no recipient due for an attempt
+	Waiting    int       `json:"waiting_for_content"` // messages whose content isn't on any running member
+	Poison     int       `json:"poison"`              // messages set aside because they caused internal errors
 	NoShadow   int       `json:"without_shadow"`      // messages without a shadow server
-	FewHolders int       `json:"few_holders"`         // the content may be on too few members
-	Unrouted   int       `json:"unrouted"`            // messages with recipients for which the directory has no destination any more
-	Overdue    int       `json:"overdue"`             // messages for a database whose delivery should have been attempted long ago
+	FewHolders int       `json:"few_holders"`         // messages whose content may be stored on too few members
+	Unrouted   int       `json:"unrouted"`            // messages with recipients that no longer have a destination
+	Overdue    int       `json:"overdue"`             // messages for a database that are long overdue for a delivery attempt
 	Oldest     mail.Time `json:"oldest,omitzero"`     // when the oldest message was accepted
-	Truncated  bool      `json:"truncated,omitempty"` // there are more messages than were counted
+	Truncated  bool      `json:"truncated,omitempty"` // whether counting stopped before the end of the queue
 }
 
-// RequestsInfo sums up the resubmit requests.
+// RequestsInfo summarizes the resubmit requests.
 type RequestsInfo struct {
 	Open int `json:"open"`
-	// number of requests of activations that could not restore mail which users may lack, and that were not dismissed
+	// Number of activations whose requests failed to restore mail that users
+	// may be missing, excluding those that have been dismissed.
 	Incomplete int `json:"incomplete"`
-	// number of requests in each state; requests that ended are counted until
-	// request-retention is over
+	// Number of requests in each state. Finished requests are counted until
+	// request-retention has elapsed.
 	States map[string]int `json:"states"`
-	Items  []Request      `json:"items"` // the first open requests
+	Items  []Request      `json:"items"` // the first few open requests
 }
 
-// SafetyNetInfo says how far back the Safety Net reaches, and why.
+// SafetyNetInfo describes how far back the Safety Net goes, and anything that
+// is delaying expiry.
 type SafetyNetInfo struct {
-	HeldSince   mail.Time    `json:"held_since,omitzero"`    // all deliveries since then are kept, unless they were purged
-	ExpiryPause *ExpiryPause `json:"expiry_pause,omitempty"` // why nothing expires
-	Pins        []RequestPin `json:"pins,omitempty"`         // requests that need deliveries older than the hold time
-	// nothing expires before this time, because members started with their clocks more than a day ahead
+	HeldSince   mail.Time    `json:"held_since,omitzero"`    // all deliveries since this time are retained unless purged
+	ExpiryPause *ExpiryPause `json:"expiry_pause,omitempty"` // set if expiry is paused after a loss of quorum
+	Pins        []RequestPin `json:"pins,omitempty"`         // requests that still need deliveries older than the hold time
+	// Nothing expires before this time, because members started with their
+	// clocks more than a day ahead.
 	PausedUntil mail.Time         `json:"paused_until,omitzero"`
-	Retained    []OutageRetention `json:"retained,omitempty"` // databases whose mail is kept past the hold time
+	Retained    []OutageRetention `json:"retained,omitempty"` // databases whose mail is retained past the hold time
 }
 
 // OutageRetention describes mail that is retained because its database is, or
@@ -129,37 +142,40 @@ type SafetyNetInfo struct {
 type OutageRetention struct {
 	Database string    `json:"database"`
 	From     mail.Time `json:"from"`           // deliveries since this time are kept
-	Until    mail.Time `json:"until,omitzero"` // when normal expiry resumes; missing while the outage lasts
+	Until    mail.Time `json:"until,omitzero"` // when normal expiry resumes; omitted during the outage
 }
 
-// ExpiryPause is the reason why no delivery expires. After a long time without a quorum,
-// everything is kept until the active copies are known to be healthy.
+// ExpiryPause explains why deliveries aren't expiring from the Safety Net.
+// After a long period without a quorum, all mail is retained until the active
+// copies are known to be healthy.
 type ExpiryPause struct {
 	From  mail.Time `json:"no_quorum_from"`
 	Until mail.Time `json:"no_quorum_until"`
-	Ends  mail.Time `json:"ends"` // when deliveries expire again at the latest
-	// databases with an active copy that was neither healthy nor replaced since then
+	Ends  mail.Time `json:"ends"` // latest time at which expiry will resume
+	// databases whose active copy hasn't been healthy or replaced since the
+	// quorum returned
 	Databases []string `json:"databases"`
 }
 
-// RequestPin is a request that keeps deliveries beyond the hold time.
+// RequestPin is a resubmit request that is keeping deliveries from expiring
+// after the hold time.
 type RequestPin struct {
 	Request string    `json:"request"`
-	From    mail.Time `json:"from"` // time of the first of these deliveries
+	From    mail.Time `json:"from"` // time of the earliest such delivery
 }
 
-// Check is one condition for accepting mail.
+// Check is the result of testing one condition for accepting mail.
 type Check struct {
-	Name   CheckName `json:"name,omitempty"` // missing if a member refuses mail although all its checks pass
+	Name   CheckName `json:"name,omitempty"` // omitted if the member isn't accepting mail although all checks pass
 	OK     bool      `json:"ok"`
-	Reason string    `json:"reason,omitempty"` // why the check fails, or a detail
-	// the resource that is short, if there is one
+	Reason string    `json:"reason,omitempty"` // why the check failed, or additional detail
+	// the resource that is running short, if any
 	Resource string `json:"resource,omitempty"`
-	// the command that helps if the check fails, or shows more
+	// a command to fix a failed check or show more information
 	Command string `json:"command,omitempty"`
 }
 
-// Describe returns the name of a failed check and its reason.
+// Describe returns the check's reason, prefixed with its name if it has one.
 func (c *Check) Describe() string {
 	if c.Name == "" {
 		return c.Reason
@@ -167,36 +183,38 @@ func (c *Check) Describe() string {
 	return string(c.Name) + ": " + c.Reason
 }
 
-// CheckName names a condition for accepting mail.
+// CheckName identifies a condition for accepting mail.
 type CheckName string
 
-// The conditions under which a member accepts mail.
+// Conditions that a member must meet to accept mail.
 const (
-	CheckQuorum    CheckName = "quorum"     // the member has a lease, which only a leader with a quorum can grant
-	CheckVoters    CheckName = "voters"     // min-voters members have joined
-	CheckMember    CheckName = "member"     // the boundary has not marked the member as down
-	CheckDisk      CheckName = "disk"       // its disk has room
-	CheckPressure  CheckName = "pressure"   // its back pressure is not high
-	CheckInService CheckName = "in-service" // it is not being drained or shut down
-	CheckVoter     CheckName = "voter"      // it has a vote
+	CheckQuorum    CheckName = "quorum"     // it has a lease, which only a leader with a quorum can grant
+	CheckVoters    CheckName = "voters"     // at least min-voters members have joined
+	CheckMember    CheckName = "member"     // the cluster hasn't marked it as down
+	CheckDisk      CheckName = "disk"       // it has enough disk space
+	CheckPressure  CheckName = "pressure"   // its back pressure isn't high
+	CheckInService CheckName = "in-service" // it isn't draining or shutting down
+	CheckVoter     CheckName = "voter"      // it's a voter
 	CheckShadow    CheckName = "shadow"     // another member can store its messages
-	CheckHolders   CheckName = "holders"    // full disks do not keep the other members from storing them
+	CheckHolders   CheckName = "holders"    // full disks aren't preventing other members from storing its messages
 )
 
-// The health of a boundary, as the exit codes of the commands status and check.
+// Cluster health levels, which are also the exit codes of "mailraft status" and
+// "mailraft check".
 const (
 	Healthy  = 0
-	Degraded = 1 // works, but another failure may stop it
-	Critical = 2 // does not accept or deliver some mail, or may lose it
+	Degraded = 1 // working, but another failure could stop it
+	Critical = 2 // some mail isn't being accepted or delivered, or could be lost
 	Unknown  = 3
 )
 
 var healthNames = []string{"healthy", "degraded", "critical", "unknown"}
 
-// HealthName returns the name of an exit code.
+// HealthName returns the name of a health level. It panics if code is out of range.
 func HealthName(code int) string { return healthNames[code] }
 
-// HealthCode returns the exit code for a name, or Unknown.
+// HealthCode returns the health level with the given name, or [Unknown] if the
+// name isn't recognized.
 func HealthCode(name string) int {
 	if i := slices.Index(healthNames, name); i >= 0 {
 		return i

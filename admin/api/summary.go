@@ -10,13 +10,15 @@ import (
 	"mailraft/internal/mail"
 )
 
-// WriteSummary writes the top of the status as text for people: the headline, the answers to its
-// questions, the commands that help, and the health with all problems. The command "status" and the alerts
-// share this text.
+// WriteSummary writes a human-readable summary of the status to w: the
+// headline, the answers, any suggested commands, and the overall health with
+// all problems. It's used by both "mailraft status" and alerts. Write errors
+// are ignored.
 func (st *Status) WriteSummary(w io.Writer) {
 	fmt.Fprintf(w, "%s\n\n", st.Headline.Text)
 
-	// The answers of a site get their whole questions, because "failover  Yes" would read as if there had been one.
+	// Label these answers with the full question. "failover Yes" would suggest
+	// that a failover had happened.
 	if site := st.Answers.ListForSite(); site != nil {
 		st.writeAnswers(w, site, func(a NamedAnswer) string { return a.Question })
 		fmt.Fprintln(w)
@@ -37,20 +39,20 @@ func (st *Status) WriteSummary(w io.Writer) {
 	}
 }
 
-// writeAnswers writes a table of answers, whose first column comes from labelOf.
+// writeAnswers writes answers as a table, using labelOf for the first column.
 func (st *Status) writeAnswers(w io.Writer, answers []NamedAnswer, labelOf func(NamedAnswer) string) {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	for _, a := range answers {
-		word := a.Short
+		short := a.Short
 		if a.Since != 0 {
-			word += " (for " + mail.FormatDuration(max(st.Now().Sub(a.Since), 0).Round(time.Second)) + ")"
+			short += " (for " + mail.FormatDuration(max(st.Now().Sub(a.Since), 0).Round(time.Second)) + ")"
 		}
-		fmt.Fprintf(t, "  %s\t%s\t%s\n", labelOf(a), word, a.Text)
+		fmt.Fprintf(t, "  %s\t%s\t%s\n", labelOf(a), short, a.Text)
 	}
-	_ = t.Flush() // the caller notices errors of w
+	_ = t.Flush() // write errors are left for the caller to detect
 }
 
-// Describe returns what the command is for, where to run it, and what follows.
+// Describe returns the action's label, followed by its host and effect if set.
 func (a *Action) Describe() string {
 	text := a.Label
 	if a.Host != "" {

@@ -9,13 +9,15 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Tracking answers the question "what became of this mail?". Members keep a record of each message for longer
-// than the message itself, and also of mail that they have rejected.
+// Message tracking lets administrators find out what happened to a message.
+// Members keep tracking records for longer than the messages themselves, and
+// also keep them for rejected mail.
 
-// ForRecipient narrows a message to the recipient that a search was for, so that a list shows the result of that
-// recipient, and not of the whole message. q has the parameters of the search. If they name no recipient of the
-// message, it is returned unchanged.
-// If the recipient is no longer pending, the message is shown as finished, even if other recipients still wait.
+// ForRecipient narrows m to the recipient named by the search parameters q, so
+// that search results show that recipient's outcome instead of the whole
+// message's. If the recipient is no longer pending, the message is shown as
+// finished even if other recipients are still queued. If q doesn't match any
+// recipient, m is returned unchanged.
 func (m Message) ForRecipient(q url.Values) Message {
 	i := m.Detail.findRecipient(cmp.Or(q.Get("recipient"), q.Get("address"), q.Get("words")))
 	if i < 0 {
@@ -31,7 +33,7 @@ func (m Message) ForRecipient(q url.Values) Message {
 		return m
 	}
 
-	m.State = StateSafetyNet // the state of every finished message
+	m.State = StateSafetyNet // all finished messages have this state
 	m.Finished = r.Done
 	m.Reason = ""
 	if r.Reply != nil && r.State != StateDelivered && r.State != StateRelayed {
@@ -41,7 +43,9 @@ func (m Message) ForRecipient(q url.Values) Message {
 	return m
 }
 
-// findRecipient returns the index of the first recipient that one of the words of a search names, or -1.
+// findRecipient returns the index of the first recipient that matches one of
+// the space-separated search terms in words. It returns -1 if there's no match
+// or d is nil.
 func (d *MessageDetail) findRecipient(words string) int {
 	for word := range strings.FieldsSeq(words) {
 		if !IsAddress(word) {
@@ -61,22 +65,25 @@ func (d *MessageDetail) findRecipient(words string) int {
 	return -1
 }
 
-// Tracked is the reply to a search in the tracking records.
+// Tracked is the response to GET /v1/tracking.
 type Tracked struct {
-	Items []Message `json:"items"`          // the newest first
-	More  bool      `json:"more,omitempty"` // older messages may match too
-	Next  mail.ID   `json:"next,omitzero"`  // with more: the parameter "before" that continues the search
-	// the search took too long, and has stopped at next although the list is not full
+	Items []Message `json:"items"`          // newest first
+	More  bool      `json:"more,omitempty"` // whether there may be older matches
+	Next  mail.ID   `json:"next,omitzero"`  // if more is set, the "before" parameter for the next page
+	// Whether the search timed out and stopped at next before filling the page.
 	TimedOut bool `json:"timed_out,omitempty"`
-	// words were not compared with subjects, because tracking-subjects is false
+	// Whether subjects were excluded from the search because tracking-subjects
+	// is false.
 	NoSubjects bool `json:"no_subjects,omitempty"`
-	// members that did not reply; mail that only they know is missing
+	// Members that didn't respond. Mail recorded only on those members is
+	// missing from the results.
 	Unreachable []string `json:"unreachable_members,omitempty"`
-	// time of the oldest record
+	// Time of the oldest tracking record.
 	Since mail.Time `json:"since,omitzero"`
 }
 
-// DescribeGaps returns a sentence for each reason why the result may lack messages that are newer than Next.
+// DescribeGaps returns a sentence for each reason why the results may be
+// missing messages newer than t.Next.
 func (t *Tracked) DescribeGaps() (gaps []string) {
 	if len(t.Unreachable) > 0 {
 		gaps = append(gaps, strings.Join(t.Unreachable, " and ")+" did not respond. Mail recorded only there is not shown.")

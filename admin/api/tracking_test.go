@@ -8,8 +8,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Without an error, a typing mistake looks as if there was no mail.
-func TestAFilterThatFindsNothingIsRefused(t *testing.T) {
+// Without an error, a typo would look as though there was no matching mail.
+func TestFilterThatCannotMatchIsRejected(t *testing.T) {
 	for query, want := range map[string]string{
 		"recipient=anna":             "not a complete address",
 		"sender=example.org":         "not a complete address",

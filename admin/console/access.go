@@ -16,44 +16,52 @@ import (
 	"mailraft/admin/api"
 )
 
-// access lets only the right browsers in, because the pages have the rights of the console's certificate. On the
-// loopback interface, other users of the same computer can connect to the port, and other web pages can send
-// requests to it with the administrator's browser.
+// access authenticates browsers. Anyone who can load a page acts with the
+// privileges of the console's certificate, so listening on the loopback
+// interface isn't enough. Other local users can connect to the port, and other
+// websites can send requests to it through the administrator's browser. There
+// are four defenses:
 //
-//   - The console prints an address with a secret key. The key works once, and is exchanged for a cookie.
-//   - Browsers send the cookies of a host to all its ports, so another user's server could receive them. The
-//     cookie is therefore limited to a random path, which only the administrator's browser knows.
-//   - A request must name the host and the port that the console has printed. So a web page cannot use its own
-//     host name for our address (DNS rebinding).
-//   - A change must come from our own page (Origin), and contain the token of its form.
+//   - The console prints a URL containing a single-use key, which the browser
+//     exchanges for a session cookie.
+//   - The cookie is scoped to a random path that only that browser knows.
+//     Cookies aren't isolated by port, so it could otherwise leak to another
+//     local user's server.
+//   - The Host header must match the printed host and port, which prevents DNS
+//     rebinding.
+//   - To prevent cross-site request forgery (CSRF), a change must have our
+//     Origin and a valid form token.
 //
-// Behind a reverse proxy, the proxy does the login, and only the proxy can open the socket. A request must then name
-// its user. The last rule still applies, because browsers add the login to the requests of other web pages, too.
-// For the same reason, those pages may only link to the console. Otherwise an image in a mail could search in the name
-// of its reader, and a script could tell from the time of the reply whether a subject exists.
+// Behind a reverse proxy, only the proxy can open the socket. It authenticates
+// the user and must pass the username with every request. The CSRF checks still
+// apply, because browsers attach the proxy's credentials to cross-site requests
+// too. For the same reason, other sites may link to the console but can't load
+// it as a subresource. Otherwise an image in an email could run a search as its
+// reader, and a script could time the response to learn whether a subject
+// exists.
 type access struct {
-	proxySecret string // makes the tokens of forms behind a proxy; empty on the loopback interface
+	proxySecret string // secret for deriving form tokens; set only behind a proxy
 
-	host     string // with port, as in the requests
-	base     string // random path before all pages
+	host     string // expected Host header, including the port
+	base     string // random path prefix for all pages
 	announce func(address string)
 
 	mu       sync.Mutex
-	key      string          // guarded by mu; lets the next browser in
-	sessions map[string]bool // guarded by mu; the cookies
+	key      string          // guarded by mu; single-use key for the next browser
+	sessions map[string]bool // guarded by mu; keyed by hashSession(cookie value)
 }
 
 const (
 	cookieName  = "mailraft-console"
 	enterPath   = "/enter/"
-	sessionsMax = 100           // browsers
-	userHeader  = "Remote-User" // in which a proxy names the user
+	maxSessions = 100           // total logins allowed; sessions never expire
+	userHeader  = "Remote-User" // set by the proxy to the authenticated username
 )
 
-// randomText returns 128 random bits as text.
+// randomText returns a lowercase string with at least 128 bits of randomness.
 func randomText() string { return strings.ToLower(rand.Text()) }
 
-// announceKey creates the key for the next browser, and prints its address.
+// announceKey generates a new single-use key and announces its login URL.
 func (a *access) announceKey() {
 	key := randomText()
 	a.mu.Lock()
@@ -62,104 +70,108 @@ func (a *access) announceKey() {
 	a.announce("http://" + a.host + enterPath + key)
 }
 
-// protect returns a handler that passes only permitted requests to h.
+// protect wraps h with the checks described on the access type.
 func (a *access) protect(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		setSecurityHeaders(w.Header())
 
 		if a.isBehindProxy() {
-			a.serveProxy(w, r, h)
+			a.serveProxied(w, r, h)
 			return
 		}
 
 		if r.Host != a.host {
-			refuse(w, http.StatusMisdirectedRequest, "Use the URL printed by the console: http://%s", a.host)
+			deny(w, http.StatusMisdirectedRequest, "Use the URL printed by the console: http://%s", a.host)
 			return
 		}
 
-		if r.URL.Path == "/favicon.ico" { // browsers ask for it on their own
+		if r.URL.Path == "/favicon.ico" { // browsers request this automatically
 			w.WriteHeader(http.StatusNoContent)
 			return
 		}
 
 		if key, ok := strings.CutPrefix(r.URL.Path, enterPath); ok && r.Method == http.MethodGet {
-			a.enter(w, key)
+			a.redeemKey(w, key)
 			return
 		}
 
 		if a.sessionOf(r) == "" || !strings.HasPrefix(r.URL.Path, a.base+"/") {
-			refuse(w, http.StatusForbidden,
+			deny(w, http.StatusForbidden,
 				"Access denied. Open the latest URL printed by the console; each one works only once.")
 			return
 		}
 
-		a.serveUnforged(w, r, h, "http://"+a.host)
+		a.serveWithCSRFCheck(w, r, h, "http://"+a.host)
 	})
 }
 
 func (a *access) isBehindProxy() bool { return a.proxySecret != "" }
 
-// serveProxy passes a request to h, in the name of the user that the proxy has logged in. A request with two names is
-// refused, because the browser may have sent one of them.
-func (a *access) serveProxy(w http.ResponseWriter, r *http.Request, h http.Handler) {
+// serveProxied passes a request to h as the user that the proxy authenticated.
+// It rejects a request with more than one user header, since the client may
+// have forged one of them.
+func (a *access) serveProxied(w http.ResponseWriter, r *http.Request, h http.Handler) {
 	users := r.Header.Values(userHeader)
 	if len(users) != 1 || users[0] == "" {
-		refuse(w, http.StatusForbidden, "The reverse proxy must authenticate the user and pass the username in the %s header.", userHeader)
+		deny(w, http.StatusForbidden, "The reverse proxy must authenticate the user and pass the username in the %s header.", userHeader)
 		return
 	}
-	isFromOtherPage := strings.HasSuffix(r.Header.Get("Sec-Fetch-Site"), "-site") // cross-site or same-site
-	if isFromOtherPage && r.Header.Get("Sec-Fetch-Dest") != "document" {
-		refuse(w, http.StatusForbidden, "Other sites can only link to the console.")
+	fromOtherSite := strings.HasSuffix(r.Header.Get("Sec-Fetch-Site"), "-site") // "cross-site" or "same-site"
+	if fromOtherSite && r.Header.Get("Sec-Fetch-Dest") != "document" {
+		deny(w, http.StatusForbidden, "Other sites can only link to the console.")
 		return
 	}
 	r = r.WithContext(api.WithUser(r.Context(), users[0]))
-	a.serveUnforged(w, r, h, "https://"+r.Host)
+	a.serveWithCSRFCheck(w, r, h, "https://"+r.Host)
 }
 
-// serveUnforged passes a request to h, unless it is a change that does not come from a form of the console.
-func (a *access) serveUnforged(w http.ResponseWriter, r *http.Request, h http.Handler, origin string) {
+// serveWithCSRFCheck passes a request to h. Any method other than GET or HEAD
+// must come from origin and carry a valid form token.
+func (a *access) serveWithCSRFCheck(w http.ResponseWriter, r *http.Request, h http.Handler, origin string) {
 	switch {
 	case r.Method == http.MethodGet, r.Method == http.MethodHead:
 		h.ServeHTTP(w, r)
 	case r.Header.Get("Origin") != origin:
-		refuse(w, http.StatusForbidden, "No changes made: the request did not originate from %s.", origin)
+		deny(w, http.StatusForbidden, "No changes made: the request did not originate from %s.", origin)
 	case !hmac.Equal([]byte(r.PostFormValue("token")), []byte(formToken(a.sessionOf(r)))):
-		refuse(w, http.StatusForbidden, "No changes made: invalid form token. Reload the page and try again.")
+		deny(w, http.StatusForbidden, "No changes made: invalid form token. Reload the page and try again.")
 	default:
 		h.ServeHTTP(w, r)
 	}
 }
 
-// setSecurityHeaders allows a page to load only files of the console. Other sites cannot show the page in a
-// frame, and browsers do not cache it.
+// setSecurityHeaders restricts a page to the console's own resources, and
+// prevents framing and caching.
 func setSecurityHeaders(h http.Header) {
 	h.Set("Content-Security-Policy", "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "+
 		"img-src 'self' data:; base-uri 'none'; form-action 'self'; frame-ancestors 'none'")
 	h.Set("Cross-Origin-Opener-Policy", "same-origin")
 	h.Set("Cross-Origin-Resource-Policy", "same-origin")
-	h.Set("Referrer-Policy", "same-origin") // without a referrer, browsers do not send Origin
+	h.Set("Referrer-Policy", "same-origin") // with no-referrer, browsers wouldn't send a usable Origin
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Cache-Control", "no-store")
 }
 
-func refuse(w http.ResponseWriter, code int, format string, args ...any) {
+func deny(w http.ResponseWriter, code int, format string, args ...any) {
 	http.Error(w, fmt.Sprintf(format, args...), code)
 }
 
-// enter exchanges the key for a cookie. It replies with a page instead of a redirection, because browsers do not
-// send a new SameSite cookie if the redirection began at a link on another site.
-func (a *access) enter(w http.ResponseWriter, key string) {
+// redeemKey exchanges a single-use key for a session cookie, then announces the
+// next key. It responds with a meta refresh rather than an HTTP redirect,
+// because browsers withhold a new SameSite cookie during a redirect chain that
+// started on another site.
+func (a *access) redeemKey(w http.ResponseWriter, key string) {
 	a.mu.Lock()
-	valid := subtle.ConstantTimeCompare([]byte(key), []byte(a.key)) == 1 && len(a.sessions) < sessionsMax
+	valid := subtle.ConstantTimeCompare([]byte(key), []byte(a.key)) == 1 && len(a.sessions) < maxSessions
 	session := randomText()
 	if valid {
-		a.key = randomText() // under the same lock as the check, so that the key works only once
+		a.key = randomText() // invalidate the key before unlocking, so it can't be used twice
 		a.sessions[hashSession(session)] = true
 	}
 	a.mu.Unlock()
 
 	if !valid {
-		refuse(w, http.StatusForbidden,
+		deny(w, http.StatusForbidden,
 			"This URL has already been used. Open the latest URL printed by the console; each one works only once.")
 		return
 	}
@@ -172,10 +184,11 @@ func (a *access) enter(w http.ResponseWriter, key string) {
 	a.announceKey()
 }
 
-// sessionOf returns the value of a valid cookie, or "". Behind a proxy, it returns a secret that differs for each user.
+// sessionOf returns r's session cookie, or "" if it doesn't have a valid one.
+// Behind a proxy, it returns a per-user secret instead.
 func (a *access) sessionOf(r *http.Request) string {
 	if a.isBehindProxy() {
-		return a.proxySecret + api.UserOf(r.Context())
+		return a.proxySecret + api.UserFromContext(r.Context())
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -187,26 +200,28 @@ func (a *access) sessionOf(r *http.Request) string {
 	return ""
 }
 
-// hashSession returns the hash under which a session is stored. The time of a lookup by hash reveals nothing about
-// the cookie.
+// hashSession returns a session's key in access.sessions. Hashing keeps the
+// timing of the map lookup from revealing anything about the cookie.
 func hashSession(session string) string {
 	sum := sha256.Sum256([]byte(session))
 	return string(sum[:])
 }
 
-// formToken returns the token that all forms of a session contain.
+// formToken returns the CSRF token for a session's forms.
 func formToken(session string) string {
 	mac := hmac.New(sha256.New, []byte(session))
 	mac.Write([]byte("form"))
 	return hex.EncodeToString(mac.Sum(nil))
 }
 
-// Listen opens a port on the loopback interface. Port 0 lets the system choose one.
+// Listen listens on a TCP port on the loopback interface. If port is 0, the
+// system picks one.
 func Listen(port int) (net.Listener, error) {
 	return net.Listen("tcp", fmt.Sprint("127.0.0.1:", port))
 }
 
-// ListenForProxy opens a Unix socket to which only this user and its group can connect.
+// ListenForProxy listens on a Unix socket for use by a reverse proxy. Only the
+// socket's owner and group can connect.
 func ListenForProxy(path string) (net.Listener, error) {
 	l, err := net.Listen("unix", path)
 	if err != nil {

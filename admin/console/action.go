@@ -13,60 +13,64 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// action is a change that an administrator is about to make. To prevent mistakes, a GET request
-// shows a dialog with what will happen and the equivalent command, and asks for a reason. The POST request of that
-// dialog makes the change. Both requests get their action from the same planner.
+// action is a change that an administrator is about to make. To prevent
+// mistakes, changes normally take two steps. A GET request shows a dialog that
+// previews the effects, gives the equivalent command and asks for a reason.
+// Submitting the dialog then sends a POST request, which commits the change.
+// The same planner builds the action for both requests.
 type action struct {
 	Title, Text string
 	Fields      []field
 	Picture     *bars
-	Steps       []string // what happens, in the order of time
-	Note        string   // the dialog shows it as a warning
-	Danger      bool     // the change cannot be undone, or stops mail
-	Consent     string   // name of the boundary, if the administrator must type it to accept a loss
-	Example     string   // the dialog suggests this reason
-	Command     string   // the same change on the command line, without the reason
+	Steps       []string // what will happen, in order
+	Note        string   // shown as a warning
+	Danger      bool     // the change is irreversible or stops mail flow
+	Consent     string   // cluster name to type to confirm data loss; empty if not needed
+	Example     string   // placeholder for the reason input
+	Command     string   // equivalent command line, without --reason
 	Button      string
 
-	commit   commitFunc
-	harmless bool   // the change needs no reason, so a button can make it without a dialog
-	back     string // page to which a browser without scripts returns
+	commit         commitFunc
+	reasonOptional bool   // if set, a button can commit the change without a dialog
+	back           string // page to return to if JavaScript is disabled
 }
 
-// commitFunc makes a change, and returns a sentence about the result.
-type commitFunc func(api.Order) (string, error)
+// commitFunc applies a change and returns a success message for the user.
+type commitFunc func(api.ChangeRequest) (string, error)
 
-// field is an input of a dialog.
+// field is a form input in a dialog.
 type field struct {
 	Name, Label, Value string
-	Type               string // of the HTML input; a field without a type and without options is hidden
+	Type               string // HTML input type; the field is hidden if Type and Options are both empty
 	Placeholder        string
-	Help               string   // below the input
-	Optional           bool     // it may stay empty
-	Options            []option // values of a list to choose from
+	Help               string   // shown below the input
+	Optional           bool     // may be left empty
+	Options            []option // if set, the field is a drop-down list
 }
 
 type option struct{ Value, Text string }
 
-// Choices returns the options, and the value if a link has given another one. Otherwise the browser would send the
-// first option, and not the value for which the preview was made.
+// Choices returns the options for the drop-down list, adding f.Value if a link
+// supplied a value that isn't among them. Otherwise the browser would submit
+// the first option instead of the value that was previewed.
 func (f field) Choices() []option {
-	if slices.ContainsFunc(f.Options, func(o option) bool { return o.Value == f.Value }) {
+	if slices.ContainsFunc(f.Options, func(common option) bool { return common.Value == f.Value }) {
 		return f.Options
 	}
 	return append([]option{{Value: f.Value, Text: f.Value}}, f.Options...)
 }
 
-// planner returns the action for the path and the form of a request.
+// planner builds an action from a request's path and form values.
 type planner func(*pageRequest) (*action, error)
 
-// isPreview reports whether a request only shows the dialog. A planner may then ask a member for a dry run.
+// isPreview reports whether r is for showing the dialog rather than committing
+// the change. Planners use it to decide whether to do a dry run.
 func (r *pageRequest) isPreview() bool { return r.Method != http.MethodPost }
 
-// errNoSuchPage is the reply for an operation that the console does not offer.
+// errNoSuchPage is returned for an operation that the console doesn't support.
 var errNoSuchPage = api.NotFoundf("page not found")
 
-// actions are the changes that the pages offer, by path.
+// actions maps the URL pattern of each supported change to its planner.
 var actions = map[string]planner{
 	"/queues/{op}":               (*pageRequest).planQueue,
 	"/messages/{id}/retry":       (*pageRequest).planRetry,
@@ -75,25 +79,27 @@ var actions = map[string]planner{
 	"/messages/{id}/resend":      (*pageRequest).planResend,
 	"/databases/{name}/activate": (*pageRequest).planActivation,
 	"/members/{name}/{op}":       (*pageRequest).planMember,
-	"/requests/new":              (*pageRequest).planRequest,
+	"/requests/new":              (*pageRequest).planResubmit,
 	"/requests/{id}/{op}":        (*pageRequest).planRequestChange,
 	"/settings/{name}":           (*pageRequest).planSetting,
 }
 
-// dialog is an action as the browser shows it.
+// dialog is the template data for an action's confirmation dialog.
 type dialog struct {
 	*action
-	moment
-	Path   string // the form is posted to this path
+	snapshot
+	Path   string // URL that the form posts to
 	Reason string
 }
 
-// HasChoices reports whether the preview depends on values that the reader can change.
+// HasChoices reports whether the dialog has editable fields, which can affect
+// the preview.
 func (d *dialog) HasChoices() bool {
 	return slices.ContainsFunc(d.Fields, func(f field) bool { return f.Type != "" || f.Options != nil })
 }
 
-// FullCommand returns the command with the reason.
+// FullCommand returns the equivalent command line, including the reason if one
+// was given.
 func (d *dialog) FullCommand() string {
 	if d.Reason == "" {
 		return d.Command
@@ -101,23 +107,24 @@ func (d *dialog) FullCommand() string {
 	return mail.ShellCommand(d.Command, "--reason", d.Reason)
 }
 
-// loadDialog returns the loader of the page that shows an action.
+// loadDialog returns a loader for the confirmation dialog of plan's action.
 func loadDialog(plan planner) loader {
 	return func(r *pageRequest) (view, error) {
 		a, err := plan(r)
 		if err != nil {
 			return view{}, err
 		}
-		d := &dialog{action: a, moment: r.moment, Path: r.URL.RequestURI(), Reason: r.FormValue("reason")}
+		d := &dialog{action: a, snapshot: r.snapshot, Path: r.URL.RequestURI(), Reason: r.FormValue("reason")}
 		return view{Title: a.Title, Template: "dialog", Dialog: true, Data: d}, nil
 	}
 }
 
-// reasonMax limits the length of a reason, in bytes.
-const reasonMax = 300
+// maxReasonLen is the maximum length of a reason, in bytes.
+const maxReasonLen = 300
 
-// runAction returns the handler that makes a change. It replies with a sentence to the script of the page, and
-// with a page to a browser without scripts.
+// runAction returns the POST handler for plan's action. It responds in plain
+// text to the page's script, or with a full result page if JavaScript is
+// disabled.
 func (c *Console) runAction(plan planner) http.HandlerFunc {
 	return func(w http.ResponseWriter, request *http.Request) {
 		r := &pageRequest{Console: c, Request: request}
@@ -141,23 +148,26 @@ func (c *Console) runAction(plan planner) http.HandlerFunc {
 			return
 		}
 
-		_ = r.readStatus() // without it, the page only lacks the name of the boundary and the footer
+		_ = r.readStatus() // on failure, the page just omits the cluster name and footer
 		r.writePage(w, code, view{Title: "Result", Template: "result", Data: page})
 	}
 }
 
-// result is the page after a change.
+// result is the template data for the page shown after a change.
 type result struct{ Mark, Title, Text, Back string }
 
-// errResultUnknown means that a member got an order, and has neither confirmed nor refused it.
+// errResultUnknown means that a change was sent to a member, which neither
+// confirmed nor rejected it.
 var errResultUnknown = errors.New("check whether the change took effect before retrying")
 
-// commitAction checks the form and makes the change. It returns a sentence about the result, and the page to return to.
+// commitAction validates the form and applies the change. It returns a success
+// message and the page to return to. If the change may have been applied
+// despite an error, the error wraps errResultUnknown.
 func (r *pageRequest) commitAction(plan planner) (text, back string, err error) {
 	if err := r.readStatus(); err != nil {
 		return "", "/", err
 	}
-	if !r.MayRetry { // the member checks whether the role allows this particular change
+	if !r.MayRetry { // coarse check; the member authorizes the specific change
 		return "", "/", api.Forbiddenf("cannot make changes: there is no quorum, or your certificate is read-only")
 	}
 
@@ -166,37 +176,39 @@ func (r *pageRequest) commitAction(plan planner) (text, back string, err error) 
 		return "", "/", err
 	}
 
-	o := api.Order{By: r.By, Reason: strings.TrimSpace(r.FormValue("reason"))}
-	if o.Reason == "" && !a.harmless {
+	common := api.ChangeRequest{By: r.By, Reason: strings.TrimSpace(r.FormValue("reason"))}
+	if common.Reason == "" && !a.reasonOptional {
 		return "", a.back, api.BadRequestf("a reason is required")
 	}
-	if len(o.Reason) > reasonMax {
-		return "", a.back, api.BadRequestf("the reason is longer than %d bytes", reasonMax)
+	if len(common.Reason) > maxReasonLen {
+		return "", a.back, api.BadRequestf("the reason is longer than %d bytes", maxReasonLen)
 	}
 
-	text, err = a.commit(o)
+	text, err = a.commit(common)
 	if err != nil && errorStatus(err) >= http.StatusInternalServerError {
 		err = fmt.Errorf("%w; %w", err, errResultUnknown)
 	}
 	return text, a.back, err
 }
 
-// anyOrder is a pointer to the body of a request for a change.
-type anyOrder interface{ Common() *api.Order }
+// changeBody is a pointer to an API request that embeds api.ChangeRequest.
+type changeBody interface{ Common() *api.ChangeRequest }
 
-// commitChange returns the commit function for an order that the API answers with a list of changed objects. The function
-// returns done if anything was changed, and otherwise an error with the reason.
-func (r *pageRequest) commitChange(path string, order anyOrder, done string) commitFunc {
-	return func(o api.Order) (string, error) {
-		*order.Common() = o
-		reply, err := send[api.Change](r, path, order)
+// commitChange returns a commitFunc that posts req to an endpoint that responds
+// with an api.Change. The function returns the message success, followed by any
+// warnings, if at least one object changed. Otherwise it returns an error, with
+// the member's explanation if there is one.
+func (r *pageRequest) commitChange(path string, req changeBody, success string) commitFunc {
+	return func(common api.ChangeRequest) (string, error) {
+		*req.Common() = common
+		resp, err := send[api.Change](r, path, req)
 		if err != nil {
 			return "", err
 		}
-		if reply.Count > 0 {
-			return strings.Join(append([]string{done}, reply.Warnings...), " "), nil
+		if resp.Count > 0 {
+			return strings.Join(append([]string{success}, resp.Warnings...), " "), nil
 		}
-		for _, item := range reply.Items {
+		for _, item := range resp.Items {
 			if item.Reason != "" {
 				return "", api.Conflictf("no changes made: %s", item.Reason)
 			}
@@ -205,5 +217,5 @@ func (r *pageRequest) commitChange(path string, order anyOrder, done string) com
 	}
 }
 
-// pathOp returns the operation in the path of a request.
+// pathOp returns the {op} segment of the request's path.
 func (r *pageRequest) pathOp() ops.Op { return ops.Op(r.PathValue("op")) }

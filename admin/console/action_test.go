@@ -20,7 +20,7 @@ func TestActionsAreSentWithNameAndReason(t *testing.T) {
 		t.Errorf("suspending a queue: %d %s", code, text)
 	}
 	want := []string{`/v1/queues/suspend {"reason":"new disk","by":"anna","keys":["db/DB1"]}`}
-	if got := c.member.takeOrders(); !slices.Equal(got, want) {
+	if got := c.member.takeChanges(); !slices.Equal(got, want) {
 		t.Errorf("orders: %q, want %q", got, want)
 	}
 }
@@ -33,12 +33,12 @@ func TestRedirectChangesAllPendingRecipients(t *testing.T) {
 	c.member.set("POST /v1/messages/redirect", api.Change{Count: 1})
 	code, text := c.post("/messages/"+testID.String()+"/redirect", url.Values{"token": {c.token()}, "to": {"carl@example.test"}, "reason": {"left"}}, nil)
 	want := []string{`/v1/messages/redirect {"reason":"left","by":"anna","all":true,"ids":["` + testID.String() + `"],"to":"carl@example.test"}`}
-	if got := c.member.takeOrders(); code != http.StatusOK || !slices.Equal(got, want) {
+	if got := c.member.takeChanges(); code != http.StatusOK || !slices.Equal(got, want) {
 		t.Errorf("%d %s; orders: %q, want %q", code, text, got, want)
 	}
 }
 
-func TestRefusedChangeIsNoSuccess(t *testing.T) {
+func TestRejectedChangeIsReportedAsFailure(t *testing.T) {
 	c := startConsole(t)
 	c.member.set("POST /v1/queues/retry", api.Change{Items: []api.ChangeItem{{Reason: "no deferred messages"}}})
 	code, text := c.post("/queues/retry", url.Values{"token": {c.token()}, "key": {"db/DB1"}}, nil)
@@ -47,7 +47,7 @@ func TestRefusedChangeIsNoSuccess(t *testing.T) {
 	}
 }
 
-func TestDrainIsNotOfferedIfTheMemberRefusesIt(t *testing.T) {
+func TestDrainIsNotOfferedIfMemberRejectsIt(t *testing.T) {
 	c := startConsole(t)
 	if code, text := c.get(c.base + "/members/m3/drain"); code == http.StatusOK { // the fake member refuses to drain m3
 		t.Errorf("the dialog offers to drain m3:\n%s", text)
@@ -60,14 +60,14 @@ func TestDangerousActionsNeedAReason(t *testing.T) {
 	if code != http.StatusBadRequest || !strings.Contains(text, "reason") {
 		t.Errorf("suspending a queue without a reason: %d %s", code, text)
 	}
-	if got := c.member.takeOrders(); got != nil {
+	if got := c.member.takeChanges(); got != nil {
 		t.Errorf("the queue was suspended: %q", got)
 	}
 }
 
 var hiddenPattern = regexp.MustCompile(`<input type="hidden" name="(\w+)" value="([^"]*)"`)
 
-// Without scripts, a button loads the page again with the values of the form as its address.
+// Without JavaScript, a button reloads the page with the form's values in the URL.
 func TestPreviewWithoutScripts(t *testing.T) {
 	c := startConsole(t)
 	page := c.base + "/databases/DB1/activate?"
@@ -84,7 +84,7 @@ func TestPreviewWithoutScripts(t *testing.T) {
 	}
 }
 
-func TestTimesInSentencesOfMembersHaveNoMilliseconds(t *testing.T) {
+func TestTimesInMemberTextOmitMilliseconds(t *testing.T) {
 	const sentence = "suspended since 2026-12-18T10:00:07.123Z"
 	want := "suspended since " + time.Date(2026, 12, 18, 10, 0, 7, 0, time.UTC).Local().Format(time.RFC3339)
 	c := startConsole(t)

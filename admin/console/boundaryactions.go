@@ -11,11 +11,13 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// This file plans the dialogs that change the boundary itself: the activation of another copy of a mailbox
-// database (a failover by hand), and the draining of a member for maintenance. action.go runs the dialogs.
+// This file has the planners for changes to the cluster itself: manually
+// activating another copy of a mailbox database, and draining a member for
+// maintenance. See action.go for how the dialogs work.
 
-// throughOptions are the times up to which an administrator may say that a copy is complete. Mail that was
-// delivered after this time is sent to the copy again.
+// throughOptions are the choices for a copy's data-through time, up to which
+// the administrator declares it to be in sync. Mail delivered after that time
+// is resubmitted.
 var throughOptions = []option{
 	{"", "the time reported by replication"},
 	{"1h", "1 hour ago"},
@@ -24,17 +26,18 @@ var throughOptions = []option{
 	{"2d", "2 days ago (resubmit everything)"},
 }
 
-// planActivation activates another copy of a database. The form contains the copy that was active in the preview,
-// so that the activation fails if another copy was activated meanwhile.
+// planActivation plans the activation of another database copy. The form
+// records which copy was active during the preview, so the change fails if
+// another activation has happened since.
 func (r *pageRequest) planActivation() (*action, error) {
 	name := r.PathValue("name")
-	d := r.Status.FindDatabase(name)
+	d := r.Status.LookupDatabase(name)
 	if d == nil {
 		return nil, api.NotFoundf("database %s not found", name)
 	}
 
 	copy := r.FormValue("copy")
-	target := d.FindCopy(copy)
+	target := d.LookupCopy(copy)
 	if target.Name == "" {
 		return nil, api.NotFoundf("database %s has no copy %s", name, copy)
 	}
@@ -44,14 +47,14 @@ func (r *pageRequest) planActivation() (*action, error) {
 	if err != nil {
 		return nil, api.BadRequestf("%v", err)
 	}
-	order := api.ActivateOrder{
+	req := api.ActivateRequest{
 		Copy:           copy,
 		DataThrough:    dataThrough,
 		From:           cmp.Or(r.FormValue("from"), d.Active),
 		FromActivation: d.Activation,
 	}
 	if text := r.FormValue("from_activation"); text != "" {
-		if order.FromActivation, err = strconv.ParseUint(text, 10, 64); err != nil {
+		if req.FromActivation, err = strconv.ParseUint(text, 10, 64); err != nil {
 			return nil, api.BadRequestf("from_activation: %v", err)
 		}
 	}
@@ -83,12 +86,12 @@ func (r *pageRequest) planActivation() (*action, error) {
 	}
 
 	path := "/v1/databases/" + url.PathEscape(name) + "/activate"
-	a.commit = func(o api.Order) (string, error) {
-		order.Order = o
-		done, err := send[api.Activation](r, path, order)
+	a.commit = func(common api.ChangeRequest) (string, error) {
+		req.ChangeRequest = common
+		resp, err := send[api.Activation](r, path, req)
 		text := fmt.Sprintf("Copy %s of %s is active.", copy, name)
-		if done.Request != "" {
-			text += " Request " + done.Request + " is resubmitting the missing mail."
+		if resp.Request != "" {
+			text += " Request " + resp.Request + " is resubmitting the missing mail."
 		}
 		return text, err
 	}
@@ -97,26 +100,27 @@ func (r *pageRequest) planActivation() (*action, error) {
 		return a, nil
 	}
 
-	// The preview shows what a dry run would send again.
-	order.DryRun = true
-	planned, err := send[api.Activation](r, path, order)
+	// Do a dry run to preview what would be resubmitted.
+	req.DryRun = true
+	planned, err := send[api.Activation](r, path, req)
 	if err != nil {
 		return nil, err
 	}
 	a.Steps = append([]string{fmt.Sprintf("New mail for %s will go to copy %s at %s.", name, copy, target.Addr)},
-		describeResending(r.moment, &planned)...)
+		describeResubmission(r.snapshot, &planned)...)
 
-	coverage, err := r.recentCoverage()
+	coverage, err := r.cachedCoverage()
 	for _, held := range coverage.Items {
 		if held.Database == name {
-			a.Picture = new(drawBars(r.moment, &held, planned.Start, barsLow))
+			a.Picture = new(drawBars(r.snapshot, &held, planned.Start, shortBars))
 		}
 	}
 	return a, err
 }
 
-// describeResending says which mail a planned activation sends again from the Safety Net, which keeps delivered mail.
-func describeResending(m moment, planned *api.Activation) []string {
+// describeResubmission returns the dialog steps that explain what a planned
+// activation would resubmit from the Safety Net.
+func describeResubmission(m snapshot, planned *api.Activation) []string {
 	since := m.Minute(planned.Start).Text
 	p := planned.Plan
 	if p == nil || p.Total.Sent == 0 {
@@ -132,25 +136,25 @@ func describeResending(m moment, planned *api.Activation) []string {
 	}
 }
 
-// planMember drains a member, or returns it to service.
+// planMember plans draining a member or returning it to service.
 func (r *pageRequest) planMember() (*action, error) {
 	name := r.PathValue("name")
 	op := r.pathOp()
 	a := &action{back: "/", Command: mail.ShellCommand("mailraft boundary", string(op), name)}
-	done := ""
+	success := ""
 
 	switch op {
 	case ops.Drain:
 		a.Title = "Drain " + name
 		a.Button = a.Title
 		a.Example = "kernel update"
-		done = name + " is being drained."
+		success = name + " is being drained."
 		a.Steps = []string{
 			name + " will stop accepting mail. Clients will use the other members.",
 			"The other members will take over its queued messages within seconds.",
 			"It will remain a member, and will accept mail again when you return it to service.",
 		}
-		switch r.Status.Boundary.Tolerance { // how many more members may fail
+		switch r.Status.Boundary.Tolerance { // number of further failures the cluster can survive
 		case 0:
 			a.Danger = true
 			a.Note = "Another member is already down. If you also stop " + name + ", mail flow may stop until one of them is back up."
@@ -161,15 +165,15 @@ func (r *pageRequest) planMember() (*action, error) {
 		a.Title = "Return " + name + " to service"
 		a.Button = "Return to service"
 		a.Example = "kernel update finished"
-		done = name + " is back in service."
+		success = name + " is back in service."
 		a.Steps = []string{name + " will resume accepting and delivering mail."}
 	default:
 		return nil, errNoSuchPage
 	}
 
-	a.commit = r.commitChange("/v1/members/"+url.PathEscape(name)+"/"+string(op), &api.MemberOrder{}, done)
-	if r.isPreview() { // the member refuses to drain if the other members could not accept mail
-		_, err := a.commit(api.Order{DryRun: true})
+	a.commit = r.commitChange("/v1/members/"+url.PathEscape(name)+"/"+string(op), &api.MemberRequest{}, success)
+	if r.isPreview() { // the dry run fails if the remaining members couldn't accept mail
+		_, err := a.commit(api.ChangeRequest{DryRun: true})
 		return a, err
 	}
 	return a, nil

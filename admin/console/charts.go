@@ -13,30 +13,33 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file computes the geometry of two kinds of pictures, which the templates write as SVG: the line charts
-// of the last hour, and the bars that show which delivered mail could be sent again after a failover.
-// The server draws them, so that they also appear in a browser without scripts.
-// Most functions get a moment, which has the status and the time with which the page is rendered.
+// This file computes the geometry for two kinds of SVG graphics: line charts of
+// the last hour's traffic, and bar charts of the mail that the Safety Net could
+// resubmit after a failover. They're drawn on the server so that they work
+// without JavaScript.
 
-// chart shows one value of the last hour. The browser gets the numbers too, so that it can show each minute.
-// In the coordinates of the paths, x is the minute, and y runs from 0 at the top to 100 at the bottom.
+// chart is a line chart of one metric over the last hour. It includes the raw
+// values so that the browser can show the figure for any minute. In the SVG
+// paths, x is the minute's index and y runs from 0 (top) to 100 (bottom).
 type chart struct {
 	Title      string
-	Class      string // selects the colour in the style sheet
-	Unit       string // it is shown after Now
-	Values     string // separated by spaces; "-" if a minute is unknown
-	Start      int    // minute of the day, in the zone of all other times, which may not be that of the browser
+	Class      string // CSS class that sets the color
+	Unit       string // shown after Now
+	Values     string // space-separated, with "-" for unknown minutes
+	Start      int    // minutes since midnight in the console's time zone, not the browser's
 	From       *timeText
-	Now        string   // the last known value, or the sum of all
-	isSum      bool     // Now is the sum of all values
-	Label      string   // for people who do not see the picture
+	Now        string   // caption figure: the latest known value, unless isSum is set
+	isSum      bool     // Now is the total for the hour
+	Label      string   // description for screen readers
 	Line, Area string   // SVG paths
-	Faults     []string // SVG paths of vertical lines
-	Last       int      // the last minute has this x
+	Faults     []string // SVG paths of the vertical lines that mark failures
+	Last       int      // x coordinate of the last minute
 }
 
-// drawCharts draws messages per second. For a quiet hour, it draws the messages of each minute, and names their sum.
-func drawCharts(m moment, r api.Rates, faults []eventLine) []chart {
+// drawCharts returns the overview's line charts. Rates are normally per second.
+// If the hour was quiet, the charts show counts per minute instead, captioned
+// with the hour's total.
+func drawCharts(m snapshot, r api.Rates, faults []eventLine) []chart {
 	queue := make([]float64, len(r.Queue))
 	for i, n := range r.Queue {
 		queue[i] = float64(n)
@@ -47,7 +50,7 @@ func drawCharts(m moment, r api.Rates, faults []eventLine) []chart {
 		unit, factor = "in the last hour", r.Step.Std().Seconds()
 	}
 
-	top := factor * highest(r.Accepted) // the three rates have the same scale, so that a few deferrals look like a few
+	top := factor * highest(r.Accepted) // shared scale, so a few deferrals don't look like a spike
 	drawRate := func(title, class string, rates []float64) chart {
 		var values []float64
 		for _, rate := range rates {
@@ -64,12 +67,13 @@ func drawCharts(m moment, r api.Rates, faults []eventLine) []chart {
 	}
 }
 
-// highest returns the highest known value, or 0.
+// highest returns the largest of values, or 0 if none is positive.
 func highest(values []float64) float64 { return slices.Max(append([]float64{0}, values...)) }
 
-// drawChart completes c with a line through values, one for each minute. The line has gaps where values are
-// negative, which means unknown. The vertical axis begins at 0 and reaches top at least.
-func drawChart(m moment, r api.Rates, faults []eventLine, c chart, values []float64, top float64) chart {
+// drawChart fills in c from values, which has one entry per minute. Negative
+// values mean unknown and leave a gap in the line. The y axis runs from 0 to at
+// least top.
+func drawChart(m snapshot, r api.Rates, faults []eventLine, c chart, values []float64, top float64) chart {
 	const headroom = 1.08
 	top = cmp.Or(max(top, highest(values))*headroom, 1)
 	start := r.Start.Std().In(m.zone)
@@ -81,7 +85,7 @@ func drawChart(m moment, r api.Rates, faults []eventLine, c chart, values []floa
 	var numbers []string
 	var known []float64
 	sum := 0.0
-	begun := 0 // the minute in which the present piece of the line began
+	segmentStart := 0 // first minute of the current unbroken segment
 	for i, v := range values {
 		if !isKnown(i) {
 			numbers = append(numbers, "-")
@@ -92,19 +96,19 @@ func drawChart(m moment, r api.Rates, faults []eventLine, c chart, values []floa
 		known = append(known, v)
 		sum += v
 
-		command := "L" // draw a line to the point
+		command := "L" // SVG lineto
 		if !isKnown(i - 1) {
-			command = "M" // move to the point
-			begun = i
+			command = "M" // SVG moveto
+			segmentStart = i
 		}
 		point := fmt.Sprintf("%s%d %.1f", command, i, 100-96*v/top)
 		c.Line += point
 		c.Area += point
 
-		if !isKnown(i + 1) { // the piece ends
-			c.Area += fmt.Sprintf("L%d 100L%d 100z", i, begun)
-			if begun == i {
-				c.Line += "h.5" // else a single minute would be invisible
+		if !isKnown(i + 1) { // end of the segment
+			c.Area += fmt.Sprintf("L%d 100L%d 100z", i, segmentStart)
+			if segmentStart == i {
+				c.Line += "h.5" // make a single point visible
 			}
 		}
 	}
@@ -130,109 +134,116 @@ func drawChart(m moment, r api.Rates, faults []eventLine, c chart, values []floa
 	return c
 }
 
-// netPicture shows the deliveries to one database that the Safety Net holds, and what each passive copy may lack.
-type netPicture struct {
+// safetyNetPanel shows the deliveries that the Safety Net holds for one
+// database, and which of them each passive copy may be missing.
+type safetyNetPanel struct {
 	api.Coverage
 	Active string // name of the active copy
 	Bars   bars
-	Lanes  []lane // one for each passive copy
+	Lanes  []lane // one per passive copy
 }
 
-// lane is a strip below the bars that shows which part of the held mail a copy may lack.
+// lane is a horizontal strip below the bar chart. It divides the same time span
+// into the part that a copy has and the part it may be missing.
 type lane struct {
 	api.MissingMail
-	Dead       bool   // the copy does not answer
-	Has, Lacks string // widths in percent
+	Dead         bool   // the copy is down
+	Has, Missing string // widths of the two parts, as percentages
 }
 
-// netsMax is the number of databases in the overview. The page of the databases has all.
-const netsMax = 8
+// maxPanels is the maximum number of Safety Net panels on the overview. The
+// Databases page lists every database.
+const maxPanels = 8
 
-// limitNets keeps the databases with most deliveries, in their order.
-func limitNets(nets []netPicture) []netPicture {
-	if len(nets) <= netsMax {
-		return nets
+// busiestPanels returns up to maxPanels panels with the most deliveries,
+// preserving their order. It may modify its argument.
+func busiestPanels(panels []safetyNetPanel) []safetyNetPanel {
+	if len(panels) <= maxPanels {
+		return panels
 	}
 	var counts []int
-	for _, n := range nets {
+	for _, n := range panels {
 		counts = append(counts, n.Deliveries)
 	}
 	slices.Sort(counts)
-	least := counts[len(counts)-netsMax]
-	nets = slices.DeleteFunc(nets, func(n netPicture) bool { return n.Deliveries < least })
-	return nets[:min(len(nets), netsMax)]
+	cutoff := counts[len(counts)-maxPanels]
+	panels = slices.DeleteFunc(panels, func(n safetyNetPanel) bool { return n.Deliveries < cutoff })
+	return panels[:min(len(panels), maxPanels)]
 }
 
-// drawNet draws the picture of one database. The bars are hatched from the time since which even the most complete
-// passive copy may lack mail.
-func drawNet(m moment, c *api.Coverage) netPicture {
-	p := netPicture{Coverage: *c}
-	database := m.Status.FindDatabase(c.Database)
+// drawSafetyNet builds the panel for one database. The hatching starts where
+// even the most up-to-date passive copy may be missing mail.
+func drawSafetyNet(m snapshot, c *api.Coverage) safetyNetPanel {
+	p := safetyNetPanel{Coverage: *c}
+	database := m.Status.LookupDatabase(c.Database)
 	if database != nil {
 		p.Active = database.Active
 	}
-	least := m.Now.Add(time.Hour) // that time; without passive copies it is in the future, so nothing is hatched
+	hatchFrom := m.Now.Add(time.Hour) // in the future, so nothing is hatched if there are no passive copies
 	for _, x := range c.Missing {
 		p.Lanes = append(p.Lanes, drawLane(m, c, x, database))
-		if len(p.Lanes) == 1 || x.Start > least {
-			least = x.Start
+		if len(p.Lanes) == 1 || x.Start > hatchFrom {
+			hatchFrom = x.Start
 		}
 	}
-	p.Bars = drawBars(m, c, least, barsHigh)
+	p.Bars = drawBars(m, c, hatchFrom, tallBars)
 	return p
 }
 
-func drawLane(m moment, c *api.Coverage, missing api.MissingMail, database *api.Database) lane {
+// drawLane builds the lane for one passive copy. database may be nil.
+func drawLane(m snapshot, c *api.Coverage, missing api.MissingMail, database *api.Database) lane {
 	first, _ := hoursShown(m, c)
 	share := missing.Start.Sub(first).Seconds() / m.Now.Sub(first).Seconds()
 	return lane{
 		MissingMail: missing,
-		Dead:        database != nil && database.FindCopy(missing.Copy).IsDead(),
+		Dead:        database != nil && database.LookupCopy(missing.Copy).IsDead(),
 		Has:         percent(share),
-		Lacks:       percent(1 - share),
+		Missing:     percent(1 - share),
 	}
 }
 
-// bars shows deliveries by hour.
+// bars is a bar chart of deliveries per hour.
 type bars struct {
 	Label  string
 	Height int
 	Bars   []bar
-	Days   []barLabel // below the bars
-	TextY  int        // the labels of the days have this y
+	Days   []barLabel // date labels below the bars
+	TextY  int        // y coordinate of the date labels
 }
 
-// bar is one hour. The part that a copy may lack is hatched.
+// bar represents one hour. The part that a copy may be missing is hatched.
 type bar struct {
-	Title          string
-	X, Y, Height   string
-	Width          string // of the part that the copy has; empty if there is none
-	LacksX, LacksW string // position and width of the hatched part; empty if there is none
+	Title              string
+	X, Y, Height       string
+	Width              string // width of the solid part; empty if there is none
+	MissingX, MissingW string // position and width of the hatched part; empty if there is none
 }
 
 type barLabel struct{ X, Text string }
 
-// Heights of the bars in pixels.
+// Bar chart heights, in pixels.
 const (
-	barsHigh = 64
-	barsLow  = 36 // without labels
+	tallBars  = 64
+	shortBars = 36 // drawn without date labels
 )
 
-// hoursMin is the least number of hours that bars show, so that the few bars of a new database are not wide.
-const hoursMin = 48
+// minHours is the minimum span of a bar chart. It keeps a new database's few
+// bars from being stretched across the whole chart.
+const minHours = 48
 
-// hoursShown returns the first hour of the bars, and how many there are until now.
-func hoursShown(m moment, c *api.Coverage) (first mail.Time, hours int) {
+// hoursShown returns the bar chart's first hour and the number of hours it
+// spans, including the current one.
+func hoursShown(m snapshot, c *api.Coverage) (first mail.Time, hours int) {
 	last := m.Now.Truncate(time.Hour)
-	first = last.Add(-(hoursMin - 1) * time.Hour)
+	first = last.Add(-(minHours - 1) * time.Hour)
 	if len(c.Hours) > 0 {
 		first = min(first, c.Hours[0].Hour)
 	}
 	return first, int(last.Sub(first).Hours()) + 1
 }
 
-// drawBars draws the deliveries by hour. A copy may lack the deliveries since start.
-func drawBars(m moment, c *api.Coverage, start mail.Time, height int) bars {
+// drawBars charts c's deliveries per hour, hatching those made since start.
+func drawBars(m snapshot, c *api.Coverage, start mail.Time, height int) bars {
 	b := bars{Label: "Deliveries to " + c.Database + " by hour", Height: height, TextY: height + 16}
 	top := 1
 	for _, h := range c.Hours {
@@ -241,28 +252,28 @@ func drawBars(m moment, c *api.Coverage, start mail.Time, height int) bars {
 
 	first, hours := hoursShown(m, c)
 	hourWidth := 1 / float64(hours)
-	barWidth := hourWidth * 0.76 // the rest is a gap
+	barWidth := hourWidth * 0.76 // leave a gap between bars
 
 	for _, h := range c.Hours {
-		tall := max(1, float64(h.Deliveries)/float64(top)*float64(height-2))
-		lacks := min(max(1-start.Sub(h.Hour).Hours(), 0), 1) // the share of the hour after start
+		barHeight := max(1, float64(h.Deliveries)/float64(top)*float64(height-2))
+		hatched := min(max(1-start.Sub(h.Hour).Hours(), 0), 1) // fraction of the hour that falls after start
 		x := h.Hour.Sub(first).Hours() * hourWidth
 		one := bar{
 			Title:  m.Minute(h.Hour).Text + ": " + countDeliveries(h.Deliveries),
 			X:      percent(x),
-			Y:      fmt.Sprintf("%.1f", float64(height)-tall),
-			Height: fmt.Sprintf("%.1f", tall),
+			Y:      fmt.Sprintf("%.1f", float64(height)-barHeight),
+			Height: fmt.Sprintf("%.1f", barHeight),
 		}
-		if lacks < 1 {
-			one.Width = percent(barWidth * (1 - lacks))
+		if hatched < 1 {
+			one.Width = percent(barWidth * (1 - hatched))
 		}
-		if lacks > 0 {
-			one.LacksX = percent(x + barWidth*(1-lacks))
-			one.LacksW = percent(barWidth * lacks)
+		if hatched > 0 {
+			one.MissingX = percent(x + barWidth*(1-hatched))
+			one.MissingW = percent(barWidth * hatched)
 		}
 
 		b.Bars = append(b.Bars, one)
-		if height == barsHigh && h.Hour.Std().In(m.zone).Hour() == 0 {
+		if height == tallBars && h.Hour.Std().In(m.zone).Hour() == 0 {
 			b.Days = append(b.Days, barLabel{X: percent(x), Text: m.format(h.Hour, "Mon 2 Jan")})
 		}
 	}

@@ -6,12 +6,12 @@ import (
 	"mailraft/admin/api"
 )
 
-func TestTheUnitOfChartsSuitsTheTraffic(t *testing.T) {
+func TestChartUnitDependsOnTraffic(t *testing.T) {
 	for want, accepted := range map[string][]float64{
 		"5 in the last hour": {api.RatesUnknown, 2.0 / 60, 3.0 / 60, 0},
 		"2.5 per second":     {api.RatesUnknown, 0, 2.5},
 	} {
-		c := drawCharts(moment{clock: newClock(now)}, api.Rates{Step: 60_000, Accepted: accepted}, nil)[0]
+		c := drawCharts(snapshot{clock: newClock(now)}, api.Rates{Step: 60_000, Accepted: accepted}, nil)[0]
 		if got := c.Now + " " + c.Unit; got != want {
 			t.Errorf("%v: %q, want %q", accepted, got, want)
 		}

@@ -20,45 +20,53 @@ import (
 //go:embed assets templates
 var files embed.FS
 
-// Config has what a Console needs.
+// Config configures a Console.
 type Config struct {
-	// Clients are the members to ask, in the order of preference.
+	// Clients are the API clients for the initial members, in order of
+	// preference. There must be at least one.
 	Clients []*api.Client
-	// Open returns a client for the member with a cluster address, so that the console can continue with members
-	// that it finds in a status. If Open is nil, only Clients are used.
+	// Open returns a client for the member at a cluster address. It lets the
+	// console fail over to members that it discovers from the cluster's status.
+	// If Open is nil, only Clients are used.
 	Open func(address string) *api.Client
-	// Members are the members of the boundary at the start, so that the console can use them before its first page.
+	// Members lists the cluster's members at startup, so the console can fail
+	// over to them even before it has loaded a page.
 	Members []api.MemberInfo
-	// By is the name of the administrator. If the members know the name from a certificate, they use that.
+	// By is the administrator's name, which is recorded with changes. Members
+	// prefer the name in the certificate, if there is one.
 	By string
-	// Announce is called with each new address that lets one browser in, unless the console is behind a proxy.
+	// Announce is called with each new single-use login URL. It isn't called
+	// behind a proxy.
 	Announce func(address string)
 }
 
-// Console serves the web pages with which an administrator watches and controls one boundary. It has no state of the
-// boundary itself. For each page it reads the status from a member, lets the loader of the page read what else it
-// needs, and renders a template.
+// Console is a web server for monitoring and managing one cluster. It doesn't
+// store any cluster state beyond short-lived caches. For each page, it fetches
+// the status from a member, calls the page's loader for any other data, and
+// renders a template.
 type Console struct {
 	Config
 	access    access
-	members   members
+	members   memberPool
 	templates *template.Template
 	mux       http.ServeMux
-	pages     map[string]loader // by their pattern in mux
+	pages     map[string]loader // keyed by mux pattern
 
-	// The last replies of members, which all open pages share.
-	status   recent[api.Status]
-	rates    recent[api.Rates]
-	coverage recent[api.CoverageList]
-	events   recent[api.List[api.BoundaryEvent]]
-	seenMail atomic.Bool // the boundary is not new any more
+	// Cached API responses, shared by all open pages.
+	status   cache[api.Status]
+	rates    cache[api.Rates]
+	coverage cache[api.CoverageList]
+	events   cache[api.List[api.BoundaryEvent]]
+	seenMail atomic.Bool // caches a true result from hasSeenMail
 }
 
-// New returns a console for a listener from Listen or ListenForProxy.
+// New returns a Console that will serve on l, which should come from Listen or
+// ListenForProxy. A Unix listener selects reverse proxy mode. Otherwise, New
+// calls config.Announce with the first login URL before returning.
 func New(config Config, l net.Listener) *Console {
 	c := &Console{
 		Config:  config,
-		members: members{open: config.Open, list: slices.Clone(config.Clients), known: map[string]bool{}},
+		members: memberPool{open: config.Open, list: slices.Clone(config.Clients), known: map[string]bool{}},
 	}
 	c.templates = template.Must(template.New("").Funcs(c.templateFuncs()).ParseFS(files, "templates/*.html"))
 
@@ -78,12 +86,13 @@ func New(config Config, l net.Listener) *Console {
 	return c
 }
 
-// Serve answers browsers until ctx ends.
+// Serve handles HTTP requests on l, which must be the listener passed to New.
+// When ctx is canceled, it closes all connections and returns nil.
 func (c *Console) Serve(ctx context.Context, l net.Listener) error {
 	server := &http.Server{
 		Handler:           c.access.protect(&c.mux),
 		ReadHeaderTimeout: 10 * time.Second,
-		BaseContext:       func(net.Listener) context.Context { return ctx }, // ends event streams, too
+		BaseContext:       func(net.Listener) context.Context { return ctx }, // also cancels event streams
 	}
 	stop := context.AfterFunc(ctx, func() { server.Close() })
 	defer stop()
@@ -121,60 +130,63 @@ func (c *Console) addRoutes() {
 	c.mux.Handle("GET "+base+"/assets/", http.StripPrefix(base, http.FileServerFS(files)))
 }
 
-// pageRequest is the request of a browser for a page or a change, with the state of the boundary in which the
-// console answers it.
+// pageRequest is an HTTP request for a page or a change, together with the
+// cluster snapshot used to handle it.
 type pageRequest struct {
 	*Console
 	*http.Request
-	moment // set by readStatus
+	snapshot // set by readStatus
 }
 
-// loader reads the data of a page.
+// loader fetches the data for a page. The request's snapshot has already been set.
 type loader func(*pageRequest) (view, error)
 
-// loadNothing is the loader for requests that need only the status.
+// loadNothing is the loader for requests that only need the status.
 func loadNothing(*pageRequest) (view, error) { return view{}, nil }
 
-// view is the content of a page.
+// view is a page's content, ready to be rendered.
 type view struct {
-	Page     string        // its entry in the navigation
-	Title    string        // for the tab of the browser
-	Template string        // renders the page from Data
-	Regions  []string      // parts that change: each is a template for Data, and the id of an element
-	Every    time.Duration // how often the regions are updated, if less often than liveEvery
-	Final    bool          // the regions do not change any more
+	Page     string        // navigation entry to highlight
+	Title    string        // shown in the browser tab
+	Template string        // name of the template to execute with Data
+	Regions  []string      // parts that update live; each is both a template name and an element ID
+	Interval time.Duration // time between live updates; raised to liveInterval if shorter
+	Final    bool          // the regions will never change again
 	Data     any
-	Dialog   bool // the page can be shown above another page
+	Dialog   bool // the page can be overlaid on another page
 }
 
-// moment is the state of the boundary in which a page is rendered.
-type moment struct {
+// snapshot is the cluster's status and the user's permissions at the time a
+// page is rendered. Most pages embed it in their template data.
+type snapshot struct {
 	clock
-	Status    *api.Status // nil if no member has replied
-	Stopped   bool        // the member has no leader, so its state is old
-	MayChange bool        // the certificate of the administrator allows changes, and there is a leader
-	MayRetry  bool        // like MayChange, for retrying mail and sending it again, which a helpdesk may do as well
-	Token     string      // forms must send it back; see access
+	Status    *api.Status // nil if no member responded
+	Stopped   bool        // the member has no leader, so Status may be stale
+	MayChange bool        // there is a leader, and the certificate allows all changes
+	MayRetry  bool        // like MayChange, but for retries and resubmissions, which the helpdesk can also do
+	Token     string      // CSRF token for forms; see access
 }
 
-// post is a button that makes a harmless change at once.
-type post struct{ Path, Label, Class, Token string }
+// postButton is a button that commits an action immediately, without a dialog.
+type postButton struct{ Path, Label, Class, Token string }
 
-// Post returns a button for an action. It is a method, because the forms in all regions need the token.
-func (m moment) Post(path, label, class string) post {
-	return post{Path: path, Label: label, Class: class, Token: m.Token}
+// Post returns a button that posts to path. It's a method on snapshot so that
+// templates in any region can create a form with the CSRF token.
+func (m snapshot) Post(path, label, class string) postButton {
+	return postButton{Path: path, Label: label, Class: class, Token: m.Token}
 }
 
-// readStatus sets the moment of a request. After an error, the moment has only the time.
+// readStatus fetches the cluster's status and sets r.snapshot. On error, only
+// the snapshot's clock is set.
 func (r *pageRequest) readStatus() error {
-	status, err := r.recentStatus()
+	status, err := r.cachedStatus()
 	if err != nil {
-		r.moment = moment{clock: newClock(mail.At(time.Now()))}
+		r.snapshot = snapshot{clock: newClock(mail.At(time.Now()))}
 		return err
 	}
 	hasLeader := status.Member.Leader != 0
 	isAdministrator := r.members.role() == api.TokenClient
-	r.moment = moment{
+	r.snapshot = snapshot{
 		clock:     newClock(status.Now()),
 		Status:    &status,
 		Stopped:   !hasLeader,
@@ -185,7 +197,7 @@ func (r *pageRequest) readStatus() error {
 	return nil
 }
 
-// load reads the status of the boundary, and then the page.
+// load sets r's snapshot and then runs the loader.
 func (r *pageRequest) load(load loader) (view, error) {
 	if err := r.readStatus(); err != nil {
 		return view{}, err
@@ -193,15 +205,14 @@ func (r *pageRequest) load(load loader) (view, error) {
 	return load(r)
 }
 
-// servePage returns the handler of a page. With part=dialog it returns only the content, for a browser that shows
-// it above another page.
+// servePage returns the GET handler for a page.
 func (c *Console) servePage(load loader) http.HandlerFunc {
 	return func(w http.ResponseWriter, request *http.Request) {
 		r := &pageRequest{Console: c, Request: request}
 		v, err := r.load(load)
 		code := http.StatusOK
 		if err != nil {
-			regions := v.Regions // the browser loads the page again as soon as it gets one of the regions
+			regions := v.Regions // keep these, so the browser reloads the page when an update arrives
 			v = describeError(err)
 			v.Regions = regions
 			code = errorStatus(err)
@@ -210,6 +221,8 @@ func (c *Console) servePage(load loader) http.HandlerFunc {
 	}
 }
 
+// writePage renders v inside the page frame. If the query has part=dialog, it
+// omits the frame so that the browser can overlay v on the current page.
 func (r *pageRequest) writePage(w http.ResponseWriter, code int, v view) {
 	body, err := r.render(v.Template, v.Data)
 	if err == nil && r.URL.Query().Get("part") != "dialog" {
@@ -221,18 +234,19 @@ func (r *pageRequest) writePage(w http.ResponseWriter, code int, v view) {
 	}
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.WriteHeader(code)
-	fmt.Fprint(w, body) // the browser may be gone
+	fmt.Fprint(w, body) // ignore errors; the browser may have disconnected
 }
 
-// render executes a template. The result is safe, because html/template escapes all values.
-// Members write the times in their sentences in UTC, so render converts them to the zone of all other times.
+// render executes the named template. The output is safe to embed, since
+// html/template has escaped it. Members write UTC timestamps in their messages,
+// so render converts those to local time to match the rest of the page.
 func (c *Console) render(name string, data any) (template.HTML, error) {
 	var b bytes.Buffer
 	err := c.templates.ExecuteTemplate(&b, name, data)
 	return template.HTML(mail.LocalizeTimes(b.String(), time.Local)), err
 }
 
-// errorStatus returns the HTTP status for an error of a member.
+// errorStatus returns the HTTP status code of an API error, or 503 for any other error.
 func errorStatus(err error) int {
 	if p, ok := errors.AsType[*api.Problem](err); ok {
 		return p.Status
@@ -240,7 +254,7 @@ func errorStatus(err error) int {
 	return http.StatusServiceUnavailable
 }
 
-// errorPage describes why a page cannot be shown.
+// errorPage is the template data for a page that failed to load.
 type errorPage struct {
 	Title, Text string
 	Unreachable bool

@@ -23,7 +23,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// fakeMember answers requests of the API with fixed documents, and remembers the changes.
+// fakeMember serves canned API responses and records the changes that it receives.
 type fakeMember struct {
 	mu      sync.Mutex
 	replies map[string]any // by method and path
@@ -52,8 +52,8 @@ func (f *fakeMember) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_ = json.NewEncoder(w).Encode(reply)
 }
 
-// takeOrders returns the changes that have arrived since the last call.
-func (f *fakeMember) takeOrders() []string {
+// takeChanges returns the changes received since the last call.
+func (f *fakeMember) takeChanges() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	list := f.orders
@@ -61,7 +61,7 @@ func (f *fakeMember) takeOrders() []string {
 	return list
 }
 
-// countRequests returns how many requests for a path have arrived.
+// countRequests returns the number of requests received for path.
 func (f *fakeMember) countRequests(path string) int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -76,7 +76,7 @@ func (f *fakeMember) set(request string, reply any) {
 
 const now = mail.Time(1_800_000_000_000)
 
-// newStatus returns the status of a healthy boundary.
+// newStatus returns a healthy cluster's status.
 func newStatus() api.Status {
 	yes := api.StatusAnswer{Value: api.ValueOK, Short: "Yes", Text: "All is well.", Since: now.Add(-1e12)}
 	st := api.Status{AsOf: api.AsOf{Index: 9, Time: now}, Health: "healthy", Headline: api.Headline{Value: api.ValueOK, Text: "Mail flows."},
@@ -97,7 +97,7 @@ func newStatus() api.Status {
 	return st
 }
 
-// testID is the queue ID of the message that the fake member has.
+// testID is the queue ID of the fake member's message.
 var testID = mail.NewID(now, 7, 0)
 
 func newMessage() api.Message {
@@ -134,17 +134,17 @@ func newFakeMember() *fakeMember {
 	}}
 }
 
-// testConsole is a console with one fake member, and a browser that was let in.
+// testConsole is a console with one fake member and a logged-in browser.
 type testConsole struct {
 	t       *testing.T
 	member  *fakeMember
 	browser http.Client
 	host    string // http://127.0.0.1:PORT
-	base    string // address before all pages
+	base    string // URL prefix of every page
 	keys    chan string
 }
 
-// serve answers requests until the test ends, and returns the path of the socket.
+// serve handles requests until the test ends, and returns the socket's path.
 func (f *fakeMember) serve(t *testing.T) string {
 	t.Helper()
 	socket := filepath.Join(t.TempDir(), "member.sock")
@@ -166,7 +166,7 @@ func startConsole(t *testing.T) *testConsole {
 	return c
 }
 
-// enterConsole starts a console, and lets a browser in.
+// enterConsole starts a console and logs a browser in.
 func enterConsole(t *testing.T, config Config) *testConsole {
 	t.Helper()
 	c := &testConsole{t: t, keys: make(chan string, 10)}
@@ -201,7 +201,7 @@ func (c *testConsole) get(address string) (int, string) {
 
 var tokenPattern = regexp.MustCompile(`name="token" value="(\w+)"`)
 
-// post sends a form as a browser does. edit changes the request before that.
+// post submits a form as a browser would. edit can modify the request before it's sent.
 func (c *testConsole) post(path string, form url.Values, edit func(*http.Request)) (int, string) {
 	c.t.Helper()
 	r, err := http.NewRequest(http.MethodPost, c.base+path, strings.NewReader(form.Encode()))
@@ -223,7 +223,7 @@ func (c *testConsole) post(path string, form url.Values, edit func(*http.Request
 	return reply.StatusCode, string(b)
 }
 
-// token returns the token in the forms of a page.
+// token returns the CSRF token from a page's forms.
 func (c *testConsole) token() string {
 	c.t.Helper()
 	_, page := c.get(c.base + "/queues")
@@ -269,7 +269,7 @@ func TestPagesShowTheBoundary(t *testing.T) {
 			t.Errorf("%s contains a subject that was not escaped", path)
 		}
 	}
-	if orders := c.member.takeOrders(); orders != nil {
+	if orders := c.member.takeChanges(); orders != nil {
 		t.Errorf("looking at pages has changed something: %q", orders)
 	}
 }
@@ -295,7 +295,7 @@ func TestOtherPagesAndUsersCannotAct(t *testing.T) {
 			t.Errorf("%s: HTTP status %d", name, code)
 		}
 	}
-	if got := c.member.takeOrders(); got != nil {
+	if got := c.member.takeChanges(); got != nil {
 		t.Errorf("a forbidden request has changed something: %q", got)
 	}
 	if code, text := c.post("/queues/retry", url.Values{"token": {token}, "key": {"db/DB1"}}, nil); code != http.StatusOK {
@@ -303,7 +303,7 @@ func TestOtherPagesAndUsersCannotAct(t *testing.T) {
 	}
 }
 
-func TestAddressWorksOnce(t *testing.T) {
+func TestLoginURLWorksOnce(t *testing.T) {
 	c := startConsole(t)
 	address := <-c.keys // for the next browser
 	c.browser.Jar, _ = cookiejar.New(nil)
@@ -319,7 +319,7 @@ func TestAddressWorksOnce(t *testing.T) {
 	}
 }
 
-func TestOnlyTheRoleClientIsOfferedActions(t *testing.T) {
+func TestOnlyClientRoleIsOfferedActions(t *testing.T) {
 	for role, mayAct := range map[tables.Role]bool{tables.RoleClient: true, tables.RoleReader: false} {
 		t.Run(string(role), func(t *testing.T) {
 			member := newFakeMember()
@@ -331,7 +331,7 @@ func TestOnlyTheRoleClientIsOfferedActions(t *testing.T) {
 			base, _ := url.Parse(c.base + "/")
 			token := formToken(c.browser.Jar.Cookies(base)[0].Value) // the pages of a reader have no form
 			c.post("/queues/retry", url.Values{"token": {token}, "key": {"db/DB1"}}, nil)
-			if orders := member.takeOrders(); (len(orders) > 0) != mayAct {
+			if orders := member.takeChanges(); (len(orders) > 0) != mayAct {
 				t.Errorf("the member got the orders %q", orders)
 			}
 		})
@@ -357,7 +357,8 @@ func TestNothingCanBeChangedWithoutAQuorum(t *testing.T) {
 	}
 }
 
-// awaitRegion reads the event stream of a page until a region contains a text. begin is called after the first update.
+// awaitRegion reads a page's event stream until region id contains want. It
+// calls begin after the first update.
 func (c *testConsole) awaitRegion(path, id, want string, begin func()) {
 	c.t.Helper()
 	_, page := c.get(c.base + path)
@@ -369,9 +370,9 @@ func (c *testConsole) awaitRegion(path, id, want string, begin func()) {
 		c.t.Fatal(err)
 	}
 	defer r.Body.Close()
-	const updatesMax = 10
+	const maxUpdates = 10
 	updates := 0
-	for lines := bufio.NewScanner(r.Body); updates < updatesMax && lines.Scan(); {
+	for lines := bufio.NewScanner(r.Body); updates < maxUpdates && lines.Scan(); {
 		var x region
 		data, _ := strings.CutPrefix(lines.Text(), "data: ")
 		if json.Unmarshal([]byte(data), &x) == nil && x.ID == id && strings.Contains(x.HTML, want) {
@@ -402,8 +403,9 @@ func TestOpenPagesShowThatTheQuorumWasLost(t *testing.T) {
 	}
 }
 
-// If the reader repeated a resubmission that was made, the mail would arrive twice.
-func TestPageDoesNotDenyAChangeWhoseReplyWasLost(t *testing.T) {
+// If the user retried a resubmission that had actually succeeded, the mail
+// would arrive twice.
+func TestPageShowsUnknownResultIfResponseIsLost(t *testing.T) {
 	c := startConsole(t)
 	form := url.Values{"token": {c.token()}, "key": {"db/DB1"}}
 	c.member.set("POST /v1/queues/retry", http.ErrAbortHandler)
@@ -413,7 +415,7 @@ func TestPageDoesNotDenyAChangeWhoseReplyWasLost(t *testing.T) {
 	}
 }
 
-func TestConsoleUsesAnotherMemberBeforeItsFirstPage(t *testing.T) {
+func TestConsoleFallsBackToAnotherMemberAtStartup(t *testing.T) {
 	socket := newFakeMember().serve(t)
 	gone := api.NewClient(filepath.Join(t.TempDir(), "none"))
 	c := enterConsole(t, Config{Clients: []*api.Client{gone}, Members: []api.MemberInfo{{Address: socket}}, Open: api.NewClient})
@@ -441,7 +443,7 @@ func TestCookieAndPagesAreProtectedFromScriptsAndOtherSites(t *testing.T) {
 	}
 }
 
-func TestPageSaysThatMoreMessagesWait(t *testing.T) {
+func TestPageReportsTruncatedMessageList(t *testing.T) {
 	c := startConsole(t)
 	c.member.set("GET /v1/messages", api.List[api.Message]{Items: []api.Message{newMessage()}, More: true})
 	if _, text := c.get(c.base + "/messages?queue=db/DB1"); !strings.Contains(text, "Showing only the first 50 queued messages") {
@@ -495,7 +497,7 @@ func TestEventStreamSendsOnlyWhatHasChanged(t *testing.T) {
 	}
 }
 
-// Members log each search, because tracking records are personal data.
+// Members log every search, because tracking records are personal data.
 func TestOpenPagesDoNotRepeatSearches(t *testing.T) {
 	c := startConsole(t)
 	for _, path := range []string{"/messages?q=anna@sender.test", "/queues/suspend?key=db/DB1"} {
@@ -520,7 +522,7 @@ func TestOpenPagesDoNotRepeatSearches(t *testing.T) {
 	}
 }
 
-func TestPageSaysWhenNoMemberAnswers(t *testing.T) {
+func TestPageReportsThatNoMemberIsReachable(t *testing.T) {
 	c := enterConsole(t, Config{Clients: []*api.Client{api.NewClient(filepath.Join(t.TempDir(), "none"))}})
 	code, text := c.get(c.base + "/")
 	if code != http.StatusServiceUnavailable || !strings.Contains(text, "Cannot reach any member") {
@@ -528,7 +530,7 @@ func TestPageSaysWhenNoMemberAnswers(t *testing.T) {
 	}
 }
 
-func TestADayIsOneOfTheTimeZoneOfThePage(t *testing.T) {
+func TestDayFilterUsesPageTimeZone(t *testing.T) {
 	q := url.Values{}
 	if err := selectDay(q, "2026-12-18", time.FixedZone("", 3600)); err != nil {
 		t.Fatal(err)
@@ -541,7 +543,7 @@ func TestADayIsOneOfTheTimeZoneOfThePage(t *testing.T) {
 	}
 }
 
-func TestFirstStepsEndWithTheFirstMessage(t *testing.T) {
+func TestSetupStepsDisappearAfterFirstMessage(t *testing.T) {
 	st := newStatus()
 	st.Boundary.Created, st.Queue, st.Databases = now-3_600_000, api.QueueTotals{}, nil
 	for i := range st.Flow.Out {
@@ -568,10 +570,10 @@ func TestFirstStepsEndWithTheFirstMessage(t *testing.T) {
 	}
 }
 
-func TestFirstStepsOfferCommandsForOtherHosts(t *testing.T) {
+func TestSetupStepsOfferCommandsForOtherHosts(t *testing.T) {
 	st := newStatus()
 	st.Boundary.Opened, st.Members[0].Address, st.Members[0].SMTP = false, "192.0.2.1:8025", net.JoinHostPort("", "25")
-	steps := findSteps(&st, false)
+	steps := setupSteps(&st, false)
 	// "boundary join" refuses the token as an argument, because other users of the host could read it.
 	if got, want := steps[1].Commands[1].Command, "mailraft boundary join 192.0.2.1:8025"; got != want {
 		t.Errorf("command: %q, want %q", got, want)
@@ -581,8 +583,8 @@ func TestFirstStepsOfferCommandsForOtherHosts(t *testing.T) {
 	}
 }
 
-func TestChartsBeginInTheZoneOfThePage(t *testing.T) {
-	m := moment{clock: clock{now, time.FixedZone("", 5*3600+1800)}}
+func TestChartsUsePageTimeZone(t *testing.T) {
+	m := snapshot{clock: clock{now, time.FixedZone("", 5*3600+1800)}}
 	start := mail.At(time.Date(2026, 12, 21, 20, 10, 0, 0, time.UTC))
 	if got, want := drawCharts(m, api.Rates{Start: start}, nil)[0].Start, 60+40; got != want {
 		t.Errorf("the chart begins at minute %d of the day, want %d", got, want)

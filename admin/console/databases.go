@@ -9,35 +9,37 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// databasesPage helps an administrator to decide on a failover. The page shows the health of each copy, and how much
-// delivered mail would be sent to it again if it were activated now. api.Coverage sums that mail up for each database.
+// databasesPage is the template data for the Databases page, which helps an
+// administrator decide whether to fail over. It shows each copy's health and
+// how much mail would be resubmitted if that copy were activated now (see
+// api.Coverage).
 type databasesPage struct {
-	moment
+	snapshot
 	Databases []databaseLine
 }
 
-// databaseLine is a mailbox database with its copies.
+// databaseLine is a mailbox database with its copies and recent events.
 type databaseLine struct {
 	api.Database
-	Since  *timeText // the active copy was activated at this time
+	Since  *timeText // when the active copy was activated
 	Copies []copyLine
 	Events []eventLine
 }
 
-// copyLine is a copy of a database, and the mail that it would get if it were activated now.
+// copyLine is the table row for one database copy.
 type copyLine struct {
 	api.DatabaseCopy
-	Exceptions string // no warning, because they may all be disabled accounts
+	Exceptions string // not a warning, since they could all be disabled accounts
 	Active     bool
-	Mark, Word string    // its health, as a symbol (see marks) and as text
-	Warnings   []string  // about its replication
-	Lane       *lane     // the mail that it may lack; nil if it is active, or if that is not known
-	Begin      *timeText // since when it may lack mail
-	Link       string    // it opens the dialog that activates the copy
+	Mark, Word string    // health, as a symbol (see marks) and as text
+	Warnings   []string  // replication problems
+	Lane       *lane     // mail it may be missing; nil if active or unknown
+	Begin      *timeText // start of the period it may be missing
+	Link       string    // URL of the activation dialog
 }
 
-// historyShown is how many events of a database the page shows.
-const historyShown = 3
+// maxDatabaseEvents is the number of recent events shown for each database.
+const maxDatabaseEvents = 3
 
 func (r *pageRequest) loadDatabases() (view, error) {
 	v := view{
@@ -45,22 +47,22 @@ func (r *pageRequest) loadDatabases() (view, error) {
 		Title:    "Databases",
 		Template: "databases",
 		Regions:  []string{"databases-list"},
-		Every:    2 * time.Second,
+		Interval: 2 * time.Second,
 	}
 
-	coverage, err := r.recentCoverage()
+	coverage, err := r.cachedCoverage()
 	if err != nil {
 		return v, err
 	}
 	q := url.Values{"object": {string(ops.Database), string(ops.Copy)}, "limit": {"1000"}}
-	events, err := read[api.List[api.BoundaryEvent]](r, searchTime, "/v1/events", q)
+	events, err := read[api.List[api.BoundaryEvent]](r, searchTimeout, "/v1/events", q)
 
-	p := databasesPage{moment: r.moment}
+	p := databasesPage{snapshot: r.snapshot}
 	for _, d := range r.Status.Databases {
-		line := describeDatabase(r.moment, &d, coverage.Items)
+		line := describeDatabase(r.snapshot, &d, coverage.Items)
 		for _, e := range events.Items {
-			if e.Database() == d.Name && len(line.Events) < historyShown {
-				line.Events = append(line.Events, describeEvent(r.moment, &e))
+			if e.Database() == d.Name && len(line.Events) < maxDatabaseEvents {
+				line.Events = append(line.Events, describeEvent(r.snapshot, &e))
 			}
 		}
 		p.Databases = append(p.Databases, line)
@@ -70,7 +72,7 @@ func (r *pageRequest) loadDatabases() (view, error) {
 	return v, err
 }
 
-func describeDatabase(m moment, d *api.Database, coverage []api.Coverage) databaseLine {
+func describeDatabase(m snapshot, d *api.Database, coverage []api.Coverage) databaseLine {
 	line := databaseLine{Database: *d, Since: m.Minute(d.Since)}
 	i := slices.IndexFunc(coverage, func(c api.Coverage) bool { return c.Database == d.Name })
 	for _, c := range d.Copies {
@@ -95,12 +97,12 @@ func describeDatabase(m moment, d *api.Database, coverage []api.Coverage) databa
 		if c.Unreplicated != nil {
 			l.Warnings = append(l.Warnings, "Not replicated: "+api.DescribeUnreplicated(c.Unreplicated))
 		}
-		if l.Active && d.Quarantine != nil { // its users miss that mail
+		if l.Active && d.Quarantine != nil { // the active copy's users are missing this mail
 			l.Warnings = append(l.Warnings, "Quarantine: "+api.DescribeQuarantine(d.Quarantine))
 		}
 
 		switch {
-		case m.Stopped || c.Health == nil: // Stopped: there is no leader, so the known health is old
+		case m.Stopped || c.Health == nil: // without a leader, the recorded health is stale
 			l.Mark, l.Word = markNone, "Unknown"
 		case c.IsDead():
 			l.Mark, l.Word = markNo, "Down for "+m.Age(c.Health.Since).Text
@@ -110,7 +112,7 @@ func describeDatabase(m moment, d *api.Database, coverage []api.Coverage) databa
 			l.Mark, l.Word = markOK, "Responding"
 		}
 
-		// For each passive copy, draw the deliveries that it may lack.
+		// For a passive copy, show the deliveries it may be missing.
 		if i >= 0 && !l.Active {
 			for _, missing := range coverage[i].Missing {
 				if missing.Copy == c.Name {

@@ -1,9 +1,20 @@
-// Package console serves the pages with which administrators see and control a boundary in a
-// browser. It listens on the loopback interface of the administrator's computer, or as a service
-// on a Unix socket for the site's reverse proxy.
+// Package console implements the web interface for monitoring and managing a
+// mailraft cluster. It runs either on the loopback interface of an
+// administrator's computer ([Listen]) or as a service on a Unix socket behind a
+// reverse proxy ([ListenForProxy]).
 //
-// The console is a client of the HTTP API, and has the rights of its certificate. It renders each
-// page on the server, so the pages work without scripts. With scripts, an event stream replaces the
-// regions that have changed. access.go describes how the pages are protected from other web pages
-// and from other users of the same computer.
+// The console is a client of the HTTP API and has the privileges of its
+// certificate. Pages are rendered on the server, so they work without
+// JavaScript. When JavaScript is enabled, an event stream keeps them up to
+// date.
+//
+// Start with [Console] in console.go, which maps each URL to a loader that
+// fetches the page's data. The data types' exported fields are read by the
+// files in templates/. The rest of the shared code is in:
+//
+//   - access.go: authentication, and protection from other websites and local
+//     users
+//   - action.go: confirmation dialogs and changes
+//   - live.go: live updates
+//   - members.go: API calls and failover between members
 package console

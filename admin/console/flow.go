@@ -10,26 +10,27 @@ import (
 	"mailraft/internal/mail"
 )
 
-// flowPicture lets an administrator see at a glance where mail moves and where it is stuck. The members that
-// accept mail are rows on the left, the queue is in the middle, and the destinations are rows on the right.
-// A ribbon connects each row with the queue, and is wider if more mail flows. This file computes the SVG paths.
-type flowPicture struct {
-	Rows              int // the longer side has this many rows, which determine the height
+// flowDiagram is a Sankey diagram that shows at a glance where mail is moving
+// and where it's stuck. The members that accept mail are on the left, the queue
+// is in the middle, and the destinations are on the right. Each row is joined
+// to the queue by a ribbon whose width reflects its share of the traffic.
+type flowDiagram struct {
+	Rows              int // row count of the longer side, at least 2; determines the height
 	In, Out           []flowRow
 	InLinks, OutLinks links
 }
 
-// flowRow is a member or a destination.
+// flowRow is one member or destination in the diagram.
 type flowRow struct {
-	Mark       string // symbol for its state, see marks; empty if all is well
+	Mark       string // status symbol (see marks); empty if healthy
 	Name, Text string
-	Why        string  // reason why a destination is slow or down
-	Share      float64 // the row has this part of all mail on its side
+	Why        string  // why a destination is slow or down
+	Share      float64 // fraction of the traffic on this side
 	state      api.FlowState
 	rate       float64
 }
 
-// links are the ribbons on one side of the queue.
+// links holds the ribbons on one side of the queue.
 type links struct {
 	Side    string // sideIn or sideOut
 	Rows    int
@@ -37,42 +38,44 @@ type links struct {
 	Ribbons []ribbon
 }
 
-// The sides of the queue, as the style sheet names them.
+// The two sides of the queue. The stylesheet uses the same names.
 const (
 	sideIn  = "in"
 	sideOut = "out"
 )
 
-// ribbon has the SVG paths of one ribbon. If nothing flows, only Middle is drawn.
+// ribbon holds the SVG paths for one ribbon. An idle ribbon only has Middle,
+// its center line.
 type ribbon struct {
 	Class           string
 	Outline, Middle string
-	Node            string // the vertical line at the row
+	Node            string // vertical cap where the ribbon meets its row
 }
 
-// flowHeights are the heights of the picture in pixels, by the number of rows. The style sheet has the same ones.
+// flowHeights is the diagram's height in pixels, indexed by the number of rows.
+// It must match the stylesheet.
 var flowHeights = []int{204, 204, 204, 204, 236, 280, 324, 368}
 
-// flowRowsMax is the number of rows that the picture has room for.
-const flowRowsMax = 7
+// maxFlowRows is the maximum number of rows on each side.
+const maxFlowRows = 7
 
 var flowMarks = map[api.FlowState]string{
-	api.FlowDown:      markNo,
-	api.FlowStopped:   markNo,
-	api.FlowSlow:      markWarn,
-	api.FlowSuspended: markWarn,
-	api.FlowAgain:     markAgain,
-	api.FlowWaits:     markNone,
+	api.FlowDown:         markNo,
+	api.FlowStopped:      markNo,
+	api.FlowSlow:         markWarn,
+	api.FlowSuspended:    markWarn,
+	api.FlowResubmitting: markAgain,
+	api.FlowWaiting:      markNone,
 }
 
-func drawFlow(st *api.Status) flowPicture {
-	var p flowPicture
+func drawFlow(st *api.Status) flowDiagram {
+	var p flowDiagram
 	for _, in := range st.Flow.In {
 		row := flowRow{Mark: flowMarks[in.State], Name: in.Member, state: in.State}
 		if in.State == api.FlowUp {
 			row.rate = in.Rate
 			row.Text = formatFlow(in.Rate)
-		} else { // down or stopped, so its rate of the last seconds is not true any more
+		} else { // down or stopped, so its recent rate no longer applies
 			row.Text = string(in.State)
 		}
 		p.In = append(p.In, row)
@@ -85,8 +88,8 @@ func drawFlow(st *api.Status) flowPicture {
 		p.Out = append(p.Out, describeOutflow(out))
 	}
 
-	p.In = joinRows(p.In)
-	p.Out = joinRows(p.Out)
+	p.In = collapseRows(p.In)
+	p.Out = collapseRows(p.Out)
 	p.Rows = max(len(p.In), len(p.Out), 2)
 	p.InLinks = drawLinks(sideIn, p.In, p.Rows)
 	p.OutLinks = drawLinks(sideOut, p.Out, p.Rows)
@@ -107,9 +110,10 @@ func describeOutflow(out api.Outflow) flowRow {
 	return row
 }
 
-// joinRows sets the share of each row, and makes the rows fit into the picture. It keeps the rows with a problem
-// and the busiest rows, in their order. All other rows become one row.
-func joinRows(rows []flowRow) []flowRow {
+// collapseRows sets each row's Share and limits the list to maxFlowRows. If
+// there are too many, it keeps the most important ones in their original order
+// and merges the rest into a single "N others" row.
+func collapseRows(rows []flowRow) []flowRow {
 	sum := 0.0
 	for _, r := range rows {
 		sum += r.rate
@@ -118,7 +122,7 @@ func joinRows(rows []flowRow) []flowRow {
 		rows[i].Share = rows[i].rate / max(sum, 1e-9)
 	}
 
-	if len(rows) <= flowRowsMax {
+	if len(rows) <= maxFlowRows {
 		return rows
 	}
 
@@ -127,7 +131,7 @@ func joinRows(rows []flowRow) []flowRow {
 		order[i] = i
 	}
 	slices.SortStableFunc(order, func(a, b int) int { return compareImportance(&rows[a], &rows[b]) })
-	shown := order[:flowRowsMax-1]
+	shown := order[:maxFlowRows-1]
 
 	rest := flowRow{Name: fmt.Sprintf("%d others", len(rows)-len(shown)), state: api.FlowUp}
 	var list []flowRow
@@ -143,7 +147,7 @@ func joinRows(rows []flowRow) []flowRow {
 	return append(list, rest)
 }
 
-// compareImportance sorts rows with a problem before the others, and within both groups the busiest row first.
+// compareImportance orders rows with problems first, then by descending rate.
 func compareImportance(a, b *flowRow) int {
 	switch {
 	case a.Mark != "" && b.Mark == "":
@@ -154,27 +158,29 @@ func compareImportance(a, b *flowRow) int {
 	return cmp.Compare(b.rate, a.rate)
 }
 
-// Sizes of ribbons in pixels.
+// Ribbon dimensions, in pixels.
 const (
-	ribbonWidth = 52 // of a ribbon with all mail
-	ribbonMin   = 3
+	ribbonWidth = 52 // width of a ribbon that carries all the traffic
+	minRibbon   = 3
 	ribbonGap   = 5
 )
 
-// drawLinks connects rows with the queue. At the rows, the ribbons are as far apart as the rows; at the queue, they
-// are next to each other. x runs from 0 on the left to 100 on the right, and y is in pixels.
+// drawLinks draws the ribbons between rows and the queue, in a diagram that is
+// count rows high. The ribbons are bundled together at the queue and fan out
+// toward the rows. In the paths, x runs from 0 (left) to 100 (right) and y is
+// in pixels.
 func drawLinks(side string, rows []flowRow, count int) links {
-	const exponent = 0.62 // below 1, so that a small share stays visible
-	l := links{Side: side, Rows: count, Height: flowHeights[min(count, flowRowsMax)]}
+	const exponent = 0.62 // less than 1, to keep small shares visible
+	l := links{Side: side, Rows: count, Height: flowHeights[min(count, maxFlowRows)]}
 
 	widths := make([]float64, len(rows))
 	total := -float64(ribbonGap)
 	for i, r := range rows {
-		widths[i] = max(ribbonMin, ribbonWidth*math.Pow(r.Share, exponent))
+		widths[i] = max(minRibbon, ribbonWidth*math.Pow(r.Share, exponent))
 		total += widths[i] + ribbonGap
 	}
 
-	top := (float64(l.Height) - total) / 2 // of the next ribbon at the queue
+	top := (float64(l.Height) - total) / 2 // top edge of the next ribbon at the queue
 	for i, r := range rows {
 		half := widths[i] / 2
 		rowY := (float64(i) + 0.5) * float64(l.Height) / float64(len(rows))
@@ -200,12 +206,14 @@ func drawLinks(side string, rows []flowRow, count int) links {
 	return l
 }
 
-// curve returns a path from one height to another one, which ends at x.
+// curve returns an SVG Bézier segment that starts at height from and ends at
+// the point (x, to).
 func curve(from, to float64, x int) string {
 	return fmt.Sprintf("C50 %.1f 50 %.1f %d %.1f", from, to, x, to)
 }
 
-// DescribeQueue sums up the deferred mail, in lines.
+// DescribeQueue returns lines of text summarizing the deferred mail, or nil if
+// there is none.
 func (o *overview) DescribeQueue() []string {
 	q := &o.Status.Queue
 	if q.Deferred == 0 {

@@ -15,7 +15,7 @@ func TestFlowKeepsTheBusiestRowsWithProblems(t *testing.T) {
 		rows = append(rows, flowRow{Mark: "warn", Name: fmt.Sprint("slow", rate), rate: float64(rate)})
 	}
 	var names []string
-	for _, r := range joinRows(rows) {
+	for _, r := range collapseRows(rows) {
 		names = append(names, r.Name)
 	}
 	want := []string{"slow3", "slow4", "slow5", "slow6", "slow7", "slow8", "3 others"}

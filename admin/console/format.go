@@ -15,25 +15,26 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// This file has the functions with which all pages and templates show times, numbers and symbols,
-// so that the same thing looks the same on every page.
+// This file has the helpers that format times, numbers and symbols consistently
+// across all pages.
 
-// clock writes times in the zone of the console's host. Ages are counted from the time of the boundary, because
-// the clock of the browser may be wrong.
+// clock formats times in the console host's time zone. It measures ages against
+// the cluster's time, since the browser's clock may be wrong.
 type clock struct {
-	Now  mail.Time // of the boundary
+	Now  mail.Time // cluster time
 	zone *time.Location
 }
 
 func newClock(now mail.Time) clock { return clock{Now: now, zone: time.Local} }
 
-// timeText is a time or an age, with the complete time as a tooltip.
+// timeText is a formatted time or age. Full is the complete timestamp, shown as
+// a tooltip.
 type timeText struct {
 	At         mail.Time
 	Text, Full string
 }
 
-// describe returns t with the text that the page shows for it, or nil if there is no time.
+// describe returns a timeText that displays t as text, or nil if t is zero.
 func (c clock) describe(t mail.Time, text string) *timeText {
 	if t == 0 {
 		return nil
@@ -41,13 +42,14 @@ func (c clock) describe(t mail.Time, text string) *timeText {
 	return &timeText{At: t, Text: text, Full: c.format(t, "2 Jan 2006, 15:04:05")}
 }
 
-// Age returns how long ago t was, or nil if there is no time.
+// Age formats the time elapsed since t. It returns nil if t is zero.
 func (c clock) Age(t mail.Time) *timeText { return c.describe(t, formatSpan(c.Now.Sub(t))) }
 
-// At returns the time of day, with the date if it is not today.
+// At formats t as a time of day, or as a date and time if it isn't today. It
+// returns nil if t is zero.
 func (c clock) At(t mail.Time) *timeText { return c.timeOfDay(t, "15:04:05") }
 
-// Minute is like At, without the seconds.
+// Minute is like At but omits the seconds.
 func (c clock) Minute(t mail.Time) *timeText { return c.timeOfDay(t, "15:04") }
 
 func (c clock) timeOfDay(t mail.Time, layout string) *timeText {
@@ -59,7 +61,7 @@ func (c clock) timeOfDay(t mail.Time, layout string) *timeText {
 
 func (c clock) format(t mail.Time, layout string) string { return t.Std().In(c.zone).Format(layout) }
 
-// formatSpan returns a duration with at most two units, such as "1 min 12 s".
+// formatSpan formats a duration using at most two units, such as "1 min 12 s".
 func formatSpan(d time.Duration) string {
 	if d < time.Second {
 		return "less than 1 s"
@@ -82,7 +84,7 @@ func formatSpan(d time.Duration) string {
 	return english.Plural(hours/24, "day", "")
 }
 
-// formatAbout returns an estimated duration, such as "about 12 s".
+// formatAbout formats an estimated duration, such as "about 12 s".
 func formatAbout(d mail.Duration) string {
 	if d.Std() < time.Second {
 		return formatSpan(d.Std())
@@ -92,7 +94,7 @@ func formatAbout(d mail.Duration) string {
 
 func formatCount(n int) string { return humanize.Comma(int64(n)) }
 
-// formatShort returns a large number in a few characters, such as "1.5 M".
+// formatShort formats n, abbreviating large numbers, as in "1.5 M".
 func formatShort(n int) string {
 	switch {
 	case n >= 1_000_000:
@@ -103,7 +105,8 @@ func formatShort(n int) string {
 	return formatCount(n)
 }
 
-// formatRate returns a number of messages per second or per minute.
+// formatRate formats a rate without its unit. Rates below 10 get up to one
+// decimal place.
 func formatRate(rate float64) string {
 	if rate >= 10 {
 		return formatCount(int(rate + 0.5))
@@ -111,8 +114,9 @@ func formatRate(rate float64) string {
 	return humanize.FtoaWithDigits(math.Round(10*rate)/10, 1)
 }
 
-// formatFlow returns the rate of a member or a destination. It is measured over ten seconds, so a low rate is shown
-// as the few messages that were counted.
+// formatFlow formats a member's or destination's rate for the flow diagram. The
+// rate is measured over ten seconds, so a low one is shown as the number of
+// messages in that window.
 func formatFlow(perSecond float64) string {
 	switch {
 	case perSecond >= api.BusyRate:
@@ -125,23 +129,25 @@ func formatFlow(perSecond float64) string {
 
 func formatBytes(n int64) string { return humanize.IBytes(uint64(max(n, 0))) }
 
-// countOf returns a number with its noun, such as "1 message" or "1,234 messages".
+// countOf formats n with a pluralized noun, as in "1 message" or "1,234 messages".
 func countOf(n int, noun string) string {
 	return formatCount(n) + " " + english.PluralWord(n, noun, "")
 }
 
-// percent returns a share for an attribute of an SVG element.
+// percent formats a fraction as a percentage for an SVG attribute, clamping it
+// to between 0% and 100%.
 func percent(share float64) string {
 	text := fmt.Sprintf("%.2f", 100*min(max(share, 0), 1))
 	return strings.TrimRight(strings.TrimRight(text, "0"), ".") + "%"
 }
 
 const (
-	smtpPort = "25"  // is not shown, because almost all next hops have this port
-	anyMX    = "mx:" // the next hop of all domains that are found by their MX records
+	smtpPort = "25"  // omitted from names, since almost every next hop uses it
+	anyMX    = "mx:" // next hop that stands for all MX-routed domains
 )
 
-// destination splits the key of a queue into the displayed name and the kind of its destination.
+// destination returns the display name of a queue's destination and a
+// description of its kind.
 func destination(queue mail.QueueKey) (name, kind string) {
 	name = queue.Name()
 	switch queue.Kind() {
@@ -159,7 +165,7 @@ func destination(queue mail.QueueKey) (name, kind string) {
 	return string(queue), ""
 }
 
-// templateFuncs are the functions of all templates.
+// templateFuncs returns the functions available to all templates.
 func (c *Console) templateFuncs() template.FuncMap {
 	return template.FuncMap{
 		"base":     func() string { return c.access.base },
@@ -177,24 +183,25 @@ func (c *Console) templateFuncs() template.FuncMap {
 		"commandLine": func(label, on, start string, words ...string) api.Action {
 			return api.Action{Label: label, Host: on, Command: mail.ShellCommand(start, words...)}
 		},
-		"address": func(a string) template.HTML { // breaks before the @, if it must
+		"address": func(a string) template.HTML { // allows a line break before the @
 			return template.HTML(strings.ReplaceAll(template.HTMLEscapeString(cmp.Or(a, "<>")), "@", "<wbr>@"))
 		},
 	}
 }
 
-// The kinds of marks. A mark is the symbol beside a state. Each kind has its own shape, so that it is recognized
-// without its colour. The values of the answers in a status are kinds of marks, too.
+// A mark is the symbol shown next to a state. Each kind has a distinct shape,
+// so it can be recognized without color. The status values api.ValueOK and so
+// on can be used directly as marks.
 const (
 	markOK    = api.ValueOK
 	markWarn  = api.ValueWarn
 	markNo    = api.ValueNo
-	markNone  = api.ValueNone // not known, or not yet
-	markAgain = "again"       // mail is sent again
-	markDot   = "dot"         // for any other kind
+	markNone  = api.ValueNone // unknown, or hasn't happened yet
+	markAgain = "again"       // mail is being resubmitted
+	markDot   = "dot"         // neutral; also the fallback for unknown kinds
 )
 
-// marks has the SVG shape of each kind of mark.
+// marks maps each kind of mark to its SVG shape.
 var marks = map[string]string{
 	markOK: `<circle cx="10" cy="10" r="9"/><path class="cut" d="m6 10.3 2.7 2.7L14 7.4"/>`,
 	markWarn: `<path d="M8.5 2.2a1.75 1.75 0 0 1 3 0l7 12.4a1.75 1.75 0 0 1-1.5 2.6H3a1.75 1.75 0 0 1-1.5-2.6z"/>` +
@@ -205,7 +212,8 @@ var marks = map[string]string{
 	markDot:   `<circle cx="10" cy="10" r="4"/>`,
 }
 
-// drawMark returns the mark of a state. Screen readers skip the mark, because text beside it names the state.
+// drawMark returns the SVG for a mark. It's hidden from screen readers because
+// the adjacent text already gives the state.
 func drawMark(kind string) template.HTML {
 	if marks[kind] == "" {
 		kind = markDot
@@ -213,7 +221,7 @@ func drawMark(kind string) template.HTML {
 	return template.HTML(`<svg class="mark is-` + kind + `" viewBox="0 0 20 20" aria-hidden="true">` + marks[kind] + `</svg>`)
 }
 
-// icons has the SVG path of each icon, by the name that the templates use.
+// icons maps the icon names used in templates to SVG paths.
 var icons = map[string]string{
 	"home":      "M3 9.2 10 3l7 6.2V17h-4.6v-4.6H7.6V17H3z",
 	"queue":     "M3 5h14M3 10h14M3 15h8",

@@ -7,29 +7,30 @@ import (
 	"mailraft/admin/api"
 )
 
-// frame is the data of the template "page", which surrounds the content of every page with the navigation and a
-// footer. The frame tells the reader from which member and which time the page is, and warns if it is out of date.
+// frame is the data for the "page" template, which wraps every page's content
+// with the navigation bar and footer. It shows which member supplied the data
+// and when, and warns if the data is stale.
 type frame struct {
 	view
-	moment
+	snapshot
 	Body template.HTML
 
-	Live string // address of the event stream that keeps this page up to date
+	Live string // URL of the event stream that updates this page
 
-	Boundary    string    // its name
-	Seen        *timeText // the status is from this time
-	LastContact *timeText // last contact of the member with a majority; nil while it has contact
-	Zone        string    // all times are shown in this zone, such as "CET"
-	User        string    // login name from the proxy
+	Boundary    string    // cluster name
+	Seen        *timeText // when the status was fetched
+	LastContact *timeText // when the member last had a quorum; nil if it has one now
+	Zone        string    // time zone of all displayed times, such as "CET"
+	User        string    // username supplied by the reverse proxy, if any
 }
 
 func (r *pageRequest) newFrame(v view, body template.HTML) frame {
 	f := frame{
 		view:     v,
-		moment:   r.moment,
+		snapshot: r.snapshot,
 		Body:     body,
 		Live:     r.access.base + "/live",
-		User:     api.UserOf(r.Context()),
+		User:     api.UserFromContext(r.Context()),
 		Boundary: "mailraft",
 		Seen:     r.At(r.Now),
 		Zone:     r.format(r.Now, "MST"),
@@ -47,9 +48,10 @@ func (r *pageRequest) newFrame(v view, body template.HTML) frame {
 	return f
 }
 
-// keys are the keyboard shortcuts, which console.js implements.
+// keys lists the keyboard shortcuts for the help dialog. They're implemented in
+// console.js.
 var keys = []struct {
-	Keys       string // separated by spaces
+	Keys       string // space-separated
 	Text       string
 	NoHelpdesk bool
 }{

@@ -12,67 +12,71 @@ import (
 	"mailraft/internal/await"
 )
 
-// This file keeps an open page up to date. The script of the page opens a stream of server-sent events. The console
-// loads the page again every second or so, and sends the HTML of those regions (elements with an id) that have
-// changed. So the same templates serve the first view and all updates.
+// This file keeps open pages up to date using server-sent events. While a
+// page's script is connected, we rerun the page's loader about once a second
+// and send the HTML for any regions (elements with an ID) that changed. Updates
+// use the same templates as the initial page.
 
-// region is one event of the stream: new HTML for the element with an id.
+// region is a stream event that carries new HTML for one element.
 type region struct {
 	ID   string `json:"region"`
 	HTML string `json:"html"`
 }
 
-// liveEvery is how often a page is updated, unless it asks for less.
-const liveEvery = time.Second
+// liveInterval is the default and minimum time between page updates.
+const liveInterval = time.Second
 
-// serveLive sends the regions of one page that have changed, until the browser leaves the page. While no member
-// answers, it sends the event "lost". If the request names no page, serveLive updates only the frame that all pages
-// share. Pages without regions use this, because loading a page can be expensive: each search asks all members and is
-// logged.
+// serveLive streams a page's changed regions until the browser disconnects. The
+// "page" query parameter gives the page's URL. If it's absent, only the shared
+// frame is updated. Pages without regions omit it because reloading them can be
+// expensive: a search, for example, queries every member and is logged.
 func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
-	if strings.Contains(r.Header.Get("Accept"), "text/html") { // a link on another site could repeat a search for ever
-		refuse(w, http.StatusNotAcceptable, "This URL is only for the console's live updates.")
+	if strings.Contains(r.Header.Get("Accept"), "text/html") { // following a link from another site could rerun a search forever
+		deny(w, http.StatusNotAcceptable, "This URL is only for the console's live updates.")
 		return
 	}
 
-	// Find the loader of the page that the browser shows.
+	// Look up the loader for the page that the browser is showing.
 	load := loadNothing
 	request := &pageRequest{Console: c, Request: r.Clone(r.Context())}
 	if text := r.URL.Query().Get("page"); text != "" {
 		page, err := url.Parse(text)
 		if err == nil {
 			request.URL = page
-			request.SetPathValue("id", path.Base(page.Path)) // Handler sets no path values
+			request.SetPathValue("id", path.Base(page.Path)) // mux.Handler doesn't set path values
 			_, pattern := c.mux.Handler(request.Request)
 			load = c.pages[pattern]
 		}
 		if err != nil || load == nil {
-			refuse(w, http.StatusNotFound, "Page %q not found.", text)
+			deny(w, http.StatusNotFound, "Page %q not found.", text)
 			return
 		}
 	}
 
 	w.Header().Set("Content-Type", "text/event-stream")
-	w.Header().Set("X-Accel-Buffering", "no") // nginx would hold events back
+	w.Header().Set("X-Accel-Buffering", "no") // stop nginx from buffering events
 	stream := http.NewResponseController(w)
 
 	sent := map[string]string{}
 	for {
 		v, err := request.sendRegions(w, load, sent)
 		if err != nil || stream.Flush() != nil {
-			return // the browser connects again
+			return // the browser will reconnect
 		}
-		if v.Final { // the page will not change any more, so only the frame is updated from now on
+		if v.Final { // from now on, only the frame needs updating
 			load = loadNothing
 		}
-		if !await.Sleep(r.Context(), max(v.Every, liveEvery)) {
+		if !await.Sleep(r.Context(), max(v.Interval, liveInterval)) {
 			return
 		}
 	}
 }
 
-// sendRegions writes the regions of a page that differ from those that were sent before. It returns the page.
-// The caller learns of a closed connection when it flushes w.
+// sendRegions loads a page and writes an event for each region whose HTML
+// differs from its entry in sent, which it updates. It returns the loaded view.
+// If loading fails, for example because no member is reachable, it writes a
+// "lost" event instead and returns a nil error. Write errors are left for the
+// caller to detect when it flushes w.
 func (r *pageRequest) sendRegions(w http.ResponseWriter, load loader, sent map[string]string) (view, error) {
 	v, err := r.load(load)
 	if err != nil {
@@ -82,8 +86,8 @@ func (r *pageRequest) sendRegions(w http.ResponseWriter, load loader, sent map[s
 	}
 
 	f := r.newFrame(v, "")
-	regions := map[string]any{"open": f, "foot": f} // the data for the template of each region
-	if v.Page != overviewPage {                     // whose headline already says that it is out of date
+	regions := map[string]any{"open": f, "foot": f} // template data by region ID
+	if v.Page != overviewPage {                     // the overview has this warning in its headline
 		regions["outdated"] = f
 	}
 	for _, id := range v.Regions {
@@ -100,10 +104,10 @@ func (r *pageRequest) sendRegions(w http.ResponseWriter, load loader, sent map[s
 		}
 
 		sent[id] = string(html)
-		event, _ := json.Marshal(region{ID: id, HTML: string(html)}) // strings cannot fail
+		event, _ := json.Marshal(region{ID: id, HTML: string(html)}) // can't fail for strings
 		fmt.Fprintf(w, "data: %s\n\n", event)
 	}
 
-	fmt.Fprint(w, "event: seen\ndata: \n\n") // the connection works, though nothing has changed
+	fmt.Fprint(w, "event: seen\ndata: \n\n") // keepalive, sent even if nothing changed
 	return v, nil
 }

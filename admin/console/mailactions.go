@@ -15,25 +15,25 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// This file plans the dialogs that change what happens to mail: those for queues, for single messages, and for resubmit
-// requests. Each planner returns the texts of its dialog and the API call that makes the change. action.go runs the
-// dialogs. An action that is marked harmless needs no reason, so a button can run it without a dialog.
+// This file has the planners for changes to queues, individual messages and
+// resubmit requests. Each one supplies the dialog's text and the API call that
+// commits the change. See action.go for how the dialogs work.
 
-// planQueue suspends, resumes or retries a queue.
+// planQueue plans suspending, resuming or retrying a queue.
 func (r *pageRequest) planQueue() (*action, error) {
 	key := r.FormValue("key")
 	op := r.pathOp()
 	name, _ := destination(mail.QueueKey(key))
-	order := api.QueueOrder{Keys: []mail.QueueKey{mail.QueueKey(key)}}
+	req := api.QueueRequest{Keys: []mail.QueueKey{mail.QueueKey(key)}}
 	selection := key
 	if key == api.AllQueues {
 		name = "all destinations"
-		order = api.QueueOrder{All: true}
+		req = api.QueueRequest{All: true}
 		selection = "--all"
 	}
 
 	a := &action{back: "/queues", Command: mail.ShellCommand("mailraft queue", string(op), selection)}
-	done := ""
+	success := ""
 	switch op {
 	case ops.Suspend:
 		a.Title = "Suspend delivery to " + name
@@ -41,31 +41,32 @@ func (r *pageRequest) planQueue() (*action, error) {
 		a.Example = "maintenance on the mailbox server until 16:00"
 		a.Steps = []string{
 			"No mail will be delivered to " + name + " until you resume it.",
-			"New mail will still be accepted." + r.describeWaiting(key),
+			"New mail will still be accepted." + r.describeQueueLength(key),
 			"Messages will not expire or bounce due to age while delivery is suspended.",
 		}
-		done = "Delivery to " + name + " is suspended."
+		success = "Delivery to " + name + " is suspended."
 	case ops.Resume:
 		a.Title = "Resume delivery to " + name
 		a.Button = "Resume"
-		a.harmless = true
-		done = "Delivery to " + name + " has resumed."
+		a.reasonOptional = true
+		success = "Delivery to " + name + " has resumed."
 	case ops.Retry:
 		a.Title = "Retry delivery now"
 		a.Button = "Retry now"
-		a.harmless = true
-		done = "Retrying delivery. Results will appear shortly."
+		a.reasonOptional = true
+		success = "Retrying delivery. Results will appear shortly."
 	default:
 		return nil, errNoSuchPage
 	}
 
-	a.commit = r.commitChange("/v1/queues/"+string(op), &order, done)
+	a.commit = r.commitChange("/v1/queues/"+string(op), &req, success)
 	return a, nil
 }
 
-// describeWaiting counts the messages that wait in a queue. It returns "" if the number is not known.
-func (r *pageRequest) describeWaiting(key string) string {
-	list, err := read[api.List[api.Queue]](r, replyTime, "/v1/queues", nil)
+// describeQueueLength returns a sentence, with a leading space, that gives the
+// number of messages in a queue. It returns "" if the lookup fails.
+func (r *pageRequest) describeQueueLength(key string) string {
+	list, err := read[api.List[api.Queue]](r, readTimeout, "/v1/queues", nil)
 	if err != nil {
 		return ""
 	}
@@ -77,24 +78,25 @@ func (r *pageRequest) describeWaiting(key string) string {
 	return " The queue is currently empty."
 }
 
-// completeMessageAction completes the action a with what all actions on one message share: the command, the API call,
-// and the page to return to.
-func (r *pageRequest) completeMessageAction(a *action, op ops.Op, order api.MessageOrder, done string) error {
+// completeMessageAction fills in the parts of a that are common to all
+// single-message actions: the command line, the API call and the page to return
+// to.
+func (r *pageRequest) completeMessageAction(a *action, op ops.Op, req api.MessageRequest, success string) error {
 	id, err := mail.ParseID(r.PathValue("id"))
 	if err != nil {
 		return api.BadRequestf("%v", err)
 	}
 	a.back = "/messages/" + id.String()
 	a.Command = mail.ShellCommand("mailraft message", string(op), id.String())
-	order.IDs = []mail.ID{id}
-	a.commit = r.commitChange("/v1/messages/"+string(op), &order, done)
+	req.IDs = []mail.ID{id}
+	a.commit = r.commitChange("/v1/messages/"+string(op), &req, success)
 	return nil
 }
 
 func (r *pageRequest) planRetry() (*action, error) {
-	a := &action{Title: "Retry this message now", Button: "Retry now", harmless: true}
-	const done = "Retrying the message. The result will appear shortly."
-	return a, r.completeMessageAction(a, ops.Retry, api.MessageOrder{}, done)
+	a := &action{Title: "Retry this message now", Button: "Retry now", reasonOptional: true}
+	const success = "Retrying the message. The result will appear shortly."
+	return a, r.completeMessageAction(a, ops.Retry, api.MessageRequest{}, success)
 }
 
 func (r *pageRequest) planRedirect() (*action, error) {
@@ -105,8 +107,8 @@ func (r *pageRequest) planRedirect() (*action, error) {
 		Example: "recipient has left the company",
 		Fields:  []field{{Name: "to", Label: "New recipient", Value: to, Type: "email", Placeholder: "postmaster@example.test"}},
 	}
-	order := api.MessageOrder{To: to, All: true}
-	if err := r.completeMessageAction(a, ops.Redirect, order, "Message redirected."); err != nil {
+	req := api.MessageRequest{To: to, All: true}
+	if err := r.completeMessageAction(a, ops.Redirect, req, "Message redirected."); err != nil {
 		return nil, err
 	}
 
@@ -137,7 +139,7 @@ func (r *pageRequest) planBounce() (*action, error) {
 		Note:    "This cannot be undone.",
 	}
 
-	if err := r.completeMessageAction(a, ops.Bounce, api.MessageOrder{}, "Message bounced."); err != nil {
+	if err := r.completeMessageAction(a, ops.Bounce, api.MessageRequest{}, "Message bounced."); err != nil {
 		return nil, err
 	}
 
@@ -154,7 +156,8 @@ func (r *pageRequest) planBounce() (*action, error) {
 	return a, nil
 }
 
-// planResend sends a delivered message again to one of its recipients, or to all. A helpdesk must choose one.
+// planResend plans resubmitting a delivered message to one recipient or to all
+// of them. Helpdesk users must choose one.
 func (r *pageRequest) planResend() (*action, error) {
 	doc, _, err := r.findMessage()
 	if err != nil {
@@ -183,17 +186,17 @@ func (r *pageRequest) planResend() (*action, error) {
 
 	to := cmp.Or(r.FormValue("recipient"), choices[0].Value)
 	a.Fields = []field{{Name: "recipient", Label: "To", Value: to, Options: choices}}
-	order := api.AddRequestOrder{IDs: []mail.ID{doc.ID}}
+	req := api.CreateResubmitRequest{IDs: []mail.ID{doc.ID}}
 	if to != "" {
 		a.Command = mail.ShellCommand(a.Command, "--recipient", to)
-		order.Recipients = []string{to}
+		req.Recipients = []string{to}
 	}
 
-	return a, r.completeResubmission(a, order)
+	return a, r.completeResubmission(a, req)
 }
 
-// planRequest sends the mail of one mailbox again.
-func (r *pageRequest) planRequest() (*action, error) {
+// planResubmit plans a resubmit request for one mailbox.
+func (r *pageRequest) planResubmit() (*action, error) {
 	recipient := r.FormValue("recipient")
 	start := r.FormValue("start")
 	if !r.Form.Has("start") {
@@ -217,12 +220,12 @@ func (r *pageRequest) planRequest() (*action, error) {
 		back: "/requests",
 	}
 
-	return a, r.completeResubmission(a, api.AddRequestOrder{Recipients: []string{recipient}, Start: from})
+	return a, r.completeResubmission(a, api.CreateResubmitRequest{Recipients: []string{recipient}, Start: from})
 }
 
-// completeResubmission completes the action a, so that it adds a resubmit request. In a preview, which only shows the
-// dialog, it counts the deliveries with a dry run.
-func (r *pageRequest) completeResubmission(a *action, order api.AddRequestOrder) error {
+// completeResubmission sets up a to create the resubmit request req. For a
+// preview, it also does a dry run to count the matching deliveries.
+func (r *pageRequest) completeResubmission(a *action, req api.CreateResubmitRequest) error {
 	a.Button = "Resubmit"
 	a.Fields = append(a.Fields, field{
 		Name:    "again",
@@ -230,14 +233,14 @@ func (r *pageRequest) completeResubmission(a *action, order api.AddRequestOrder)
 		Value:   r.FormValue("again"),
 		Options: []option{{"", "skip it"}, {"true", "deliver a duplicate"}},
 	})
-	order.Again = r.FormValue("again") == "true"
-	if order.Again {
+	req.Again = r.FormValue("again") == "true"
+	if req.Again {
 		a.Command += " --allow-duplicates"
 	}
 
-	a.commit = func(o api.Order) (string, error) {
-		order.Order = o
-		added, err := send[api.AddedRequest](r, "/v1/requests", order)
+	a.commit = func(common api.ChangeRequest) (string, error) {
+		req.ChangeRequest = common
+		added, err := send[api.AddedRequest](r, "/v1/requests", req)
 		if len(added.Warnings) > 0 {
 			return "Request " + added.ID + " was created, but " + strings.Join(added.Warnings, ". Also, ") + ".", err
 		}
@@ -247,13 +250,13 @@ func (r *pageRequest) completeResubmission(a *action, order api.AddRequestOrder)
 	if !r.isPreview() {
 		return nil
 	}
-	if slices.Contains(order.Recipients, "") {
+	if slices.Contains(req.Recipients, "") {
 		a.Steps = []string{"Enter an address to see how many messages match."}
 		return nil
 	}
 
-	order.DryRun = true
-	planned, err := send[api.AddedRequest](r, "/v1/requests", order)
+	req.DryRun = true
+	planned, err := send[api.AddedRequest](r, "/v1/requests", req)
 	a.Note = mail.Prefix("Warning: ", strings.Join(planned.Warnings, ". Also, "))
 	a.Steps = []string{"Nothing matches, so nothing will be resubmitted."}
 	if p := planned.Plan; p != nil && p.Total.Sent > 0 {
@@ -267,32 +270,32 @@ func (r *pageRequest) completeResubmission(a *action, order api.AddRequestOrder)
 	return err
 }
 
-// planRequestChange pauses, continues or cancels a resubmit request.
+// planRequestChange plans suspending, resuming or canceling a resubmit request.
 func (r *pageRequest) planRequestChange() (*action, error) {
 	id := r.PathValue("id")
 	op := r.pathOp()
-	doc, err := read[api.OneRequest](r, replyTime, "/v1/requests/"+url.PathEscape(id), nil)
+	doc, err := read[api.OneRequest](r, readTimeout, "/v1/requests/"+url.PathEscape(id), nil)
 	if err != nil {
 		return nil, err
 	}
 
-	a := &action{harmless: op != ops.Cancel, Command: mail.ShellCommand("mailraft resubmit", string(op), id), back: "/requests/" + id}
-	done := "Request " + id
+	a := &action{reasonOptional: op != ops.Cancel, Command: mail.ShellCommand("mailraft resubmit", string(op), id), back: "/requests/" + id}
+	success := "Request " + id
 	switch op {
 	case ops.Suspend:
 		a.Title = "Suspend request " + id
 		a.Button = "Suspend"
-		done += " suspended."
+		success += " suspended."
 	case ops.Resume:
 		a.Title = "Resume request " + id
 		a.Button = "Resume"
-		done += " resumed."
+		success += " resumed."
 	case ops.Cancel:
 		a.Title = "Cancel request " + id
 		a.Button = "Cancel request"
 		a.Example = "the old copy is back"
 		a.Danger = true
-		done += " canceled."
+		success += " canceled."
 		t := doc.Total
 		a.Steps = []string{
 			countDeliveries(max(t.Matched-t.Sent, 0)) + " matched but will not be resubmitted.",
@@ -302,8 +305,8 @@ func (r *pageRequest) planRequestChange() (*action, error) {
 			a.Note = doc.Database + " may be left without mail delivered since " + doc.Start.String() + "."
 		}
 
-		order := &api.ChangeRequestsOrder{Order: api.Order{DryRun: true}, IDs: []string{id}}
-		preview, err := send[api.Change](r, "/v1/requests/cancel", order)
+		req := &api.UpdateResubmitRequest{ChangeRequest: api.ChangeRequest{DryRun: true}, IDs: []string{id}}
+		preview, err := send[api.Change](r, "/v1/requests/cancel", req)
 		if err != nil {
 			return nil, err
 		}
@@ -312,6 +315,6 @@ func (r *pageRequest) planRequestChange() (*action, error) {
 		return nil, errNoSuchPage
 	}
 
-	a.commit = r.commitChange("/v1/requests/"+string(op), &api.ChangeRequestsOrder{IDs: []string{id}}, done)
+	a.commit = r.commitChange("/v1/requests/"+string(op), &api.UpdateResubmitRequest{IDs: []string{id}}, success)
 	return a, nil
 }

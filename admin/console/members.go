@@ -11,33 +11,35 @@ import (
 	"mailraft/admin/api"
 )
 
-// members are the members of the boundary that the console can ask. The console is needed most while members
-// fail, so it must not depend on one of them. It asks the first member of the list, and moves that member to the
-// end when it does not reply.
-type members struct {
+// memberPool holds an API client for each member that the console can use. The
+// console matters most during an outage, so it can't depend on any one member.
+// Requests go to the first client in the list, which moves to the back if its
+// member is unreachable.
+type memberPool struct {
 	open func(address string) *api.Client
 
 	mu    sync.Mutex
 	list  []*api.Client   // guarded by mu
-	known map[string]bool // guarded by mu; addresses that were added
+	known map[string]bool // guarded by mu; addresses added by learn
 }
 
 const (
-	replyTime  = 5 * time.Second  // for a member that answers from its state
-	searchTime = 30 * time.Second // for requests that search or plan
+	readTimeout   = 5 * time.Second  // for reads that a member serves directly from its state
+	searchTimeout = 30 * time.Second // for searches, dry runs and changes
 )
 
-func (m *members) all() []*api.Client {
+func (m *memberPool) all() []*api.Client {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return slices.Clone(m.list)
 }
 
-func (m *members) first() *api.Client { return m.all()[0] }
+func (m *memberPool) first() *api.Client { return m.all()[0] }
 
-// role returns the role of the console's certificate, which any member that has replied knows. The Unix socket of a
-// member gives the same rights as the role client.
-func (m *members) role() api.TokenRole {
+// role returns the role of the console's certificate, as reported by any member
+// that has responded. It defaults to api.TokenClient, which has the same
+// privileges as a connection over a member's Unix socket.
+func (m *memberPool) role() api.TokenRole {
 	for _, c := range m.all() {
 		if role := c.Role(); role != "" {
 			return role
@@ -46,12 +48,14 @@ func (m *members) role() api.TokenRole {
 	return api.TokenClient
 }
 
-// isHelpdesk reports whether the pages are for a helpdesk, which has no shell and cannot operate the boundary. The
-// pages then leave out the actions that the role forbids. The members enforce the role.
-func (m *members) isHelpdesk() bool { return m.role() == api.TokenHelpdesk }
+// isHelpdesk reports whether the console has the helpdesk role. Helpdesk users
+// have no shell and can't operate the cluster, so pages hide the actions they
+// aren't allowed to take. Enforcement is up to the members.
+func (m *memberPool) isHelpdesk() bool { return m.role() == api.TokenHelpdesk }
 
-// skip moves the unreachable member c to the end of the list, unless another request has done so already.
-func (m *members) skip(c *api.Client) {
+// demote moves the unreachable client c to the back of the list, unless a
+// concurrent request already has.
+func (m *memberPool) demote(c *api.Client) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.list[0] == c {
@@ -59,8 +63,8 @@ func (m *members) skip(c *api.Client) {
 	}
 }
 
-// prefer makes a member the first one.
-func (m *members) prefer(c *api.Client) {
+// promote moves c to the front of the list.
+func (m *memberPool) promote(c *api.Client) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if i := slices.Index(m.list, c); i > 0 {
@@ -68,9 +72,10 @@ func (m *members) prefer(c *api.Client) {
 	}
 }
 
-// learn adds the members of the boundary, so that the console continues when all members that it was given are
-// down. It leaves out the witness, which cannot show the content of messages.
-func (m *members) learn(list []api.MemberInfo) {
+// learn adds clients for newly discovered members, so the console keeps working
+// if all of its initial members go down. It skips retired members, and also
+// witnesses, which can't serve message content.
+func (m *memberPool) learn(list []api.MemberInfo) {
 	if m.open == nil {
 		return
 	}
@@ -84,87 +89,95 @@ func (m *members) learn(list []api.MemberInfo) {
 	}
 }
 
-// read sends a GET request to the first member, and then to each next member as long as they are unreachable. Each
-// member has the time limit to reply.
-func read[T any](r *pageRequest, limit time.Duration, path string, q url.Values) (doc T, err error) {
+// read sends a GET request to the API and decodes the response. If a member is
+// unreachable, it tries the next one. The timeout applies to each attempt.
+func read[T any](r *pageRequest, timeout time.Duration, path string, q url.Values) (doc T, err error) {
 	for range r.members.all() {
 		client := r.members.first()
-		ctx, cancel := context.WithTimeout(r.Context(), limit)
+		ctx, cancel := context.WithTimeout(r.Context(), timeout)
 		err = client.Get(ctx, path, q, &doc)
 		cancel()
 		if !errors.Is(err, api.ErrUnreachable) {
 			break
 		}
-		r.members.skip(client)
+		r.members.demote(client)
 	}
 	return doc, err
 }
 
-// send sends a POST request to the first member. It does not try another member, because the first member may
-// have carried out the request.
-func send[T any](r *pageRequest, path string, body any) (reply T, err error) {
-	ctx, cancel := context.WithTimeout(r.Context(), searchTime)
+// send sends a POST request to the first member and decodes the response. It
+// never retries on another member, because the change may already have been
+// applied.
+func send[T any](r *pageRequest, path string, body any) (resp T, err error) {
+	ctx, cancel := context.WithTimeout(r.Context(), searchTimeout)
 	defer cancel()
-	err = r.members.first().Post(ctx, path, nil, body, &reply)
-	return reply, err
+	err = r.members.first().Post(ctx, path, nil, body, &resp)
+	return resp, err
 }
 
-// statusAge is how long a status is reused, so that several open pages cost a member no more than one page.
-const statusAge = 900 * time.Millisecond
+// statusTTL is how long the status is cached, so that several open pages put no
+// more load on a member than one.
+const statusTTL = 900 * time.Millisecond
 
-func (r *pageRequest) recentStatus() (api.Status, error) {
-	return r.status.get(statusAge, func() (api.Status, error) {
+// cachedStatus returns the cluster's status, preferably from a member that has
+// a leader.
+func (r *pageRequest) cachedStatus() (api.Status, error) {
+	return r.status.get(statusTTL, func() (api.Status, error) {
 		q := url.Values{"recent": {"true"}}
-		st, err := read[api.Status](r, replyTime, "/v1/status", q)
+		st, err := read[api.Status](r, readTimeout, "/v1/status", q)
 		if err != nil {
 			return st, err
 		}
 		r.members.learn(st.Members)
 		if st.Member.Leader == 0 {
-			st = r.findLeader(st, q)
+			st = r.findMemberWithLeader(st, q)
 		}
 		return st, nil
 	})
 }
 
-// findLeader asks the other members after the first member has replied without a leader. They still have a leader
-// if only the first member is disconnected. findLeader returns the status of the member that is asked from now on.
-func (r *pageRequest) findLeader(st api.Status, q url.Values) api.Status {
+// findMemberWithLeader queries the other members in parallel after the first
+// one has reported st, a status with no leader. The first member may just be
+// partitioned from the rest. If another member has a leader, it's promoted and
+// its status is returned. Otherwise the result is st.
+func (r *pageRequest) findMemberWithLeader(st api.Status, q url.Values) api.Status {
 	ctx, cancel := context.WithTimeout(r.Context(), time.Second)
 	defer cancel()
 
 	var found sync.Once
-	var asked sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, client := range r.members.all()[1:] {
-		asked.Go(func() {
+		wg.Go(func() {
 			var other api.Status
 			if err := client.Get(ctx, "/v1/status", q, &other); err != nil || other.Member.Leader == 0 {
 				return
 			}
 			found.Do(func() {
 				st = other
-				r.members.prefer(client)
+				r.members.promote(client)
 			})
 		})
 	}
 
-	asked.Wait()
+	wg.Wait()
 	return st
 }
 
-// recent keeps the last reply of a member for a short time.
-type recent[T any] struct {
+// cache briefly holds a single API response. The zero value is an empty cache,
+// and it's safe for concurrent use.
+type cache[T any] struct {
 	mu    sync.Mutex
 	at    time.Time
 	value T
 }
 
-// get returns the last value if it is not older than age. Otherwise it loads a new one, once for all callers
-// that wait.
-func (r *recent[T]) get(age time.Duration, load func() (T, error)) (T, error) {
+// get returns the cached value if it's newer than ttl, and otherwise calls load
+// to refresh it. Concurrent callers wait for that call and share its value.
+// Errors aren't cached.
+func (r *cache[T]) get(ttl time.Duration, load func() (T, error)) (T, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if time.Since(r.at) < age {
+	if time.Since(r.at) < ttl {
 		return r.value, nil
 	}
 	value, err := load()
@@ -174,10 +187,12 @@ func (r *recent[T]) get(age time.Duration, load func() (T, error)) (T, error) {
 	return value, err
 }
 
-// read returns the reply to a GET request, which may be as old as age. It is empty if the certificate does not allow the request.
-func (r *recent[T]) read(request *pageRequest, age time.Duration, path string, q url.Values) (T, error) {
-	return r.get(age, func() (T, error) {
-		doc, err := read[T](request, replyTime, path, q)
+// read returns the response to a GET request, cached for up to ttl. If the
+// certificate doesn't permit the request, it returns the zero value and no
+// error.
+func (r *cache[T]) read(request *pageRequest, ttl time.Duration, path string, q url.Values) (T, error) {
+	return r.get(ttl, func() (T, error) {
+		doc, err := read[T](request, readTimeout, path, q)
 		return doc, ignoreForbidden(err)
 	})
 }

@@ -14,44 +14,46 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file has the two pages that tell an administrator what became of mail: the search for messages, and the
-// page of one message. Both use the tracking records, which members keep for some time after a message is gone.
+// This file implements the message search page and the page for a single
+// message. Both use tracking records, which members keep for a while after the
+// message itself is gone.
 
-// messagesPage has the results of a search, the newest first.
+// messagesPage is the template data for search results, listed newest first.
 type messagesPage struct {
-	moment
-	Query         string // as the administrator has typed it
-	Day           string // only messages of this day, such as 2026-12-18
-	IsLater       bool   // an earlier page has the newer messages
-	Only          string // the group of waiting messages that is shown, if they were selected in the queues
+	snapshot
+	Query         string // as typed by the user
+	Day           string // optional date filter, such as 2026-12-18
+	IsLater       bool   // this isn't the first page of results
+	Only          string // group selected on the Queues page; empty for a search
 	Results       []resultFilter
 	Messages      []messageLine
-	Older         string    // this link leads to the next messages
-	First         string    // how many of the waiting messages are shown, if there are more
-	Since         *timeText // when the records begin
-	Newer, Before *timeText // the period that the query names
-	StoppedAt     *timeText // older mail was not searched, because the search took too long
-	Gaps          []string  // other reasons why mail may be missing
-	Problem       string    // why nothing can be found
+	Older         string    // URL of the next page of results
+	First         string    // number of queued messages shown; empty unless there are more
+	Since         *timeText // start of the available tracking records
+	Newer, Before *timeText // time range given in the query
+	StoppedAt     *timeText // if the search timed out, how far back it got
+	Gaps          []string  // other reasons the results may be incomplete
+	Problem       string    // why the search was rejected
 }
 
-// resultFilter selects messages by the result for a recipient.
+// resultFilter is a link that narrows the search to one delivery result.
 type resultFilter struct {
 	Name, Link string
 	Current    bool
 }
 
-// messageLine is a message in a list.
+// messageLine is the table row for one message.
 type messageLine struct {
 	api.Message
-	Mark, Word string // its state, as a symbol (see marks) and as text
+	Mark, Word string // state, as a symbol (see marks) and as text
 	At         *timeText
 	Link       string
-	Title      string // the subject, or what is known instead
-	Others     int    // the message has this many further recipients
+	Title      string // the subject, or a substitute if there is none
+	Others     int    // number of recipients besides the first
 }
 
-// results are the choices of the filter by result. Each selects a state of recipients.
+// results lists the delivery result filters and the recipient state that each
+// one selects.
 var results = []struct {
 	name  string
 	state api.State
@@ -63,59 +65,62 @@ var results = []struct {
 	{"Rejected", api.StateRejected},
 }
 
-// pageSize is how many messages a page shows.
+// pageSize is the number of messages per page.
 const pageSize = "50"
 
-// loadMessages shows one group of waiting messages if a link of the page "Queues" has selected it. Otherwise it searches.
+// loadMessages loads the Messages page. It lists a group of queued messages if
+// the user followed a link from the Queues page, and runs a search otherwise.
 func (r *pageRequest) loadMessages() (view, error) {
 	q := r.URL.Query()
-	p := messagesPage{moment: r.moment, Query: strings.TrimSpace(q.Get("q"))}
+	p := messagesPage{snapshot: r.snapshot, Query: strings.TrimSpace(q.Get("q"))}
 
 	var list []api.Message
 	var err error
 	if i := slices.IndexFunc(groupings, func(g grouping) bool { return q.Has(g.filter) }); i >= 0 {
 		p.Only = q.Get(groupings[i].filter)
-		list, err = r.listWaiting(&p, groupings[i])
+		list, err = r.listQueued(&p, groupings[i])
 	} else {
 		p.Day, p.IsLater = q.Get("day"), q.Has("before")
 		list, err = r.searchMessages(&p)
 		var problem *api.Problem
 		if errors.As(err, &problem) && problem.Status < http.StatusInternalServerError {
-			p.Problem = problem.Text // the search is invalid or not allowed, so keep its form on the page
+			p.Problem = problem.Text // invalid or forbidden search: keep the form instead of showing an error page
 			err = nil
 		}
 	}
 
 	for _, message := range list {
-		p.Messages = append(p.Messages, describeMessage(r.moment, &message))
+		p.Messages = append(p.Messages, describeMessage(r.snapshot, &message))
 	}
 	return view{Page: "messages", Title: "Messages", Template: "messages", Data: &p}, err
 }
 
-// listWaiting returns the first waiting messages of the group p.Only.
-func (r *pageRequest) listWaiting(p *messagesPage, g grouping) ([]api.Message, error) {
+// listQueued returns the first page of queued messages in the group p.Only. It
+// sets p.First if there are more.
+func (r *pageRequest) listQueued(p *messagesPage, g grouping) ([]api.Message, error) {
 	q := url.Values{"state": {string(api.StateActive)}, "limit": {pageSize}, "detail": {"true"}}
-	if g.By == api.ByError { // the name of such a group is a reply, which may be shortened
+	if g.By == api.ByError { // the group's name is a server reply, possibly truncated
 		q.Set("reason_match", regexp.QuoteMeta(strings.TrimSuffix(p.Only, "…")))
 	} else {
 		q.Set(g.filter, p.Only)
 	}
-	waiting, err := read[api.List[api.Message]](r, searchTime, "/v1/messages", q)
-	if waiting.More {
+	queued, err := read[api.List[api.Message]](r, searchTimeout, "/v1/messages", q)
+	if queued.More {
 		p.First = pageSize
 	}
-	return waiting.Items, err
+	return queued.Items, err
 }
 
-// searchMessages searches the tracking records of all members. It also adds to p the links that refine the search.
+// searchMessages searches every member's tracking records. It also fills in p's
+// filter links, paging link and information about the search's coverage.
 func (r *pageRequest) searchMessages(p *messagesPage) ([]api.Message, error) {
 	given := r.URL.Query()
 	state := given.Get("state")
 	for _, result := range results {
 		link := url.Values{}
-		setIfGiven(link, "q", p.Query)
-		setIfGiven(link, "day", p.Day)
-		setIfGiven(link, "state", string(result.state))
+		setNonEmpty(link, "q", p.Query)
+		setNonEmpty(link, "day", p.Day)
+		setNonEmpty(link, "state", string(result.state))
 		p.Results = append(p.Results, resultFilter{
 			Name:    result.name,
 			Link:    "/messages?" + link.Encode(),
@@ -128,15 +133,15 @@ func (r *pageRequest) searchMessages(p *messagesPage) ([]api.Message, error) {
 		return nil, err
 	}
 	q.Set("limit", pageSize)
-	setIfGiven(q, "state", state)
-	setIfGiven(q, "before", given.Get("before"))
+	setNonEmpty(q, "state", state)
+	setNonEmpty(q, "before", given.Get("before"))
 
-	found, err := read[api.Tracked](r, searchTime, "/v1/tracking", q)
+	found, err := read[api.Tracked](r, searchTimeout, "/v1/tracking", q)
 	if err != nil {
 		return nil, err
 	}
 
-	start, end, _ := api.ParsePeriod(q, p.Now) // the member has checked the period
+	start, end, _ := api.ParsePeriod(q, p.Now) // already validated by the member
 	p.Newer, p.Before = p.Minute(start), p.Minute(end)
 	p.Gaps = found.DescribeGaps()
 	p.Since = p.Minute(found.Since)
@@ -154,14 +159,15 @@ func (r *pageRequest) searchMessages(p *messagesPage) ([]api.Message, error) {
 	return found.Items, nil
 }
 
-// setIfGiven sets a parameter, unless its value is empty.
-func setIfGiven(q url.Values, name, value string) {
+// setNonEmpty sets a query parameter unless value is empty.
+func setNonEmpty(q url.Values, name, value string) {
 	if value != "" {
 		q.Set(name, value)
 	}
 }
 
-// selectDay limits a search to a day in the time zone of the page. An empty day selects all.
+// selectDay restricts the search q to one calendar day in zone. It does nothing
+// if text is empty.
 func selectDay(q url.Values, text string, zone *time.Location) error {
 	if text == "" {
 		return nil
@@ -175,7 +181,7 @@ func selectDay(q url.Values, text string, zone *time.Location) error {
 	return nil
 }
 
-func describeMessage(m moment, x *api.Message) messageLine {
+func describeMessage(m snapshot, x *api.Message) messageLine {
 	l := messageLine{
 		Message: *x,
 		At:      m.At(x.Accepted),
@@ -184,13 +190,13 @@ func describeMessage(m moment, x *api.Message) messageLine {
 		Others:  max(x.RecipientsTotal-1, 0),
 	}
 
-	// Of a message that is finished, the worst result of its recipients counts.
+	// A finished message is labeled with the worst result among its recipients.
 	switch active, isActive := activeStates[x.State]; {
 	case isActive:
 		l.Mark, l.Word = active.mark, active.word
 	case hasRecipient(x, api.StateRejected):
 		l.Mark, l.Word = markNo, "Rejected"
-		l.At = m.At(x.Finished) // the record may have begun with another attempt, up to an hour before
+		l.At = m.At(x.Finished) // Accepted may be from an earlier attempt, up to an hour before
 		if x.Detail.Client != "" {
 			l.Title = "Rejected from " + x.Detail.Client
 		}
@@ -198,11 +204,11 @@ func describeMessage(m moment, x *api.Message) messageLine {
 		l.Mark, l.Word = markNo, "Not delivered"
 	case hasRecipient(x, api.StateDeleted):
 		l.Mark, l.Word = markWarn, "Deleted"
-	case wasSentAgain(x, api.StatePending):
+	case hasResubmit(x, api.StatePending):
 		l.Mark, l.Word = markAgain, "Resubmitting"
-	case hasRecipient(x, api.StateUndelivered), wasSentAgain(x, api.StateUndelivered, api.StateFailed, api.StateExpired, api.StateDeleted):
+	case hasRecipient(x, api.StateUndelivered), hasResubmit(x, api.StateUndelivered, api.StateFailed, api.StateExpired, api.StateDeleted):
 		l.Mark, l.Word = markWarn, "Not redelivered"
-	case x.Request != "", wasSentAgain(x, api.StateDelivered):
+	case x.Request != "", hasResubmit(x, api.StateDelivered):
 		l.Mark, l.Word = markAgain, "Delivered, resubmitted"
 	case hasRecipient(x, api.StateRelayed):
 		l.Mark, l.Word = markOK, "Relayed"
@@ -213,7 +219,7 @@ func describeMessage(m moment, x *api.Message) messageLine {
 	return l
 }
 
-// activeStates has the marks and words for the states of a message that is not finished.
+// activeStates gives the mark and label for each state of an unfinished message.
 var activeStates = map[api.State]struct{ mark, word string }{
 	api.StateReady:     {markNone, "Queued"},
 	api.StateDeferred:  {markWarn, "Deferred"},
@@ -223,29 +229,31 @@ var activeStates = map[api.State]struct{ mark, word string }{
 	api.StateExpanding: {markNone, "Expanding group"},
 }
 
-// hasRecipient reports whether a message has a recipient in a state.
+// hasRecipient reports whether any of x's recipients is in the given state.
 func hasRecipient(x *api.Message, state api.State) bool {
 	return x.Detail != nil && slices.ContainsFunc(x.Detail.Recipients, func(r api.Recipient) bool { return r.State == state })
 }
 
-// wasSentAgain reports whether the latest resubmission to a recipient of a message has one of the states.
-func wasSentAgain(x *api.Message, states ...api.State) bool {
+// hasResubmit reports whether the latest resubmission to any of x's
+// recipients is in one of the given states.
+func hasResubmit(x *api.Message, states ...api.State) bool {
 	hasState := func(r api.Recipient) bool { return slices.Contains(states, r.SentAgain) }
 	return x.Detail != nil && slices.ContainsFunc(x.Detail.Recipients, hasState)
 }
 
-// messagePage shows one message.
+// messagePage is the template data for a single message's page.
 type messagePage struct {
 	messageLine
-	moment
+	snapshot
 	Recipients []recipientLine
-	Life       []lifeStep
-	Held       bool // the boundary still has the message, so that it can be changed or sent again
-	Waits      bool // it is still in the queue
-	Resendable bool // it has left the queue, and a mailbox got it; other mail is never sent again
+	Life       []timelineRow
+	Held       bool // the cluster still has the message, so it can be changed or resubmitted
+	Waits      bool // still queued
+	Resendable bool // no longer queued, and delivered to a mailbox; only such mail can be resent
 }
 
-// CanRetry reports whether a retry has an effect. It has none on a message that is suspended or set aside.
+// CanRetry reports whether retrying the message would have any effect. It
+// wouldn't for a suspended or poison message, for example.
 func (p *messagePage) CanRetry() bool {
 	return p.State == api.StateReady || p.State == api.StateDeferred
 }
@@ -255,7 +263,7 @@ type recipientLine struct {
 	Mark string
 }
 
-// recipientMarks has the marks for the states of recipients. All other states get a warning.
+// recipientMarks maps recipient states to marks. Unlisted states get markWarn.
 var recipientMarks = map[api.State]string{
 	api.StateDelivered:  markOK,
 	api.StateRelayed:    markOK,
@@ -272,19 +280,19 @@ func (r *pageRequest) loadMessage() (view, error) {
 		Title:    "Message " + r.PathValue("id"),
 		Template: "message",
 		Regions:  []string{"message-state", "life"},
-		Every:    2 * time.Second,
+		Interval: 2 * time.Second,
 	}
 
 	doc, held, err := r.findMessage()
 	if err != nil {
 		return v, err
 	}
-	v.Final = !held // do not search for the record again and again, because each search is logged
+	v.Final = !held // don't poll for a tracking record, because every search is logged
 
 	p := messagePage{
-		moment:      r.moment,
-		messageLine: describeMessage(r.moment, &doc),
-		Life:        describeLife(r.moment, &doc, held),
+		snapshot:    r.snapshot,
+		messageLine: describeMessage(r.snapshot, &doc),
+		Life:        buildTimeline(r.snapshot, &doc, held),
 		Held:        held,
 		Waits:       held && doc.State != api.StateSafetyNet,
 	}
@@ -297,16 +305,18 @@ func (r *pageRequest) loadMessage() (view, error) {
 	return v, nil
 }
 
-// findMessage returns the message in the path if the boundary has it, or else its tracking record.
+// findMessage returns the message whose ID is in the request's path. If the
+// cluster no longer has it, findMessage falls back to its tracking record and
+// held is false.
 func (r *pageRequest) findMessage() (doc api.Message, held bool, err error) {
 	id := r.PathValue("id")
-	one, err := read[api.OneMessage](r, replyTime, "/v1/messages/"+url.PathEscape(id), nil)
+	one, err := read[api.OneMessage](r, readTimeout, "/v1/messages/"+url.PathEscape(id), nil)
 	if err == nil || errorStatus(err) != http.StatusNotFound {
 		return one.Message, true, err
 	}
 
 	q := url.Values{"id": {id}}
-	found, err := read[api.Tracked](r, searchTime, "/v1/tracking", q)
+	found, err := read[api.Tracked](r, searchTimeout, "/v1/tracking", q)
 	if err != nil {
 		return doc, false, err
 	}

@@ -7,7 +7,7 @@ import (
 	"mailraft/admin/api"
 )
 
-func TestOnlyACompleteSearchSaysThatNoMessageMatches(t *testing.T) {
+func TestOnlyCompleteSearchReportsNoMatches(t *testing.T) {
 	c := startConsole(t)
 	for want, found := range map[string]api.Tracked{
 		"No messages match":          {},
@@ -38,7 +38,7 @@ func TestADeliveredMessageShowsTheResultOfItsResubmission(t *testing.T) {
 	} {
 		recipients := []api.Recipient{{State: api.StateDelivered, SentAgain: again}}
 		m := api.Message{State: api.StateSafetyNet, Detail: &api.MessageDetail{Recipients: recipients}}
-		if got := describeMessage(moment{clock: newClock(now)}, &m).Word; got != want {
+		if got := describeMessage(snapshot{clock: newClock(now)}, &m).Word; got != want {
 			t.Errorf("with a resubmission that is %q: %q, want %q", again, got, want)
 		}
 	}

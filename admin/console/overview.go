@@ -14,44 +14,47 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// overview is the first page of the console. It answers whether mail flows, and shows what to do if it does not.
-// The member has judged that in its status. This file adds the pictures, the events and the table of members.
+// overview is the template data for the home page, which shows whether mail is
+// flowing and what to do if it isn't. That assessment comes from the member's
+// status. The console adds the charts, the event list and the member table.
 type overview struct {
-	moment
-	SiteAnswers []answer // only a site behind Postfix has them
+	snapshot
+	SiteAnswers []answer // only for installations behind Postfix
 	Answers     []answer
 	Sites       []sitePanel
-	Summary     string // the answers as text, for a chat during an outage
-	Steps       []step // instead of the pictures, while a new boundary has no mail to show
-	Flow        flowPicture
+	Summary     string      // plain-text version of the answers, to paste into a chat during an outage
+	Steps       []setupStep // setup checklist; replaces the charts until a new cluster has seen mail
+	Flow        flowDiagram
 	Events      []eventLine
 	Charts      []chart
-	Faults      []eventLine // the events that the charts mark with a line
+	Faults      []eventLine // failures marked on the charts
 	Members     []memberGroup
 	Voters      voters
-	Nets        []netPicture  // the Safety Net, which keeps delivered mail so that it can be sent again, by database
-	Requests    []requestLine // open resubmit requests
+	Nets        []safetyNetPanel // Safety Net contents, by database
+	Requests    []requestLine    // open resubmit requests
 }
 
-// overviewPage is the name of the overview in the navigation.
+// overviewPage is the overview's view.Page value.
 const overviewPage = "overview"
 
-// answer is the answer to one of the questions of the status, such as: is mail accepted?
+// answer is the status's answer to one question, such as whether mail is being
+// accepted.
 type answer struct {
 	api.NamedAnswer
 	Since *timeText
 }
 
-// How long the parts of the overview are used again. The status is read each second.
+// Cache lifetimes for the overview's other data. The status itself is refreshed
+// every second.
 const (
-	eventsAge   = 2 * time.Second
-	ratesAge    = 10 * time.Second
-	coverageAge = 10 * time.Second
+	eventsTTL   = 2 * time.Second
+	ratesTTL    = 10 * time.Second
+	coverageTTL = 10 * time.Second
 )
 
 func (r *pageRequest) loadOverview() (view, error) {
 	st := r.Status
-	o := overview{moment: r.moment, Flow: drawFlow(st), Voters: countVoters(st)}
+	o := overview{snapshot: r.snapshot, Flow: drawFlow(st), Voters: countVoters(st)}
 	v := view{
 		Page:     overviewPage,
 		Title:    st.Headline.Text,
@@ -60,26 +63,26 @@ func (r *pageRequest) loadOverview() (view, error) {
 		Data:     &o,
 	}
 
-	o.SiteAnswers = describeAnswers(r.moment, st.Answers.ListForSite())
-	o.Answers = describeAnswers(r.moment, st.Answers.ListForMail())
-	o.Summary = summarize(r.moment, slices.Concat(o.SiteAnswers, o.Answers))
+	o.SiteAnswers = describeAnswers(r.snapshot, st.Answers.ListForSite())
+	o.Answers = describeAnswers(r.snapshot, st.Answers.ListForMail())
+	o.Summary = summarize(r.snapshot, slices.Concat(o.SiteAnswers, o.Answers))
 	if r.members.isHelpdesk() {
 		v.Regions = []string{"headline", "seen", "answers"}
 		return v, nil
 	}
 
-	o.Sites = describeSites(r.moment)
-	coverage, err := r.recentCoverage()
+	o.Sites = describeSites(r.snapshot)
+	coverage, err := r.cachedCoverage()
 	if err != nil {
 		return v, err
 	}
-	o.Members = groupMembers(r.moment, dailyBytes(r.moment, coverage.Items))
+	o.Members = groupMembers(r.snapshot, dailyBytes(r.snapshot, coverage.Items))
 
 	seenMail, err := r.hasSeenMail(coverage)
 	if err != nil {
 		return v, err
 	}
-	o.Steps = findSteps(st, seenMail)
+	o.Steps = setupSteps(st, seenMail)
 	if o.Steps != nil {
 		v.Regions = append(v.Regions, "steps")
 		return v, nil
@@ -89,10 +92,10 @@ func (r *pageRequest) loadOverview() (view, error) {
 		return v, err
 	}
 	for i := range coverage.Items {
-		o.Nets = append(o.Nets, drawNet(r.moment, &coverage.Items[i]))
+		o.Nets = append(o.Nets, drawSafetyNet(r.snapshot, &coverage.Items[i]))
 	}
-	o.Nets = limitNets(o.Nets)
-	o.Requests = describeRequests(r.moment, st.Requests.Items)
+	o.Nets = busiestPanels(o.Nets)
+	o.Requests = describeRequests(r.snapshot, st.Requests.Items)
 
 	v.Regions = append(v.Regions, "running", "stale", "flow", "events", "charts")
 	if o.Nets != nil {
@@ -101,35 +104,37 @@ func (r *pageRequest) loadOverview() (view, error) {
 	return v, nil
 }
 
-func describeAnswers(m moment, answers []api.NamedAnswer) (list []answer) {
+func describeAnswers(m snapshot, answers []api.NamedAnswer) (list []answer) {
 	for _, a := range answers {
 		list = append(list, answer{NamedAnswer: a, Since: m.Age(a.Since)})
 	}
 	return list
 }
 
-// addHistory adds the events and the rates of the last hour.
+// addHistory adds the recent events and the last hour's charts to o.
 func (r *pageRequest) addHistory(o *overview) error {
-	events, err := r.events.read(r, eventsAge, "/v1/events", url.Values{"limit": {"30"}})
+	events, err := r.events.read(r, eventsTTL, "/v1/events", url.Values{"limit": {"30"}})
 	if err != nil {
 		return err
 	}
-	rates, err := r.rates.read(r, ratesAge, "/v1/rates", url.Values{"minutes": {"60"}})
+	rates, err := r.rates.read(r, ratesTTL, "/v1/rates", url.Values{"minutes": {"60"}})
 	for _, e := range events.Items {
-		o.Events = append(o.Events, describeEvent(o.moment, &e))
+		o.Events = append(o.Events, describeEvent(o.snapshot, &e))
 	}
-	o.Faults = findFaults(o.moment, events.Items, rates.Start)
-	o.Charts = drawCharts(o.moment, rates, o.Faults)
+	o.Faults = recentFailures(o.snapshot, events.Items, rates.Start)
+	o.Charts = drawCharts(o.snapshot, rates, o.Faults)
 	return err
 }
 
-// recentCoverage returns which deliveries the Safety Net holds for each database, and which of them each copy may lack.
-func (r *pageRequest) recentCoverage() (api.CoverageList, error) {
-	return r.coverage.read(r, coverageAge, "/v1/safetynet", nil)
+// cachedCoverage returns a summary of the deliveries that the Safety Net holds
+// for each database, and of those that each copy may be missing.
+func (r *pageRequest) cachedCoverage() (api.CoverageList, error) {
+	return r.coverage.read(r, coverageTTL, "/v1/safetynet", nil)
 }
 
-// ignoreForbidden returns nil if the certificate does not allow a request, such as a certificate for monitoring.
-// The page then lacks only this part.
+// ignoreForbidden returns nil if err is a 403 response, and err otherwise. This
+// lets a restricted certificate, such as one for monitoring, load a page with
+// just the forbidden part left out.
 func ignoreForbidden(err error) error {
 	if errorStatus(err) == http.StatusForbidden {
 		return nil
@@ -137,8 +142,8 @@ func ignoreForbidden(err error) error {
 	return err
 }
 
-// summarize returns the answers as text.
-func summarize(m moment, answers []answer) string {
+// summarize formats the headline and answers as plain text.
+func summarize(m snapshot, answers []answer) string {
 	now := m.Now.Std().Format("2006-01-02 15:04")
 	lines := []string{fmt.Sprintf("%s, %s UTC: %s", m.Status.Boundary.Name, now, m.Status.Headline.Text)}
 	for _, a := range answers {
@@ -147,14 +152,15 @@ func summarize(m moment, answers []answer) string {
 	return strings.Join(lines, "\n")
 }
 
-// memberGroup is a part of the table of members: a shard, or the witness.
+// memberGroup is a section of the member table, for either a shard or a witness.
 type memberGroup struct {
-	Title, Text string // empty if all members store all mail
+	Title, Text string // empty for a cluster's only shard
 	Lines       []memberLine
 }
 
-// groupMembers draws the shape of the boundary. daily is the size of the mail of one day.
-func groupMembers(m moment, daily int64) (groups []memberGroup) {
+// groupMembers builds the member table, with a group for each shard and
+// witness. daily is the cluster's mail volume in bytes per day.
+func groupMembers(m snapshot, daily int64) (groups []memberGroup) {
 	shards := m.Status.Shards()
 	for _, s := range shards {
 		g := memberGroup{Lines: describeMembers(m, s.Members, daily/int64(len(shards)))}
@@ -165,7 +171,7 @@ func groupMembers(m moment, daily int64) (groups []memberGroup) {
 		groups = append(groups, g)
 	}
 
-	for _, w := range m.Status.Members { // there are two while one of them replaces the other
+	for _, w := range m.Status.Members { // there can be two witnesses during a replacement
 		if w.Witness && w.State != api.MemberRetired {
 			groups = append(groups, memberGroup{
 				Title: "Witness",
@@ -177,25 +183,25 @@ func groupMembers(m moment, daily int64) (groups []memberGroup) {
 	return groups
 }
 
-// memberLine is a row in the table of members.
+// memberLine is a row in the member table.
 type memberLine struct {
 	api.MemberInfo
-	Mark, Word string    // its state, as a symbol (see marks) and as text
-	For        *timeText // how long it has been in this state
+	Mark, Word string    // state, as a symbol (see marks) and as text
+	For        *timeText // time spent in this state
 	Up         bool
 	IsLeader   bool
 	CanDrain   bool
-	Stored     string // how much of the mail it has
-	Days       int    // for which the free space is enough, at most daysMax; 0 if it is not known
+	Stored     string // how much of the mail it holds
+	Days       int    // days of mail that fit in the free space, up to maxDays; 0 if unknown
 }
 
-// daysMax is the number of days that the template shows as "99+".
-const daysMax = 99
+// maxDays caps memberLine.Days. The template shows this value as "99+".
+const maxDays = 99
 
-// DiskUsed returns the part of the disk that is in use.
+// DiskUsed returns the fraction of the disk that's in use.
 func (l memberLine) DiskUsed() float64 { return 1 - float64(l.DiskFree)/float64(max(l.DiskTotal, 1)) }
 
-func describeMembers(m moment, members []*api.MemberInfo, daily int64) (list []memberLine) {
+func describeMembers(m snapshot, members []*api.MemberInfo, daily int64) (list []memberLine) {
 	for _, x := range members {
 		line := memberLine{
 			MemberInfo: *x,
@@ -220,15 +226,16 @@ func describeMembers(m moment, members []*api.MemberInfo, daily int64) (list []m
 		}
 
 		if daily > 0 {
-			line.Days = int(min(x.DiskFree/daily, daysMax))
+			line.Days = int(min(x.DiskFree/daily, maxDays))
 		}
 		list = append(list, line)
 	}
 	return list
 }
 
-// describeStored describes how much of the mail of its shard a member stores. Refill is its progress in fetching missing content.
-func describeStored(m moment, x *api.MemberInfo) string {
+// describeStored describes how much of its shard's mail a member holds. It's
+// mostly based on x.Refill, the member's progress in fetching missing content.
+func describeStored(m snapshot, x *api.MemberInfo) string {
 	switch {
 	case x.Witness:
 		return "only mail from outages"
@@ -246,9 +253,9 @@ func describeStored(m moment, x *api.MemberInfo) string {
 	return "all"
 }
 
-// dailyBytes returns the size of the mail that was delivered in the last day. Content for several recipients
-// counts several times, so the result is rather too high.
-func dailyBytes(m moment, coverage []api.Coverage) (sum int64) {
+// dailyBytes returns the volume of mail delivered in the last 24 hours. It
+// tends to overestimate, because a message is counted once per recipient.
+func dailyBytes(m snapshot, coverage []api.Coverage) (sum int64) {
 	for _, c := range coverage {
 		for _, h := range c.Hours {
 			if m.Now.Sub(h.Hour) < 24*time.Hour {
@@ -259,17 +266,17 @@ func dailyBytes(m moment, coverage []api.Coverage) (sum int64) {
 	return sum
 }
 
-// voters shows how many members may fail.
+// voters summarizes the quorum and how many more members can fail.
 type voters struct {
-	Pips          []string // a dot for each voter, as a class of the style sheet: on, off, or free if it has yet to join
+	Pips          []string // CSS class of each voter's dot: "on", "off", or "free" if it has yet to join
 	Up, All, Need int
-	May           string // the conclusion, such as "1 may fail"
+	May           string // verdict, such as "1 can fail"
 }
 
 func countVoters(st *api.Status) voters {
 	b := &st.Boundary
 	v := voters{Up: b.VotersUp, All: b.Voters}
-	if !b.Opened { // a new boundary accepts no mail until enough members have joined, usually three
+	if !b.Opened { // a new cluster doesn't accept mail until enough members join, usually three
 		v.All = max(3, b.Voters)
 	}
 	v.Need = v.All/2 + 1
@@ -298,14 +305,15 @@ func countVoters(st *api.Status) voters {
 	return v
 }
 
-// eventLine is an event of the boundary as the list shows it.
+// eventLine is an entry in a list of cluster events.
 type eventLine struct {
-	Mark, Icon   string // the icon is shown if there is no mark
+	Mark, Icon   string // Icon is used if Mark is empty
 	Text, Detail string
 	Time         *timeText
 }
 
-// eventMarks are the marks of events that are not changes by administrators.
+// eventMarks maps kinds of events to marks. Administrative changes use
+// objectIcons instead.
 var eventMarks = map[api.BoundaryEventKind]string{
 	api.EventMemberDown: markNo,
 	api.EventCopyDown:   markNo,
@@ -316,7 +324,7 @@ var eventMarks = map[api.BoundaryEventKind]string{
 	api.EventActivate:   markAgain,
 }
 
-// objectIcons has the icons for changes by administrators, by the kind of the changed object.
+// objectIcons gives the icon for an administrative change to each kind of object.
 var objectIcons = map[ops.Object]string{
 	ops.Parameter: "parameter",
 	ops.Database:  "database",
@@ -329,7 +337,7 @@ var objectIcons = map[ops.Object]string{
 	ops.Request:   "again",
 }
 
-func describeEvent(m moment, e *api.BoundaryEvent) eventLine {
+func describeEvent(m snapshot, e *api.BoundaryEvent) eventLine {
 	return eventLine{
 		Mark:   eventMarks[e.Kind],
 		Icon:   cmp.Or(objectIcons[e.Object], "clock"),
@@ -339,17 +347,18 @@ func describeEvent(m moment, e *api.BoundaryEvent) eventLine {
 	}
 }
 
-// faultsMax limits the lines in the charts.
-const faultsMax = 4
+// maxFailures is the maximum number of failures marked on the charts.
+const maxFailures = 4
 
-// findFaults returns the latest failures of members and copies since start. events has the newest event first.
-func findFaults(m moment, events []api.BoundaryEvent, start mail.Time) (list []eventLine) {
+// recentFailures returns the latest member and copy failures since start,
+// oldest first. events must be sorted newest first.
+func recentFailures(m snapshot, events []api.BoundaryEvent, start mail.Time) (list []eventLine) {
 	for _, e := range events {
 		isFailure := e.Kind == api.EventMemberDown || e.Kind == api.EventCopyDown
-		if isFailure && e.Time >= start && len(list) < faultsMax {
+		if isFailure && e.Time >= start && len(list) < maxFailures {
 			list = append(list, describeEvent(m, &e))
 		}
 	}
-	slices.Reverse(list) // in the order of time
+	slices.Reverse(list)
 	return list
 }

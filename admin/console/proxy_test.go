@@ -13,7 +13,7 @@ import (
 	"mailraft/admin/api"
 )
 
-// proxy plays a reverse proxy that has logged a user in.
+// proxy simulates a reverse proxy that has authenticated a user.
 type proxy struct {
 	http.Transport
 	users []string
@@ -26,7 +26,7 @@ func (p *proxy) RoundTrip(r *http.Request) (*http.Response, error) {
 	return p.Transport.RoundTrip(r)
 }
 
-// startBehindProxy starts the console of a helpdesk, with a browser that is logged in as anna.
+// startBehindProxy starts a helpdesk console, with a browser logged in as anna.
 func startBehindProxy(t *testing.T) (*testConsole, *proxy) {
 	t.Helper()
 	c := &testConsole{t: t, member: newFakeMember(), host: "https://helpdesk.test", base: "https://helpdesk.test"}
@@ -86,7 +86,7 @@ func TestRequestsCannotBeForgedBehindAProxy(t *testing.T) {
 	if code, text := c.post("/queues/retry", url.Values{"token": {token}, "key": {"db/DB1"}}, nil); code != http.StatusOK {
 		t.Errorf("the same request from our own page: %d %s", code, text)
 	}
-	if orders := c.member.takeOrders(); len(orders) != 1 {
+	if orders := c.member.takeChanges(); len(orders) != 1 {
 		t.Errorf("the member got the orders %q, want one", orders)
 	}
 }
@@ -116,8 +116,9 @@ func TestOtherSitesCanOnlyLinkToTheConsole(t *testing.T) {
 	}
 }
 
-// Without this choice, the browser would send the first one instead of the value in the preview.
-func TestListOffersTheValueOfALink(t *testing.T) {
+// If the option were missing, the browser would submit the first one rather
+// than the value shown in the preview.
+func TestDropdownIncludesValueFromURL(t *testing.T) {
 	c, _ := startBehindProxy(t)
 	if _, page := c.get(c.base + "/requests/new?start=3d"); !strings.Contains(page, `<option value="3d" selected>`) {
 		t.Errorf("the list lacks the value:\n%s", page)

@@ -10,15 +10,16 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file has the page that shows an administrator which mail waits, and why. By default it lists the queue of
-// each destination, with buttons to retry or suspend it. It can also group the messages by other properties, for
-// example to find the sender of a flood.
+// This file implements the Queues page, which shows what mail is queued and
+// why. By default it lists one queue per destination, with buttons to retry or
+// suspend delivery. It can also group messages in other ways, for example by
+// sender to find the source of a flood.
 
-// grouping is a property by which the page groups the waiting messages.
+// grouping is one of the ways to group queued messages.
 type grouping struct {
 	By     api.Grouping
 	Name   string
-	filter string // parameter of the messages page that selects a group
+	filter string // query parameter that selects a group on the Messages page
 }
 
 var groupings = []grouping{
@@ -30,61 +31,63 @@ var groupings = []grouping{
 }
 
 type queuesPage struct {
-	moment
+	snapshot
 	Groupings []grouping
-	Grouping  grouping    // the chosen grouping
-	Queues    []queueLine // if the messages are grouped by destination
-	Groups    []groupLine // they are shown for all other groupings
+	Grouping  grouping    // currently selected
+	Queues    []queueLine // set when grouping by destination
+	Groups    []groupLine // set for all other groupings
 }
 
-// queueLine is the queue of one destination.
+// queueLine is the table row for one destination's queue.
 type queueLine struct {
 	api.Queue
 	Mark, Title, Kind      string
-	Since                  *timeText // since when the destination accepts no mail
+	Since                  *timeText // how long the destination has been unavailable; nil if it's available
 	OldestAge              *timeText
-	Next                   string  // when the next attempt is
-	Share                  float64 // its length, relative to the longest queue
-	Link                   string  // it leads to the messages of the queue
-	Retry, Suspend, Resume string  // paths of these changes
+	Next                   string  // when the next attempt is due
+	Share                  float64 // length as a fraction of the longest queue's
+	Link                   string  // URL of the queue's message list
+	Retry, Suspend, Resume string  // action URLs
 }
 
-// groupLine is a group of waiting messages.
+// groupLine is the table row for one group of queued messages.
 type groupLine struct {
 	api.QueueGroup
 	OldestAge *timeText
-	Share     float64 // its size, relative to the largest group
-	Link      string  // it leads to the messages of the group
+	Share     float64 // size as a fraction of the largest group's
+	Link      string  // URL of the group's message list
 }
 
-// queuesEvery is how often the page is updated. A member counts all waiting messages for it.
-const queuesEvery = 5 * time.Second
+// queuesInterval is the time between updates of the Queues page. It's
+// relatively long because each update makes a member count every queued
+// message.
+const queuesInterval = 5 * time.Second
 
 func (r *pageRequest) loadQueues() (view, error) {
-	p := queuesPage{moment: r.moment, Groupings: groupings, Grouping: groupings[0]}
+	p := queuesPage{snapshot: r.snapshot, Groupings: groupings, Grouping: groupings[0]}
 	v := view{
 		Page:     "queues",
 		Title:    "Queues",
 		Template: "queues",
 		Regions:  []string{"queues-total", "queues-list"},
-		Every:    queuesEvery,
+		Interval: queuesInterval,
 		Data:     &p,
 	}
 
 	by := r.URL.Query().Get("by")
 	if i := slices.IndexFunc(groupings, func(g grouping) bool { return g.By == api.Grouping(by) }); i > 0 {
 		p.Grouping = groupings[i]
-		list, err := read[api.List[api.QueueGroup]](r, searchTime, "/v1/queues/summary", url.Values{"by": {by}})
-		p.Groups = describeGroups(r.moment, p.Grouping, list.Items)
+		list, err := read[api.List[api.QueueGroup]](r, searchTimeout, "/v1/queues/summary", url.Values{"by": {by}})
+		p.Groups = describeGroups(r.snapshot, p.Grouping, list.Items)
 		return v, err
 	}
 
-	list, err := read[api.List[api.Queue]](r, searchTime, "/v1/queues", nil)
-	p.Queues = describeQueues(r.moment, list.Items)
+	list, err := read[api.List[api.Queue]](r, searchTimeout, "/v1/queues", nil)
+	p.Queues = describeQueues(r.snapshot, list.Items)
 	return v, err
 }
 
-func describeQueues(m moment, queues []api.Queue) (list []queueLine) {
+func describeQueues(m snapshot, queues []api.Queue) (list []queueLine) {
 	most := 1
 	for _, q := range queues {
 		most = max(most, q.Messages)
@@ -105,16 +108,16 @@ func describeQueues(m moment, queues []api.Queue) (list []queueLine) {
 			l.Link = "/messages?state=pending"
 		}
 
-		for _, u := range m.Status.Member.Unusable { // destinations that accept no mail from the member that replies
+		for _, u := range m.Status.Member.Unusable { // destinations that this member can't deliver to
 			if u.Queue == queue && u.Queue != "" {
 				l.Since = m.Age(u.Since)
 			}
 		}
-		l.Next = describeNext(m, &l)
+		l.Next = describeNextAttempt(m, &l)
 
 		allDeferred := q.Deferred > 0 && q.Deferred >= q.Recipients
 		switch {
-		case m.Stopped: // there is no leader, so nothing is delivered
+		case m.Stopped: // nothing is delivered without a leader
 			l.Mark = markNone
 		case l.Since != nil:
 			l.Mark = markNo
@@ -129,8 +132,8 @@ func describeQueues(m moment, queues []api.Queue) (list []queueLine) {
 	return list
 }
 
-// describeNext returns when the next message for a destination is attempted.
-func describeNext(m moment, l *queueLine) string {
+// describeNextAttempt describes when a queue's next delivery attempt will be.
+func describeNextAttempt(m snapshot, l *queueLine) string {
 	switch {
 	case m.Stopped || l.Messages == 0:
 		return "–"
@@ -146,7 +149,7 @@ func describeNext(m moment, l *queueLine) string {
 	return "now"
 }
 
-func describeGroups(m moment, g grouping, groups []api.QueueGroup) (list []groupLine) {
+func describeGroups(m snapshot, g grouping, groups []api.QueueGroup) (list []groupLine) {
 	most := 1
 	for _, group := range groups {
 		most = max(most, group.Messages)
@@ -158,7 +161,7 @@ func describeGroups(m moment, g grouping, groups []api.QueueGroup) (list []group
 		case g.By == api.ByDomain:
 			value = "@" + strings.TrimPrefix(value, "@")
 		case g.By == api.BySender && value == "":
-			value = "<>" // the null sender of bounces
+			value = "<>" // null sender, used by bounces
 		}
 
 		list = append(list, groupLine{

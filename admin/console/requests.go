@@ -9,23 +9,24 @@ import (
 	"mailraft/admin/api"
 )
 
-// This file has the pages that show the progress of resubmit requests. Such a request sends delivered mail again
-// from the Safety Net: after a failover to a copy that is behind, or because an administrator has asked for it.
-// The Safety Net keeps delivered mail for a limited time. A request first finds deliveries there (Matched), then
-// queues them again (Sent), and last the mailboxes get them (Delivered).
+// This file implements the pages that show the progress of resubmit requests. A
+// resubmit request redelivers mail that's still retained in the Safety Net,
+// either after a failover to a copy that was behind or because an administrator
+// asked for it. Each delivery goes through three stages: it's found in the
+// Safety Net (Matched), requeued (Sent), and stored in the mailbox (Delivered).
 
-// requestLine is a resubmit request as the pages show it.
+// requestLine is a resubmit request, formatted for display.
 type requestLine struct {
 	api.Request
-	Mark                      string    // symbol for its state, see marks
-	Target                    string    // whose mail is sent again
-	From, Until               *timeText // when this mail was first delivered
+	Mark                      string    // status symbol; see marks
+	Target                    string    // database, recipients or other filter that selects the mail
+	From, Until               *timeText // time range of the original deliveries
 	Asked                     *timeText
-	LeftText                  string  // the remaining time, if it is known
-	SentShare, DeliveredShare float64 // for the progress bar, from 0 to 1
+	LeftText                  string  // estimated time remaining; empty if unknown
+	SentShare, DeliveredShare float64 // progress bar fractions, from 0 to 1
 }
 
-// requestMarks has the marks for the states of requests. All other states get a warning.
+// requestMarks maps request states to marks. Unlisted states get markWarn.
 var requestMarks = map[api.RequestState]string{
 	api.RequestRunning:   markAgain,
 	api.RequestCompleted: markOK,
@@ -33,7 +34,7 @@ var requestMarks = map[api.RequestState]string{
 	api.RequestFailed:    markNo,
 }
 
-func describeRequest(m moment, r *api.Request) requestLine {
+func describeRequest(m snapshot, r *api.Request) requestLine {
 	all := float64(max(r.Matched, r.Sent, 1))
 	l := requestLine{
 		Request:        *r,
@@ -51,8 +52,8 @@ func describeRequest(m moment, r *api.Request) requestLine {
 	return l
 }
 
-// describeRequests returns the lines of requests, without the requests that are parts of other requests.
-func describeRequests(m moment, requests []api.Request) (lines []requestLine) {
+// describeRequests formats the top-level requests, skipping shadow requests.
+func describeRequests(m snapshot, requests []api.Request) (lines []requestLine) {
 	for _, r := range requests {
 		if r.Parent == "" {
 			lines = append(lines, describeRequest(m, &r))
@@ -61,15 +62,15 @@ func describeRequests(m moment, requests []api.Request) (lines []requestLine) {
 	return lines
 }
 
-// IsOpen reports whether the request can still be paused or cancelled.
+// IsOpen reports whether the request can still be suspended or canceled.
 func (l requestLine) IsOpen() bool { return l.Ended == 0 }
 
-// IsSuspended reports whether an administrator has paused the request.
+// IsSuspended reports whether the request is suspended.
 func (l requestLine) IsSuspended() bool { return l.State == api.RequestSuspended }
 
 type requestsPage struct {
-	moment
-	Requests []requestLine // the open requests
+	snapshot
+	Requests []requestLine // open requests only
 	All      []requestLine
 }
 
@@ -79,10 +80,10 @@ func (r *pageRequest) loadRequests() (view, error) {
 		Title:    "Resubmissions",
 		Template: "requests",
 		Regions:  []string{"running", "requests-list"},
-		Every:    2 * time.Second,
+		Interval: 2 * time.Second,
 	}
-	list, err := read[api.List[api.Request]](r, replyTime, "/v1/requests", url.Values{"all": {"true"}})
-	p := requestsPage{moment: r.moment, All: describeRequests(r.moment, list.Items)}
+	list, err := read[api.List[api.Request]](r, readTimeout, "/v1/requests", url.Values{"all": {"true"}})
+	p := requestsPage{snapshot: r.snapshot, All: describeRequests(r.snapshot, list.Items)}
 	for _, line := range p.All {
 		if line.IsOpen() {
 			p.Requests = append(p.Requests, line)
@@ -93,16 +94,16 @@ func (r *pageRequest) loadRequests() (view, error) {
 }
 
 type requestPage struct {
-	moment
+	snapshot
 	requestLine
 }
 
 func (r *pageRequest) loadRequest() (view, error) {
 	id := r.PathValue("id")
 	v := view{Page: "requests", Title: "Request " + id, Template: "request", Regions: []string{"request-state", "progress-now"}}
-	doc, err := read[api.OneRequest](r, replyTime, "/v1/requests/"+url.PathEscape(id), nil)
-	// Show the counts of the whole request, including the parts that other members serve.
+	doc, err := read[api.OneRequest](r, readTimeout, "/v1/requests/"+url.PathEscape(id), nil)
+	// Show the totals, which include shadow requests served by other members.
 	doc.RequestTotal = doc.Total
-	v.Data = &requestPage{moment: r.moment, requestLine: describeRequest(r.moment, &doc.Request)}
+	v.Data = &requestPage{snapshot: r.snapshot, requestLine: describeRequest(r.snapshot, &doc.Request)}
 	return v, err
 }

@@ -8,31 +8,33 @@ import (
 	"mailraft/internal/mail"
 )
 
-// serverCard shows one server of a site behind Postfix. The overview has the cards of a site side by side, so that an
-// administrator sees which server has the users, and what the other one lacks.
+// serverCard shows the health of one server in an installation behind Postfix.
+// The overview puts a pair's cards side by side, making it easy to see which
+// server is active and how far behind the other one is.
 type serverCard struct {
 	api.Server
 	Parts []serverPart
-	Heard *timeText // age of its last report; nil if there was none
+	Heard *timeText // time since its last report; nil if it has never reported
 }
 
-// serverPart is a row of a serverCard.
+// serverPart is the row for one component on a serverCard, such as Postfix.
 type serverPart struct {
 	Name string
 	api.Condition
 	Detail string
-	Used   float64 // the part of the disk that is in use; 0 in the other rows
+	Used   float64 // fraction of the disk in use; 0 except in the Disk row
 }
 
-// sitePanel has the servers of one database.
+// sitePanel holds the cards for one database's servers.
 type sitePanel struct {
 	Database    string
 	Servers     []serverCard
-	Differences string // empty if none are known
+	Differences string // summary of differences between the servers; empty if none are known
 }
 
-// describeSites returns a panel for each database whose servers report.
-func describeSites(m moment) (sites []sitePanel) {
+// describeSites returns a panel for each database that has servers listed in
+// the status.
+func describeSites(m snapshot) (sites []sitePanel) {
 	for _, d := range m.Status.Databases {
 		site := sitePanel{Database: d.Name}
 		for _, s := range m.Status.Servers {
@@ -41,9 +43,9 @@ func describeSites(m moment) (sites []sitePanel) {
 			}
 		}
 
-		if c := m.Status.FindComparison(d.Name); c.Count > 0 {
+		if c := m.Status.LatestComparison(d.Name); c.Count > 0 {
 			site.Differences = "The servers have " + countOf(c.Count, "difference")
-			if len(c.First) > 0 { // a certificate for monitoring gets no names
+			if len(c.First) > 0 { // the names are withheld from monitoring certificates
 				site.Differences += ", such as " + strings.Join(c.First, ", ")
 			}
 		}
@@ -54,10 +56,10 @@ func describeSites(m moment) (sites []sitePanel) {
 	return sites
 }
 
-func describeServer(m moment, d *api.Database, s api.Server) serverCard {
+func describeServer(m snapshot, d *api.Database, s api.Server) serverCard {
 	postfix := serverPart{Name: "Postfix", Condition: s.Postfix}
 	if s.HasPostfix && !s.Silent {
-		postfix.Detail = countOf(s.Queued, "message") + " queued" + mail.Prefix(", ", s.DescribeCopies())
+		postfix.Detail = countOf(s.Queued, "message") + " queued" + mail.Prefix(", ", s.DescribeMirror())
 	}
 
 	disk := serverPart{Name: "Disk", Condition: s.Disk}
@@ -71,23 +73,27 @@ func describeServer(m moment, d *api.Database, s api.Server) serverCard {
 		{Name: "HAProxy", Condition: s.Proxy},
 		{Name: "Dovecot", Condition: s.Dovecot},
 		disk,
-		{Name: "Mailboxes", Condition: judgeMailboxes(m, d, s)},
+		{Name: "Mailboxes", Condition: mailboxCondition(m, d, s)},
 	}}
 }
 
-// judgeMailboxes says how far the mailboxes of a server are behind.
-func judgeMailboxes(m moment, d *api.Database, s api.Server) api.Condition {
+// mailboxCondition returns the condition for a card's Mailboxes row. For a
+// passive server, it shows the replication lag and any replication problems.
+func mailboxCondition(m snapshot, d *api.Database, s api.Server) api.Condition {
 	switch {
-	case m.Stopped: // there is no leader, so the state is old
+	case m.Stopped: // without a leader, the state is stale
 		return api.Condition{Value: markNone, Short: "unknown"}
 	case s.Active:
 		return api.Condition{Value: markDot, Short: "serving users"}
 	case s.Behind == nil:
-		return api.Condition{Value: markWarn, Short: "not seeded yet" + mail.Prefix(": ", d.FindCopy(s.Copy).Replication.DescribeSeeding())}
+		return api.Condition{
+			Value: markWarn,
+			Short: "not seeded yet" + mail.Prefix(": ", d.LookupCopy(s.Copy).Replication.DescribeSeeding()),
+		}
 	}
 
 	behind := formatSpan(s.Behind.Std()) + " behind"
-	c := d.FindCopy(s.Copy)
+	c := d.LookupCopy(s.Copy)
 	hasStopped := c.Replication.Stale || c.Replication.NeedsRepair()
 	switch {
 	case c.Replication.Seeding.Remaining > 0 && c.Replication.Failures == 0 && !c.IsDead():

@@ -8,7 +8,8 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// newSiteStatus returns the status of a site whose passive server is silent.
+// newSiteStatus returns the status of a site whose passive server has stopped
+// reporting.
 func newSiteStatus() api.Status {
 	st := newStatus()
 	st.Answers.Readable = api.StatusAnswer{Value: api.ValueOK, Short: "Yes, on m1", Text: "They can."}
@@ -47,7 +48,7 @@ func TestOverviewShowsTheServersToAllButAHelpdesk(t *testing.T) {
 	}
 }
 
-func TestOverviewOfOtherBoundariesHasNothingOfASite(t *testing.T) {
+func TestOverviewOmitsServersForStandaloneCluster(t *testing.T) {
 	c := startConsole(t)
 	_, page := c.get(c.base + "/")
 	if strings.Contains(page, "halves") || !strings.Contains(page, `id="servers" data-live></div>`) {

@@ -13,15 +13,17 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// This file has the page that shows the parameters of the boundary, and the dialog that changes one. A wrong value can
-// delete mail at once. So the dialog shows the dry run of a member, and asks for the same consent as the command line.
+// This file implements the Settings page, which lists the cluster's parameters,
+// and the dialog for changing one. A bad value can delete mail immediately, so
+// the dialog shows the result of a dry run and requires the same confirmation
+// as the command line.
 
 const holdTime = "safety-net-hold-time"
 
-// topic is a group of parameters on the page.
+// topic is a section of related parameters on the Settings page.
 type topic struct {
 	Title    string
-	names    []string // of its parameters
+	names    []string // parameters that belong to this topic
 	Settings []setting
 }
 
@@ -32,10 +34,11 @@ var topics = []topic{
 		"notice-next-hop"}},
 	{Title: "Redundancy", names: []string{"shadow-redundancy-enabled", "shadow-message-preference",
 		"reject-message-on-shadow-failure", "shadow-heartbeat-frequency", "shadow-resubmit-time-span", "commit-timeout", "min-voters"}},
-	{Title: "Tracking and alerts"}, // the last topic has all other parameters, also those of a member with a newer version
+	{Title: "Tracking and alerts"}, // catch-all, including parameters added in newer versions
 }
 
-// setting is a parameter with its last change, which is empty if the events of the last year have none.
+// setting is a parameter and its most recent change. Change and Changed are
+// zero if there's no change in the last year's events.
 type setting struct {
 	api.Parameter
 	Change  api.BoundaryEvent
@@ -43,24 +46,24 @@ type setting struct {
 }
 
 type settingsPage struct {
-	moment
+	snapshot
 	Topics []topic
 }
 
 func (r *pageRequest) loadSettings() (view, error) {
-	p := settingsPage{moment: r.moment, Topics: slices.Clone(topics)}
-	v := view{Page: "settings", Title: "Settings", Template: "settings", Regions: []string{"topics"}, Every: 2 * time.Second, Data: &p}
+	p := settingsPage{snapshot: r.snapshot, Topics: slices.Clone(topics)}
+	v := view{Page: "settings", Title: "Settings", Template: "settings", Regions: []string{"topics"}, Interval: 2 * time.Second, Data: &p}
 
-	parameters, err := read[api.List[api.Parameter]](r, replyTime, "/v1/parameters", nil)
+	parameters, err := read[api.List[api.Parameter]](r, readTimeout, "/v1/parameters", nil)
 	if err != nil {
 		return v, err
 	}
 	q := url.Values{"object": {string(ops.Parameter)}}
-	changes, err := read[api.List[api.BoundaryEvent]](r, searchTime, "/v1/events", q)
+	changes, err := read[api.List[api.BoundaryEvent]](r, searchTimeout, "/v1/events", q)
 
 	for _, parameter := range parameters.Items {
 		s := setting{Parameter: parameter}
-		for _, e := range changes.Items { // the newest first
+		for _, e := range changes.Items { // newest first
 			if e.Name == s.Name {
 				s.Change, s.Changed = e, r.Minute(e.Time)
 				break
@@ -73,21 +76,26 @@ func (r *pageRequest) loadSettings() (view, error) {
 	return v, err
 }
 
-// planSetting changes one parameter. It makes a dry run also before the change, because time has passed since the
-// preview, and the value may need consent by now.
+// planSetting plans a change to one parameter. It repeats the dry run when
+// committing, because a value that was safe during the preview may need
+// confirmation by now.
 func (r *pageRequest) planSetting() (*action, error) {
-	found, err := read[api.List[api.Parameter]](r, replyTime, "/v1/parameters", url.Values{"name": {r.PathValue("name")}})
+	found, err := read[api.List[api.Parameter]](r, readTimeout, "/v1/parameters", url.Values{"name": {r.PathValue("name")}})
 	if err != nil {
 		return nil, err
 	}
-	p := found.Items[0] // the member refuses an unknown name
+	p := found.Items[0] // never empty, since the member rejects unknown names
 	value := strings.TrimSpace(r.FormValue("value"))
 	if !r.Form.Has("value") {
 		value = p.Value
 	}
 
-	order := api.ParameterOrder{Order: api.Order{DryRun: true}, Set: map[string]string{p.Name: value}, Consent: r.PostFormValue("consent")}
-	planned, err := send[api.Change](r, "/v1/parameters", order)
+	req := api.ParameterRequest{
+		ChangeRequest: api.ChangeRequest{DryRun: true},
+		Set:           map[string]string{p.Name: value},
+		Consent:       r.PostFormValue("consent"),
+	}
+	planned, err := send[api.Change](r, "/v1/parameters", req)
 	if err != nil {
 		return nil, err
 	}
@@ -122,18 +130,19 @@ func (r *pageRequest) planSetting() (*action, error) {
 		a.Command = mail.ShellCommand(a.Command, "--confirm", a.Consent)
 	}
 
-	a.commit = func(o api.Order) (string, error) {
-		if planned.NeedsConsent && !strings.EqualFold(order.Consent, a.Consent) {
+	a.commit = func(common api.ChangeRequest) (string, error) {
+		if planned.NeedsConsent && !strings.EqualFold(req.Consent, a.Consent) {
 			return "", api.Conflictf("no changes made: to accept the loss, type %s", a.Consent)
 		}
-		order.Order = o
-		_, err := send[api.Change](r, "/v1/parameters", order)
+		req.ChangeRequest = common
+		_, err := send[api.Change](r, "/v1/parameters", req)
 		return p.Name + " is now " + next + ".", err
 	}
 	return a, nil
 }
 
-// newValueField returns the input for a parameter: a list if it has few values, and otherwise a line of text.
+// newValueField returns the input for a parameter's value: a drop-down list if
+// it has fixed choices, or a text box otherwise.
 func newValueField(p api.Parameter, value string) field {
 	f := field{Name: "value", Label: "New value", Value: value, Type: "text", Optional: true, Placeholder: p.Default}
 	f.Help = fmt.Sprintf("Allowed: %s. Default: %s%s.", p.Allowed, cmp.Or(p.Default, "none"), mail.Prefix("; in Exchange: ", p.Exchange))
@@ -143,16 +152,17 @@ func newValueField(p api.Parameter, value string) field {
 	return f
 }
 
-// describeHoldTime estimates the size of the Safety Net with another hold time. It returns nil if the traffic is not known.
+// describeHoldTime returns a dialog step that estimates the Safety Net's size
+// under the new hold time. It returns nil if there's no traffic data.
 func (r *pageRequest) describeHoldTime(change api.ChangeItem) []string {
-	coverage, _ := r.recentCoverage() // without it, the traffic is zero
-	delivered := dailyBytes(r.moment, coverage.Items)
+	coverage, _ := r.cachedCoverage() // treat an error as no traffic
+	delivered := dailyBytes(r.snapshot, coverage.Items)
 	if delivered == 0 {
 		return nil
 	}
-	old, _ := mail.ParseDuration(change.From) // a member has written both values
+	old, _ := mail.ParseDuration(change.From) // both values were formatted by a member, so they're valid
 	next, _ := mail.ParseDuration(change.To)
-	span := max(min(24*time.Hour, old, r.Now.Sub(r.Status.Boundary.Created)), time.Second) // that the sum covers
+	span := max(min(24*time.Hour, old, r.Now.Sub(r.Status.Boundary.Created)), time.Second) // period over which the volume was measured
 	size := int64(float64(delivered) * next.Seconds() / span.Seconds())
 	return []string{fmt.Sprintf("%s of mail was delivered in %s. At this rate, the Safety Net will hold about %s.",
 		formatBytes(delivered), formatSpan(span), formatBytes(size))}

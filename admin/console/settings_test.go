@@ -11,7 +11,8 @@ import (
 	"mailraft/fsm/params"
 )
 
-// startWithHoldTime starts a console whose member plans to change the hold time from 2d to a value.
+// startWithHoldTime starts a console whose member responds with a plan to
+// change the hold time from 2d to value.
 func startWithHoldTime(t *testing.T, value string, needsConsent bool) *testConsole {
 	c := startConsole(t)
 	p := api.Parameter{Name: holdTime, Value: "2d", Default: "2d", Doc: "how long delivered mail is kept"}
@@ -43,7 +44,7 @@ func TestParameterWithoutATopicIsShown(t *testing.T) {
 func TestTopicsNameOnlyParametersThatExist(t *testing.T) {
 	for _, topic := range topics {
 		for _, name := range topic.names {
-			if _, ok := params.FindParameter(name); !ok {
+			if _, ok := params.Lookup(name); !ok {
 				t.Errorf("%s: there is no parameter %s", topic.Title, name)
 			}
 		}
@@ -57,7 +58,7 @@ func TestPreviewEstimatesTheSizeOfTheSafetyNet(t *testing.T) {
 	}
 }
 
-func TestLossNeedsTheNameOfTheBoundary(t *testing.T) {
+func TestDataLossIsConfirmedWithBoundaryName(t *testing.T) {
 	c := startWithHoldTime(t, "3s", true)
 	path := "/settings/" + holdTime + "?consent=example" // a link must not give consent
 	form := url.Values{"token": {c.token()}, "value": {"3s"}, "reason": {"full"}}
@@ -67,7 +68,7 @@ func TestLossNeedsTheNameOfTheBoundary(t *testing.T) {
 	form.Set("consent", "example")
 	c.post(path, form, nil)
 	want := []string{`/v1/parameters {"reason":"full","by":"anna","set":{"safety-net-hold-time":"3s"},"consent":"example"}`}
-	if got := c.member.takeOrders(); !slices.Equal(got, want) {
+	if got := c.member.takeChanges(); !slices.Equal(got, want) {
 		t.Errorf("orders: %q, want %q", got, want)
 	}
 }

@@ -13,24 +13,26 @@ import (
 	"mailraft/internal/mail"
 )
 
-// step is one of the first steps of a new boundary. Until the boundary has accepted mail, the overview has no mail
-// to show. It then guides the administrator through the setup, and ticks off each step that the status shows as done.
-type step struct {
+// setupStep is an item in the "Getting started" checklist. A new cluster has no
+// traffic to chart, so the overview guides the administrator through setup
+// instead, checking off each step once the status shows that it's done.
+type setupStep struct {
 	Title, Text string
 	Done        bool
-	Next        bool // the first step that is not done
+	Next        bool // this is the first unfinished step
 	Commands    []api.Action
 }
 
-// findSteps returns the first steps of a boundary, or nil if it has seen mail and is open, which means that enough
-// members have joined to accept mail.
-func findSteps(st *api.Status, seenMail bool) []step {
+// setupSteps returns the checklist, or nil if setup is complete. That's the
+// case once the cluster has opened (enough members have joined to accept mail)
+// and has seen its first message.
+func setupSteps(st *api.Status, seenMail bool) []setupStep {
 	if st.Boundary.Opened && seenMail {
 		return nil
 	}
 
 	self := st.Self()
-	steps := []step{{
+	steps := []setupStep{{
 		Title: "Create the cluster",
 		Done:  true,
 		Text:  fmt.Sprintf("%s is a member of “%s”.", st.Member.Name, st.Boundary.Name),
@@ -69,35 +71,37 @@ func findSteps(st *api.Status, seenMail bool) []step {
 	return steps
 }
 
-// hasSeenMail reports whether the boundary has ever accepted mail. coverage sums up the Safety Net, which keeps
-// delivered mail. It does not suffice, because mail for next hops is not kept there. After its start, a member is
-// still counting the Safety Net. The answer is then yes, so that an old boundary does not show the first steps.
+// hasSeenMail reports whether the cluster has ever accepted mail. coverage
+// alone can't tell us, because the Safety Net doesn't keep relayed mail. While
+// a member is still counting the Safety Net after startup, the result is true,
+// so an established cluster won't show the setup checklist.
 func (r *pageRequest) hasSeenMail(coverage api.CoverageList) (bool, error) {
 	st := r.Status
 	if r.seenMail.Load() || coverage.Counting {
 		return true, nil
 	}
-	isOld := st.Boundary.Created < r.Now.Add(-api.RatesMinutesMax*time.Minute) // the rates do not reach back so far
+	isOld := st.Boundary.Created < r.Now.Add(-api.MaxRatesMinutes*time.Minute) // older than the rate history
 	hasDelivered := slices.ContainsFunc(coverage.Items, func(held api.Coverage) bool { return held.Deliveries > 0 })
 	delivers := slices.ContainsFunc(st.Flow.Out, func(out api.Outflow) bool { return out.Rate > 0 })
 	if isOld || st.Queue.Messages > 0 || hasDelivered || delivers {
 		r.seenMail.Store(true)
 		return true, nil
 	}
-	rates, err := read[api.Rates](r, replyTime, "/v1/rates", url.Values{"minutes": {strconv.Itoa(api.RatesMinutesMax)}})
+	rates, err := read[api.Rates](r, readTimeout, "/v1/rates", url.Values{"minutes": {strconv.Itoa(api.MaxRatesMinutes)}})
 	if highest(rates.Accepted) > 0 {
 		r.seenMail.Store(true)
 	}
 	return r.seenMail.Load(), ignoreForbidden(err)
 }
 
-// smtpAddress returns the SMTP address of a member for a client on another host, or a placeholder.
+// smtpAddress returns an address at which other hosts can reach m over SMTP, or
+// a placeholder if it's unknown.
 func smtpAddress(m *api.MemberInfo) string {
 	host, port, err := net.SplitHostPort(m.SMTP)
 	if err != nil {
 		return "HOST"
 	}
-	if host == "" || net.ParseIP(host).IsUnspecified() { // the member listens on all its addresses
+	if host == "" || net.ParseIP(host).IsUnspecified() { // wildcard listener, so use the cluster address's host
 		host, _, _ = net.SplitHostPort(m.Address)
 	}
 	return net.JoinHostPort(host, port)

@@ -11,15 +11,17 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// This file reports members that run, but accept no mail. A member accepts mail only while it passes all its checks, such as
-// "the disk has room". The member that makes the status knows all its own checks. Each other member reports one failed check as
-// its refusal.
+// This file reports members that are running but not accepting mail. A member
+// accepts mail only while all its readiness checks pass, such as the check for
+// free disk space. We have the full list of checks for the local member, while
+// other members report just one failed check.
 //
-// Two kinds of members never accept mail. A drained member was taken out of service by an administrator. A witness only votes,
-// and stands in for a member that is down by storing new mail in its place.
+// Drained members and witnesses never accept mail. A witness's checks still
+// matter, because it must be able to store new mail on behalf of a member that
+// is down.
 
-// refusals has, for each check, the reason that follows "because" if the check fails.
-var refusals = map[api.CheckName]string{
+// rejectionReasons explains each failed check, worded to follow "because".
+var rejectionReasons = map[api.CheckName]string{
 	api.CheckQuorum:    "it cannot reach a majority of the members",
 	api.CheckMember:    "the other members have marked it as down",
 	api.CheckDisk:      "its disk is full",
@@ -30,71 +32,77 @@ var refusals = map[api.CheckName]string{
 	api.CheckHolders:   "no other member has space for its messages",
 }
 
-// judgeAcceptance reports why members accept no mail. That is critical if no other member accepts mail.
-func (j *judgement) judgeAcceptance() {
-	accepting, refusing := j.findAccepting()
-	if !j.hasLeader() {
-		return // judgeQuorum has the reason
+// evaluateAcceptance reports why members aren't accepting mail. The problem is
+// critical if none of them is.
+func (e *evaluator) evaluateAcceptance() {
+	accepting, rejecting := e.partitionByAcceptance()
+	if !e.hasLeader() {
+		return // evaluateQuorum reports the cause
 	}
 
-	// Each message must be stored on Holders disks, unless the parameters allow fewer (RequiresShadow is false). If too few disks
-	// have room, even a member that passes its own checks accepts nothing.
-	disksNeeded := min(j.Boundary.Holders, j.Boundary.VotersUp)
-	if j.RequiresShadow() && countStoring(j.Members) < disksNeeded {
+	// Unless the parameters allow an unreplicated message, each one must be
+	// stored on Holders disks. If too few disks have free space, even a member
+	// that passes its own checks can't accept anything.
+	disksNeeded := min(e.Boundary.Holders, e.Boundary.VotersUp)
+	if e.RequiresShadow() && countStoring(e.Members) < disksNeeded {
 		accepting = nil
 	}
 
-	for _, c := range j.Checks { // this member reports its own checks, even while it is drained
+	for _, c := range e.Checks { // report the local member's checks even if it's drained
 		if !c.OK {
-			j.reportRefusal(&j.self, j.Member.Name, c, accepting)
+			e.reportFailedCheck(&e.self, e.Member.Name, c, accepting)
 		}
 	}
-	for _, m := range refusing {
-		isReportedAbove := m.ID == j.Member.ID && slices.ContainsFunc(j.Checks, isFailed)
-		if !isReportedAbove {
-			j.reportRefusal(m, m.Name, *m.Refusal, accepting)
+	for _, m := range rejecting {
+		alreadyReported := m.ID == e.Member.ID && slices.ContainsFunc(e.Checks, isFailed)
+		if !alreadyReported {
+			e.reportFailedCheck(m, m.Name, *m.Refusal, accepting)
 		}
 	}
 
-	// If all members are drained, each of them reports its own failed check. A witness has no such check, and would call the
-	// boundary healthy.
-	if len(accepting)+len(refusing) == 0 && j.self.Witness {
-		j.add(problem{
+	// If every member is drained, each reports that through its own failed
+	// check. A witness has no such check, so without this it would consider the
+	// cluster healthy.
+	if len(accepting)+len(rejecting) == 0 && e.self.Witness {
+		e.add(problem{
 			critical:   true,
 			text:       "no member is accepting mail",
 			acceptance: answerNo(unknownSince, sendersRetry),
-			remedies:   j.endDrains(),
+			fixes:      e.adviseUndrain(),
 		})
 	}
 }
 
-// endDrains returns the commands that put running members back into service. A drained member accepts and delivers
-// nothing, even if it is the last one that could.
-func (j *judgement) endDrains() (remedies []remedy) {
-	for _, m := range j.Members {
+// adviseUndrain suggests undraining each drained or draining member, other than
+// witnesses. A drained member won't accept or deliver mail even if it's the
+// last one that could.
+func (e *evaluator) adviseUndrain() (fixes []fix) {
+	for _, m := range e.Members {
 		isDrained := m.State == api.MemberDraining || m.State == api.MemberDrained
 		if isDrained && !m.Witness {
-			remedies = append(remedies, advise("Undrain "+m.Name, "mailraft boundary undrain", m.Name).
+			fixes = append(fixes, advise("Undrain "+m.Name, "mailraft boundary undrain", m.Name).
 				withEffect("It will resume accepting and delivering mail."))
 		}
 	}
-	return remedies
+	return fixes
 }
 
-// countStoring counts the running voters whose disks have room for new mail.
+// countStoring returns the number of running voters with disk space for new mail.
 func countStoring(members []api.MemberInfo) int {
 	return tables.Count(members, api.MemberInfo.CanStore)
 }
 
-// reportRefusal reports that a member accepts no mail because of the failed check c. accepting names the members that still
-// accept mail. The name of the member is passed separately, because m is empty if the state does not have the member yet.
-func (j *judgement) reportRefusal(m *api.MemberInfo, member string, c api.Check, accepting []string) {
+// reportFailedCheck reports that a member isn't accepting mail because check c
+// failed. accepting lists the members that still are. The member's name is
+// passed separately because m is empty if the member isn't in the replicated
+// state yet.
+func (e *evaluator) reportFailedCheck(m *api.MemberInfo, member string, c api.Check, accepting []string) {
 	p := problem{
-		key:  member + ": " + cmp.Or(string(c.Name), stablePart(c.Reason)),
+		key:  member + ": " + cmp.Or(string(c.Name), stablePrefix(c.Reason)),
 		text: member + ": " + c.Describe(),
 	}
 
-	why := cmp.Or(refusals[c.Name], c.Describe())
+	why := cmp.Or(rejectionReasons[c.Name], c.Describe())
 	cause := fmt.Sprintf("%s is refusing it because %s.", member, why)
 	if m.Witness {
 		cause = fmt.Sprintf("Witness %s cannot stand in for a member because %s.", member, why)
@@ -106,9 +114,9 @@ func (j *judgement) reportRefusal(m *api.MemberInfo, member string, c api.Check,
 		p.critical = true
 		p.headline = "No member is accepting mail. " + cause
 		p.acceptance = answerNo(unknownSince, sendersRetry)
-		p.remedies = j.endDrains()
+		p.fixes = e.adviseUndrain()
 	case m.Witness:
-		// Senders never connect to a witness, so they notice nothing.
+		// Senders never connect to a witness, so they aren't affected.
 		p.headline = cause
 	default:
 		others := english.WordSeries(accepting, "and")
@@ -119,18 +127,18 @@ func (j *judgement) reportRefusal(m *api.MemberInfo, member string, c api.Check,
 				others, english.PluralWord(len(accepting), "is", "are"), member))
 	}
 
-	// Add the remedy for the cause.
-	anyDiskIsFull := countStoring(j.Members) < j.Boundary.VotersUp
-	suffersFromOtherDisk := c.Name == api.CheckHolders && anyDiskIsFull
+	// Suggest a fix for the cause.
+	anyDiskFull := countStoring(e.Members) < e.Boundary.VotersUp
+	causedByOtherDisk := c.Name == api.CheckHolders && anyDiskFull
 	switch {
 	case c.Name == api.CheckDisk && m.Witness:
-		p.remedies = append(p.remedies, j.freeWitness(m)...)
+		p.fixes = append(p.fixes, e.adviseFullWitness(m)...)
 	case c.Name == api.CheckDisk || c.Resource == api.ResourceDisk:
-		p.remedies = append(p.remedies, j.freeDisk(hostOf(m))...)
-	case suffersFromOtherDisk && !p.critical:
-		return // the member with the full disk has a problem of its own, with the remedy
+		p.fixes = append(p.fixes, e.adviseFullDisk(hostOf(m))...)
+	case causedByOtherDisk && !p.critical:
+		return // reported, with a fix, for the member whose disk is full
 	default:
-		p.remedies = append(p.remedies, advise("Show details", cmp.Or(c.Command, recentWarnings)).on(hostOf(m)))
+		p.fixes = append(p.fixes, advise("Show details", cmp.Or(c.Command, recentWarnings)).on(hostOf(m)))
 	}
-	j.add(p)
+	e.add(p)
 }

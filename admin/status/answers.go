@@ -11,49 +11,49 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// The status answers three questions: is mail accepted, is it delivered, and is it protected against the loss of a disk?
-// This file words the answers and the headline of a healthy boundary. Each problem that is found later may replace an
-// answer by a worse one (see judge.go).
+// A status answers three questions: is mail being accepted, is it being
+// delivered, and would it survive the loss of a disk? This file provides the
+// answers and the headline for a healthy cluster. Problems found during
+// evaluation then override them with worse ones.
 
-// singleDisk explains why the mail of a boundary with one member is not protected.
+// singleDisk explains why mail isn't protected in a single-member cluster.
 const singleDisk = "Accepted mail is on a single disk because the cluster has only one member."
 
-// describeAnswers returns the answers that hold if nothing is wrong.
-func (j *judgement) describeAnswers() api.Answers {
+// defaultAnswers returns the answers that apply if no problems are found.
+func (e *evaluator) defaultAnswers() api.Answers {
 	yes := func(text string) api.StatusAnswer {
 		return api.StatusAnswer{Value: api.ValueOK, Short: "Yes", Text: text}
 	}
 
-	// Holders is the number of disks that have each message, and Tolerance the number of members that may still fail.
-	b := &j.Boundary
+	b := &e.Boundary
 	a := api.Answers{
-		Accepted:  yes(j.describeAccepted()),
-		Delivered: yes(j.describeDelivered()),
+		Accepted:  yes(e.describeAccepted()),
+		Delivered: yes(e.describeDelivered()),
 		Protected: yes(fmt.Sprintf("Every message is on at least %s. The cluster can tolerate losing %d of %d members.",
 			english.Plural(b.Holders, "member", ""), b.Tolerance, b.Voters)),
 	}
 
-	if b.Voters == 1 { // if min-voters asks for more, judgeQuorum also reports a problem
+	if b.Voters == 1 { // evaluateQuorum also reports a problem if min-voters is higher
 		a.Protected = api.StatusAnswer{Value: api.ValueNone, Short: "No", Text: singleDisk}
 	}
 	return a
 }
 
-// describeHealthy returns the headline if nothing is wrong.
-func describeHealthy(st *api.Status) string {
+// healthyHeadline returns the headline for a cluster with no problems.
+func healthyHeadline(st *api.Status) string {
 	text := "Mail is flowing. "
 
-	// A drained member was taken out of service on purpose. That is no fault, but the headline mentions it.
-	isAnyDrained := false
+	// Draining is deliberate, so it's worth mentioning but isn't a problem.
+	anyDrained := false
 	for _, m := range st.Members {
 		if m.State == api.MemberDraining || m.State == api.MemberDrained {
 			text += fmt.Sprintf("Member %s is %s. ", m.Name, m.State)
-			isAnyDrained = true
+			anyDrained = true
 		}
 	}
 
 	switch n := st.Boundary.Tolerance; {
-	case n == 0 && isAnyDrained:
+	case n == 0 && anyDrained:
 		text += "The cluster cannot tolerate losing another member. "
 	case n == 1:
 		text += "The cluster can tolerate losing any one member. "
@@ -64,82 +64,85 @@ func describeHealthy(st *api.Status) string {
 	return strings.TrimSpace(text + describeStorage(st))
 }
 
-// describeAccepted says which members accept mail, and how much.
-func (j *judgement) describeAccepted() string {
-	accepting, _ := j.findAccepting()
+// describeAccepted summarizes the volume of incoming mail and the members accepting it.
+func (e *evaluator) describeAccepted() string {
+	accepting, _ := e.partitionByAcceptance()
 	where := "on " + english.WordSeries(accepting, "and") + "."
-	if n := len(accepting); n > 2 && n == j.Boundary.Voters {
+	if n := len(accepting); n > 2 && n == e.Boundary.Voters {
 		where = fmt.Sprintf("on all %d members.", n)
 	}
 
 	rate := 0.0
-	for _, in := range j.Flow.In {
+	for _, in := range e.Flow.In {
 		rate += in.Rate
 	}
 
-	if amount := describeAmount(rate, j.day.accepted, "message"); amount != "" {
-		return amount + ", " + where
+	if volume := describeVolume(rate, e.day.accepted, "message"); volume != "" {
+		return volume + ", " + where
 	}
 	return "Accepting mail " + where
 }
 
-// findAccepting returns the names of the members that accept mail, and the members that should accept mail but refuse it.
-// Members that are out of service, or that have probably failed, are in neither list.
-func (j *judgement) findAccepting() (accepting []string, refusing []*api.MemberInfo) {
-	// j.Member is the member that makes the status, and j.Checks are its own checks. The other members report only one failed
-	// check, as their Refusal.
-	isQuorumInDoubt := j.anyMemberLacksQuorum()
-	ownCheckFails := slices.ContainsFunc(j.Checks, isFailed)
+// partitionByAcceptance returns the names of the members that are accepting
+// mail, and the members that should be but are failing a check. Members that
+// are out of service or have probably failed appear in neither list.
+func (e *evaluator) partitionByAcceptance() (accepting []string, rejecting []*api.MemberInfo) {
+	// The local member's checks are in e.Checks. Other members report only one
+	// failed check, in their MemberInfo.
+	isQuorumInDoubt := e.anyMemberLostQuorum()
+	ownCheckFails := slices.ContainsFunc(e.Checks, isFailed)
 
-	for i := range j.Members {
-		m := &j.Members[i]
-		isSelf := m.ID == j.Member.ID
-		unansweredFor := j.reports[j.Member.ID].Unanswered[m.ID].Std()
+	for i := range e.Members {
+		m := &e.Members[i]
+		isSelf := m.ID == e.Member.ID
+		unresponsiveFor := e.reports[e.Member.ID].Unanswered[m.ID].Std()
 
 		switch {
 		case !isVoter(m.Role):
-			// A new member accepts mail only after it has got its vote.
+			// A new member doesn't accept mail until it becomes a voter.
 		case m.State != api.MemberUp:
-			// The member is down, drained or removed, so it is not expected to accept mail.
-		case unansweredFor >= contactMax:
-			// m has not answered our requests for its report for too long. After a single miss, it may only be slow.
-		case isQuorumInDoubt && !j.hasReplied(m):
-			// A missing report together with a missing quorum means that the member has probably failed.
+			// Down, drained and removed members aren't expected to accept mail.
+		case unresponsiveFor >= contactTimeout:
+			// m has stopped responding to report requests. We allow for the
+			// occasional miss, which may only mean that it's slow.
+		case isQuorumInDoubt && !e.hasResponded(m):
+			// A missing report during a loss of quorum suggests that m has failed.
 		case m.Refusal != nil, isSelf && ownCheckFails:
-			// This includes a witness that could not store mail in place of a failed member.
-			refusing = append(refusing, m)
+			// This includes a witness that is unable to act as a stand-in.
+			rejecting = append(rejecting, m)
 		case m.Witness:
-			// A witness votes, but has no SMTP clients.
+			// A witness has no SMTP clients.
 		default:
 			accepting = append(accepting, m.Name)
 		}
 	}
-	return accepting, refusing
+	return accepting, rejecting
 }
 
-// anyMemberLacksQuorum reports whether this member or another one refuses mail because it has no contact to a majority.
-func (j *judgement) anyMemberLacksQuorum() bool {
-	lacksQuorum := func(c api.Check) bool { return c.Name == api.CheckQuorum && !c.OK }
-	refusesForQuorum := func(m api.MemberInfo) bool { return m.Refusal != nil && lacksQuorum(*m.Refusal) }
-	return slices.ContainsFunc(j.Checks, lacksQuorum) || slices.ContainsFunc(j.Members, refusesForQuorum)
+// anyMemberLostQuorum reports whether any member, including the local one, is
+// failing its quorum check.
+func (e *evaluator) anyMemberLostQuorum() bool {
+	isQuorumFailure := func(c api.Check) bool { return c.Name == api.CheckQuorum && !c.OK }
+	lostQuorum := func(m api.MemberInfo) bool { return m.Refusal != nil && isQuorumFailure(*m.Refusal) }
+	return slices.ContainsFunc(e.Checks, isQuorumFailure) || slices.ContainsFunc(e.Members, lostQuorum)
 }
 
 func isFailed(c api.Check) bool { return !c.OK }
 
-// describeDelivered says how much mail is delivered, and how much waits.
-func (j *judgement) describeDelivered() (text string) {
+// describeDelivered summarizes the volume of deliveries and the state of the queue.
+func (e *evaluator) describeDelivered() (text string) {
 	rate := 0.0
-	for _, out := range j.Flow.Out {
+	for _, out := range e.Flow.Out {
 		rate += out.Rate
 	}
-	if amount := describeAmount(rate, j.day.delivered, "delivery"); amount != "" {
-		text = amount + ". "
+	if volume := describeVolume(rate, e.day.delivered, "delivery"); volume != "" {
+		text = volume + ". "
 	}
 
-	if j.Queue.Truncated { // only the beginning of a very long queue was counted
+	if e.Queue.Truncated { // the queue was too long to count in full
 		text += "At least "
 	}
-	switch q := &j.Queue; {
+	switch q := &e.Queue; {
 	case q.Messages == 0:
 		return text + "The queue is empty."
 	case q.Deferred == 0:
@@ -149,13 +152,15 @@ func (j *judgement) describeDelivered() (text string) {
 	}
 }
 
-// countMessages returns the subject and the verb of a sentence, such as "2 messages are".
+// countMessages formats a message count followed by the matching verb form,
+// such as "2 messages are".
 func countMessages(n int, singular, plural string) string {
 	return english.Plural(n, "message", "") + " " + english.PluralWord(n, singular, plural)
 }
 
-// describeAmount says how much mail there is, in the unit that suits the traffic. It returns "" if there is none.
-func describeAmount(perSecond float64, lastDay uint64, noun string) string {
+// describeVolume formats traffic as a rate per second if the cluster is busy,
+// and as a 24-hour total otherwise. It returns "" if there's nothing to report.
+func describeVolume(perSecond float64, lastDay uint64, noun string) string {
 	switch {
 	case perSecond >= api.BusyRate:
 		return formatRate(perSecond) + " " + english.PluralWord(2, noun, "") + " per second"
@@ -165,7 +170,8 @@ func describeAmount(perSecond float64, lastDay uint64, noun string) string {
 	return ""
 }
 
-// formatRate returns a rate with one decimal, or from 10 on as a whole number.
+// formatRate formats rates below 10 with one decimal place, and higher rates as
+// whole numbers.
 func formatRate(perSecond float64) string {
 	if perSecond >= 10 {
 		return humanize.Comma(int64(perSecond + 0.5))

@@ -11,53 +11,58 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// This file finds the problems of the boundary (the cluster) as a whole, which belong to no single member or queue: mail that is
-// lost, replication that is switched off, certificates that expire, and imports that have failed.
-//
-// Each problem has a line for the list of reasons, and commands that help. It can also make the answer to a question of the
-// status worse, such as "Is mail delivered?" (see problem in judge.go).
+// This file reports cluster-wide problems that aren't tied to a member or
+// queue: data loss, disabled replication, expiring certificates and rejected
+// imports.
 
 const (
-	// caWarnTime is how long before the end of the CA the status warns. Certificates that are issued later expire with the CA.
-	caWarnTime = 365 * 24 * time.Hour
-	// rotationMax is how long one step of the replacement of the CA may take.
-	rotationMax = time.Hour
-	// importRefusalMax is how long a refused import is reported. Most imports are repeated every day or week.
-	importRefusalMax = 8 * 24 * time.Hour
+	// caWarnPeriod is how far in advance we warn that the CA will expire. No
+	// certificate outlives the CA, however recently it was issued.
+	caWarnPeriod = 365 * 24 * time.Hour
+	// maxRotationStep is how long one step of a CA rotation may take before we
+	// warn about it.
+	maxRotationStep = time.Hour
+	// importWarnPeriod is how long we keep reporting a rejected import. Most
+	// imports run daily or weekly.
+	importWarnPeriod = 8 * 24 * time.Hour
 )
 
-// clientLife is how long the certificate of a client is valid. A test compares it with pki.ClientLife.
-const clientLife = 365 * 24 * time.Hour
+// clientCertLifetime is the validity period of a client certificate. It must
+// match pki.ClientLifetime, which a test verifies.
+const clientCertLifetime = 365 * 24 * time.Hour
 
-// judgeBoundary reports the problems of the boundary as a whole.
-func (j *judgement) judgeBoundary() {
-	j.judgeDataLoss()
-	j.judgeRedundancy()
-	j.judgeCA()
+// evaluateBoundary reports cluster-wide problems.
+func (e *evaluator) evaluateBoundary() {
+	e.evaluateDataLoss()
+	e.evaluateRedundancy()
+	e.evaluateCA()
 }
 
-// judgeDataLoss reports what remains to do after a restore from a backup, or after the loss of disks.
-func (j *judgement) judgeDataLoss() {
-	b := &j.Boundary
+// evaluateDataLoss reports anything that still needs attention after a restore
+// from backup or the loss of disks.
+func (e *evaluator) evaluateDataLoss() {
+	b := &e.Boundary
 
-	// A backup has messages that were delivered after it was made. So a restored boundary waits until an administrator has
-	// looked at its queues.
+	// A backup includes queued messages that have since been delivered, so a
+	// restored cluster suspends delivery until an administrator has reviewed
+	// the queues.
 	if b.Restored.Suspended() {
 		text := "The cluster was restored from a backup. Delivery is suspended until you resume all queues."
-		j.add(problem{
+		e.add(problem{
 			critical: true,
 			text: fmt.Sprintf(
 				"restored from the backup taken at %s: delivery, activation and expiry are suspended until you resume all queues",
 				b.Restored.BackupTime),
 			headline: text,
 			delivery: answerNo(unknownSince, text),
-			remedies: []remedy{advise("Resume delivery", resumeAll)},
+			fixes:    []fix{advise("Resume delivery", resumeAll)},
 		})
 	}
 
-	// A rollback means that the members were started from older disk images. The warning stays until it is confirmed.
+	// A rollback means that the members were started from older disk images.
+	// Keep warning until an administrator confirms the loss.
 	if r := b.Rollback; r != nil && r.Confirmed == 0 {
-		j.warnWithKey("accepted mail may be missing",
+		e.warnWithKey("accepted mail may be missing",
 			fmt.Sprintf("mail accepted between %s and %s may be missing because a majority of the members restarted from outdated disks",
 				r.From, r.Until),
 			advise("If you have a newer disk, salvage its mail", "mailraft salvage DIR"),
@@ -66,62 +71,66 @@ func (j *judgement) judgeDataLoss() {
 
 	if b.Lost > 0 {
 		text := "no member has the content of " + english.Plural(b.Lost, "message", "")
-		j.add(problem{
+		e.add(problem{
 			key:      "message content has been lost",
 			text:     text,
 			headline: sentence(text + " because the disks that stored it were lost or corrupted"),
-			remedies: []remedy{salvageContent, listMessages(api.StateLost)},
+			fixes:    []fix{salvageContent, listMessages(api.StateLost)},
 		})
 	}
 }
 
-// judgeRedundancy reports that an administrator has switched off the replication of new mail.
-func (j *judgement) judgeRedundancy() {
-	if !j.Boundary.Protected {
+// evaluateRedundancy reports a problem if replication of new mail is disabled.
+func (e *evaluator) evaluateRedundancy() {
+	if !e.Boundary.Protected {
 		text := "New mail is not being replicated because shadow-redundancy-enabled is false."
-		j.add(problem{
+		e.add(problem{
 			text:       "UNPROTECTED: shadow-redundancy-enabled is false",
 			headline:   text,
 			protection: answerNo(unknownSince, text),
-			remedies:   []remedy{advise("Re-enable shadow redundancy", "mailraft config set shadow-redundancy-enabled=true")},
+			fixes:      []fix{advise("Re-enable shadow redundancy", "mailraft config set shadow-redundancy-enabled=true")},
 		})
 	}
 }
 
-// judgeCA reports what needs attention in the certificate authority (CA) of the boundary, and in the certificates that it has
-// issued to clients. A rotation replaces the CA in several steps, during which the old CA is still trusted.
-func (j *judgement) judgeCA() {
-	b := &j.Boundary
+// evaluateCA reports problems with the cluster's certificate authority and the
+// client certificates it has issued. Rotating the CA takes several steps, and
+// the old CA remains trusted until the rotation finishes.
+func (e *evaluator) evaluateCA() {
+	b := &e.Boundary
 	isRotating := b.CARotationSince != 0
-	replaceCA := advise("Rotate the CA", "mailraft boundary ca rotate")
+	rotateCA := advise("Rotate the CA", "mailraft boundary ca rotate")
 	showRotation := advise("See what the rotation is waiting for", "mailraft boundary ca show")
 
-	// The thief of a member has the key of the CA, so the removal of that member is not enough.
+	// Removing a compromised member isn't enough, because the attacker has the
+	// CA's private key.
 	if b.StolenMember != "" {
-		next := replaceCA
+		next := rotateCA
 		if isRotating {
 			next = showRotation
 		}
-		j.warn(fmt.Sprintf("whoever stole %s can issue certificates until the CA is rotated", b.StolenMember), next)
+		e.warn(fmt.Sprintf("whoever stole %s can issue certificates until the CA is rotated", b.StolenMember), next)
 	}
 
-	if b.CAExpires != 0 && b.CAExpires.Sub(j.now) < caWarnTime {
-		j.warn(fmt.Sprintf("the cluster CA and all certificates expire at %s", b.CAExpires), replaceCA)
+	if b.CAExpires != 0 && b.CAExpires.Sub(e.now) < caWarnPeriod {
+		e.warn(fmt.Sprintf("the cluster CA and all certificates expire at %s", b.CAExpires), rotateCA)
 	}
 
-	for _, p := range j.peers {
-		j.judgeClientCertificate(p)
+	for _, p := range e.peers {
+		e.evaluateClientCertificate(p)
 	}
 
-	if isRotating && j.now.Sub(b.CARotationSince) > rotationMax {
-		j.warn("CA rotation has not finished; the old CA is still trusted", showRotation)
+	if isRotating && e.now.Sub(b.CARotationSince) > maxRotationStep {
+		e.warn("CA rotation has not finished; the old CA is still trusted", showRotation)
 	}
 }
 
-// judgeClientCertificate reports that the certificate of a client of the API expires soon. Mailbox servers are such clients,
-// too. A client renews its certificate long before the end, unless the client is not used. Once the certificate has expired,
-// the client cannot connect, so only the status can tell.
-func (j *judgement) judgeClientCertificate(p tables.Peer) {
+// evaluateClientCertificate warns if the certificate of an API client, such as
+// a mailbox server, has expired or is about to. Clients renew well ahead of
+// time, so this normally only affects idle ones. A client with an expired
+// certificate can't connect, which leaves the status as the only place to
+// report it.
+func (e *evaluator) evaluateClientCertificate(p tables.Peer) {
 	subject := "client " + p.Name
 	renew := advise("Renew it by connecting once from the client's host", "mailraft --addr HOST:PORT --identity DIR status")
 	if p.Role == tables.RoleMailbox {
@@ -129,23 +138,25 @@ func (j *judgement) judgeClientCertificate(p tables.Peer) {
 		renew = advise("See why its service is not reporting", "journalctl -u mailraft-host")
 	}
 
-	// The client got its present certificate when it joined, or when it last renewed it.
-	end := max(p.Joined, p.Renewed).Add(clientLife)
+	// The current certificate was issued when the client joined or last renewed.
+	expiry := max(p.Joined, p.Renewed).Add(clientCertLifetime)
 	remove := mail.ShellCommand("mailraft boundary client remove", p.Name)
-	if j.now > end {
-		j.warn(subject+": certificate has expired", advise("Remove it, then re-enroll it if you still need it", remove))
-	} else if end.Sub(j.now) < certWarnTime {
-		j.warn(subject+": certificate expires at "+end.String(), renew, advise("Or remove it", remove))
+	if e.now > expiry {
+		e.warn(subject+": certificate has expired", advise("Remove it, then re-enroll it if you still need it", remove))
+	} else if expiry.Sub(e.now) < certWarnPeriod {
+		e.warn(subject+": certificate expires at "+expiry.String(), renew, advise("Or remove it", remove))
 	}
 }
 
-// judgeImports reports imports of addresses that were refused because they need the consent of an administrator. A timer
-// usually runs them, so no person has seen the error. Until the import is repeated, its new addresses are missing.
-func (j *judgement) judgeImports() {
-	for _, r := range j.RefusedImports {
-		if j.now.Sub(r.At) < importRefusalMax {
+// evaluateImports reports address imports that were rejected because they need
+// an administrator's confirmation. Imports usually run from a timer, so nobody
+// will have seen the error, and the new addresses are missing until the import
+// is rerun.
+func (e *evaluator) evaluateImports() {
+	for _, r := range e.RefusedImports {
+		if e.now.Sub(r.At) < importWarnPeriod {
 			key := "import of " + r.Source + " was rejected"
-			j.warnWithKey(key, fmt.Sprintf("%s at %s: %s; if the file is correct, import it with --force", key, r.At, r.Text))
+			e.warnWithKey(key, fmt.Sprintf("%s at %s: %s; if the file is correct, import it with --force", key, r.At, r.Text))
 		}
 	}
 }

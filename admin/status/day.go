@@ -9,32 +9,34 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A small site gets no message in most seconds, so a rate per second would nearly always be 0. The status then shows the mail
-// of the last day instead. The replicated state has one row of counts for each minute, and this file adds the rows up.
+// On a small installation, the per-second message rate is nearly always zero,
+// so the status shows 24-hour totals instead. This file computes them from the
+// per-minute counts in the replicated state.
 
-// dayCount is the mail of the boundary in the last 24 hours.
+// dayCount holds the cluster's mail totals for the last 24 hours.
 type dayCount struct {
 	accepted, delivered uint64
 }
 
-// dayCounter remembers the count for a minute, because a day has thousands of rows, and the console requests the
-// status every second.
+// dayCounter caches the totals for a minute. Computing them reads thousands of
+// rows, and the console polls the status every second.
 type dayCounter struct {
 	mu    sync.Mutex
-	end   mail.Time // guarded by mu; the counted day ends at this time
+	end   mail.Time // end of the cached period; guarded by mu
 	count dayCount  // guarded by mu
 }
 
-// countDay returns the mail of the 24 hours before the last minute that all members have reported.
+// countDay returns the totals for the 24 hours up to the most recent minute
+// that all members have had time to report.
 func (d *dayCounter) countDay(v *tables.View) dayCount {
-	const reportTime = 10 * time.Second // the members need this long to report the counts of a minute
+	const reportDelay = 10 * time.Second // time for members to report a minute's counts
 
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	end := v.Tables.Applied().Time.Add(-reportTime).Truncate(time.Minute)
-	isCounted := end == d.end
-	hasNoTimeYet := end <= 0 // no log entry was applied so far
-	if isCounted || hasNoTimeYet {
+	end := v.Tables.Applied().Time.Add(-reportDelay).Truncate(time.Minute)
+	isCached := end == d.end
+	hasNoTimeYet := end <= 0 // no log entry has been applied yet
+	if isCached || hasNoTimeYet {
 		return d.count
 	}
 
@@ -47,8 +49,10 @@ func (d *dayCounter) countDay(v *tables.View) dayCount {
 	return d.count
 }
 
-// includeRecent raises the count to the totals of the members that have started within the day. The rows are up to
-// 70 seconds behind, so the first mail of a new boundary would otherwise seem to be missing.
+// includeRecent returns c, raised if necessary to the combined live counters of
+// the members that started in the last 24 hours. The replicated counts lag by
+// up to 70 seconds, so a new cluster's first messages would otherwise appear to
+// be missing.
 func (c dayCount) includeRecent(reports api.Reports) dayCount {
 	var recent dayCount
 	for _, r := range reports.ByMember {

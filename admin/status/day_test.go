@@ -11,7 +11,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-func TestTheUnitOfTheAnswersSuitsTheTraffic(t *testing.T) {
+func TestAnswerUnitDependsOnTraffic(t *testing.T) {
 	b := admintest.New(t)
 	minute := b.Now.Truncate(time.Minute)
 	b.Must(command.KindMailCounts, command.MailCounts{Counts: []tables.MailCount{

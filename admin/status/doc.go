@@ -1,13 +1,23 @@
-// Package status reports the health of a boundary (the cluster), as one of its members sees it. It changes nothing.
+// Package status reports the health of a cluster (a "boundary" in the code) as
+// seen by one of its members, referred to here as the local member. It never
+// modifies the cluster's state.
 //
-// A status is made in three steps:
+// The entry point is [Reporter], which produces an [api.Status] in three steps:
 //
-//  1. Collect the facts from the replicated state, and from the reports that the members send on request (status.go).
-//  2. Judge the facts. Each fault becomes a problem, with its effect on mail and the commands that help (judge.go).
-//  3. Show the result: as a document of the API, as metrics for Prometheus (metrics.go), and as an answer to load
-//     balancers (health.go).
+//  1. Collect facts from the replicated state and request a report from each
+//     member (status.go).
+//  2. Evaluate the facts to find problems, each with its effect on mail and the
+//     commands that may fix it (evaluate.go).
+//  3. Publish the result as an API document and as Prometheus metrics
+//     (metrics.go).
 //
-// The status leads with the answers to three questions. Is mail accepted? Is it delivered? Is it protected against the
-// loss of a disk? A site whose mailbox servers report gets two more (site.go). Can users read their mail? Would a
-// failover work?
+// Reporter also serves health checks for load balancers (health.go).
+//
+// A status leads with the answers to three questions: is mail being accepted,
+// is it being delivered, and would it survive the loss of a disk? If the
+// mailbox servers report on their own services, it also says whether users can
+// read their mail and whether a failover would work (site.go).
+//
+// Start with evaluate.go. Most of the other files each detect one category of
+// problem.
 package status

@@ -14,9 +14,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The headline must name the fault, and the first remedy must be what an experienced administrator would
-// do first.
-func TestHeadlineAndFirstRemedy(t *testing.T) {
+// The headline must identify the problem, and the first suggested fix must be
+// what an experienced administrator would try first.
+func TestHeadlineAndFirstFix(t *testing.T) {
 	const day = 24 * time.Hour
 	for _, c := range []struct {
 		fault    string
@@ -88,7 +88,7 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 			if want := (api.Headline{Value: c.value, Text: c.headline}); st.Headline != want {
 				t.Errorf("headline\n%+v, want\n%+v", st.Headline, want)
 			}
-			if len(st.Actions) == 0 || len(st.Actions) > actionsMax || st.Actions[0].Command != c.command || st.Actions[0].Host != c.on {
+			if len(st.Actions) == 0 || len(st.Actions) > maxActions || st.Actions[0].Command != c.command || st.Actions[0].Host != c.on {
 				t.Errorf("remedies %+v, want %q on %q first", st.Actions, c.command, c.on)
 			}
 			if st.Health == "healthy" || len(st.Reasons) == 0 {
@@ -98,8 +98,8 @@ func TestHeadlineAndFirstRemedy(t *testing.T) {
 	}
 }
 
-// A remedy that may lose mail is the last one.
-func TestDangerousRemedyIsLast(t *testing.T) {
+// A fix that could lose mail is listed last.
+func TestDangerousFixIsLast(t *testing.T) {
 	b := admintest.New(t)
 	b.Member.Leader = 0
 	b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M2: 75_000, admintest.M3: 90_000}
@@ -112,8 +112,8 @@ func TestDangerousRemedyIsLast(t *testing.T) {
 	}
 }
 
-// If there are many problems, each of them has its most likely remedy in the status.
-func TestEachProblemHasRemedy(t *testing.T) {
+// When there are many problems, the status still includes the most likely fix for each.
+func TestEachProblemHasFix(t *testing.T) {
 	b := admintest.New(t)
 	b.SetHealth("DB1", "a", false)
 	b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M3: 8_000}
@@ -130,7 +130,7 @@ func TestEachProblemHasRemedy(t *testing.T) {
 
 func TestNewBoundaryCausesNoAlarm(t *testing.T) {
 	st := api.Status{Boundary: api.BoundaryInfo{Voters: 1, VotersUp: 0}, Checks: []api.Check{{Name: "quorum"}}}
-	judge(&st, facts{Params: params.Params{MinVoters: 3}})
+	evaluate(&st, facts{Params: params.Params{MinVoters: 3}})
 	if want := (api.Headline{Value: api.ValueNone, Text: "This cluster is being set up: 1 of 3 members has joined."}); st.Headline != want {
 		t.Errorf("headline %+v, want %+v", st.Headline, want)
 	}
@@ -144,8 +144,8 @@ func TestNewBoundaryCausesNoAlarm(t *testing.T) {
 	}
 }
 
-// Without a leader, a member knows only its own connections and an old state.
-func TestOldStateIsNotReportedAsPresent(t *testing.T) {
+// Without a leader, a member knows only its own connections and a stale state.
+func TestStaleStateIsNotReportedAsCurrent(t *testing.T) {
 	b := admintest.New(t)
 	b.AcceptSamples()
 	b.SetHealth("DB1", "a", false)
@@ -174,7 +174,7 @@ func TestOldStateIsNotReportedAsPresent(t *testing.T) {
 	}
 }
 
-func TestAnswerSaysSinceWhenItHolds(t *testing.T) {
+func TestAnswerReportsWhenItLastChanged(t *testing.T) {
 	b := admintest.New(t)
 	r := newReporter(b)
 	since := func() mail.Time {
@@ -197,7 +197,7 @@ func TestAnswerSaysSinceWhenItHolds(t *testing.T) {
 	}
 }
 
-func TestMailIsNotCalledProtectedWhileADamagedDiskIsChecked(t *testing.T) {
+func TestMailIsNotFullyProtectedWhileCorruptDiskIsScrubbed(t *testing.T) {
 	b := admintest.New(t)
 	b.Member.Refill = api.Refill{Damaged: 1, Repaired: 1}
 	b.Member.Scrub = api.Scrub{Urgent: true, LastDamage: "content 12: wrong checksum", LastDamageTime: b.Now}
@@ -207,7 +207,7 @@ func TestMailIsNotCalledProtectedWhileADamagedDiskIsChecked(t *testing.T) {
 	}
 }
 
-func TestFailedCheckOfContentIsReported(t *testing.T) {
+func TestFailedContentScrubIsReported(t *testing.T) {
 	b := admintest.New(t)
 	b.Member.Scrub = api.Scrub{Unchecked: 1, Error: "segment 7: permission denied"}
 

@@ -6,17 +6,19 @@ import (
 	"mailraft/internal/metric"
 )
 
-// A site has two mailbox servers, each with Postfix, HAProxy and Dovecot. A service on each server tests these programs, and
-// reports each fault as a finding, such as "Postfix is not responding". servers.go turns the findings into problems of the status.
-// This file shows them in three other places: beside each server in the console, as warnings before an administrator moves the
-// users to a server, and in the metrics.
+// In a pair of mailbox servers, the watchdog on each server monitors Postfix,
+// HAProxy and Dovecot, and reports each failure as a finding, such as "Postfix
+// is not responding". This file formats findings for the console, for the
+// warnings shown before a switchover, and as metrics. See servers.go for how
+// they become problems in the status.
 
-// describeFinding returns a finding in words, without the name of its server.
+// describeFinding returns a description of f that omits the server's name.
 func describeFinding(f api.Finding) string {
-	return faultOfKind(f.Kind).text + mail.Prefix(": ", f.Detail)
+	return lookupFault(f.Kind).text + mail.Prefix(": ", f.Detail)
 }
 
-// explainFindings words the findings of each server as sentences, which the console shows.
+// explainFindings adds a sentence to each server's Problems for each of its
+// findings. The console displays these.
 func explainFindings(servers []api.Server) {
 	for i := range servers {
 		for _, f := range servers[i].Findings {
@@ -25,8 +27,8 @@ func explainFindings(servers []api.Server) {
 	}
 }
 
-// writeServers writes the metrics of a site's servers. It leaves out the details of findings, which may name users.
-// The arguments of w.Gauge are the name, the help text, the value, and pairs of a label and its value.
+// writeServers writes the mailbox server metrics. It omits the details of
+// findings, since they may contain usernames.
 func writeServers(w metric.Writer, st *api.Status) {
 	for _, s := range st.Servers {
 		w.Gauge("server_active", "1 if this is the active server.",
@@ -35,7 +37,7 @@ func writeServers(w metric.Writer, st *api.Status) {
 			metric.Bool(s.Silent), "database", s.Database, "server", s.Name)
 
 		for part, c := range map[string]api.Condition{"postfix": s.Postfix, "haproxy": s.Proxy, "dovecot": s.Dovecot, "disk": s.Disk} {
-			if n, isKnown := answerNumbers[c.Value]; isKnown {
+			if n, isKnown := answerMetricValues[c.Value]; isKnown {
 				w.Gauge("server_condition",
 					"Condition of a server component (postfix, haproxy, dovecot, disk): 1 working, 0.5 needs attention, 0 failed.",
 					n, "database", s.Database, "server", s.Name, "part", part)
@@ -60,9 +62,10 @@ func writeServers(w metric.Writer, st *api.Status) {
 		}
 	}
 
-	// The servers also compare their settings and users. There is no metric before the first comparison.
+	// The servers compare their settings and users with each other. Omit the
+	// metric until the first comparison has run.
 	for _, d := range st.Databases {
-		if c := st.FindComparison(d.Name); c.At != 0 {
+		if c := st.LatestComparison(d.Name); c.At != 0 {
 			w.Gauge("server_differences", "Differences between the servers that an administrator has not accepted.",
 				float64(c.Count), "database", d.Name)
 		}

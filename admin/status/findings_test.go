@@ -10,10 +10,10 @@ import (
 	"mailraft/fsm/command"
 )
 
-func TestMetricsFollowTheJudgementOfASite(t *testing.T) {
+func TestMetricsReflectSiteStatus(t *testing.T) {
 	b := admintest.NewSite(t)
-	differ("a", 2, "user carl@example.org")(b)
-	find("b", api.FindingPostfixDown, api.FindingPostfixBacklog)(b)
+	reportDifferences("a", 2, "user carl@example.org")(b)
+	reportFindings("b", api.FindingPostfixDown, api.FindingPostfixBacklog)(b)
 
 	_, metrics := fetch(newReporter(b).Health(), "/metrics")
 	for _, want := range []string{
@@ -84,14 +84,14 @@ func TestStaleSubscriptionsWarnWithoutImpairingTheStandby(t *testing.T) {
 	}
 }
 
-func TestMonitorLearnsTheFaultOfAServerWithoutItsDetails(t *testing.T) {
+func TestMonitorSeesServerProblemsWithoutDetails(t *testing.T) {
 	for _, tt := range []struct {
 		fault siteFault
 		want  []string
 	}{
-		{fault: find("b", api.FindingCertificateExpiring), want: []string{"m2: a certificate expires soon"}},
-		{fault: find("b", api.FindingProxyDown), want: []string{"m2: HAProxy is not responding", "readable: Yes, but only through m1", "failover: No"}},
-		{fault: differ("a", 1, "user carl@example.org"), want: []string{"the servers for DB1 differ", "failover: Yes, but"}},
+		{fault: reportFindings("b", api.FindingCertificateExpiring), want: []string{"m2: a certificate expires soon"}},
+		{fault: reportFindings("b", api.FindingProxyDown), want: []string{"m2: HAProxy is not responding", "readable: Yes, but only through m1", "failover: No"}},
+		{fault: reportDifferences("a", 1, "user carl@example.org"), want: []string{"the servers for DB1 differ", "failover: Yes, but"}},
 		{fault: silenceSecondServer, want: []string{"m2: server is not reporting", "failover: Unknown"}},
 	} {
 		b := admintest.NewSite(t)

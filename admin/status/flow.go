@@ -10,11 +10,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The flow shows administrators where mail moves and where it is stuck. It has an inflow for each member, with the mail that the
-// member accepts, and an outflow for each destination. A destination is a mailbox database or another mail server, and has a
-// queue of its own.
+// This file builds the flow summary, which shows where mail is moving and where
+// it's stuck. There's one inflow per member, for the mail it accepts, and one
+// outflow per destination queue. A destination is either a mailbox database or
+// another mail server.
 
-// describeFlow returns the flow of the whole boundary. waiting has the number of waiting messages by destination.
+// describeFlow returns the flow summary for the whole cluster. waiting holds
+// the number of queued messages for each destination.
 func describeFlow(v *tables.View, st *api.Status, reports api.Reports, waiting map[mail.QueueKey]int) api.Flow {
 	flow := api.Flow{In: []api.Inflow{}, Out: []api.Outflow{}}
 	out := map[mail.QueueKey]api.Outflow{}
@@ -22,7 +24,7 @@ func describeFlow(v *tables.View, st *api.Status, reports api.Reports, waiting m
 		out[queue] = api.Outflow{Queue: queue, Waiting: messages}
 	}
 
-	// Each member measures only its own deliveries, so add up the reports.
+	// Each member measures only its own traffic, so combine their reports.
 	for i := range st.Members {
 		m := &st.Members[i]
 		if m.State == api.MemberRetired || m.Witness {
@@ -37,7 +39,7 @@ func describeFlow(v *tables.View, st *api.Status, reports api.Reports, waiting m
 		}
 	}
 
-	// An idle boundary shows where its mail would go.
+	// If the cluster is idle, show where mail would go.
 	if len(out) == 0 {
 		for _, d := range st.Databases {
 			queue := mail.QueueDatabase.Key(d.Name)
@@ -47,14 +49,14 @@ func describeFlow(v *tables.View, st *api.Status, reports api.Reports, waiting m
 
 	for _, f := range out {
 		f.Rate = roundRate(f.Rate)
-		f.State, f.Note = judgeOutflow(v, st, f)
+		f.State, f.Note = evaluateOutflow(v, st, f)
 		flow.Out = append(flow.Out, f)
 	}
 	flow.Out = limitOutflows(flow.Out)
 	return flow
 }
 
-// roundRate rounds to the precision that the members measure with.
+// roundRate rounds to one decimal place, the precision of the members' measurements.
 func roundRate(perSecond float64) float64 { return math.Round(10*perSecond) / 10 }
 
 func inflowState(m *api.MemberInfo) api.FlowState {
@@ -67,39 +69,40 @@ func inflowState(m *api.MemberInfo) api.FlowState {
 	return api.FlowUp
 }
 
-// addOutflows adds the deliveries of one member to the sum of the other members, for the same destination.
+// addOutflows merges one member's outflow into the running total for that destination.
 func addOutflows(sum, member api.Outflow) api.Outflow {
 	sum.Queue = member.Queue
 	sum.Rate += member.Rate
 	sum.Note = cmp.Or(sum.Note, member.Note)
 
-	// The worse state counts.
-	memberHasTrouble := member.State == api.FlowDown || member.State == api.FlowSlow
-	if memberHasTrouble && sum.State != api.FlowDown {
+	// Keep the worse of the two states.
+	isDownOrSlow := member.State == api.FlowDown || member.State == api.FlowSlow
+	if isDownOrSlow && sum.State != api.FlowDown {
 		sum.State = member.State
 	}
 
-	// But a destination that still gets mail from some members is only slow.
+	// A destination that is still receiving mail from some members is only slow.
 	if sum.State == api.FlowDown && sum.Rate > 0 {
 		sum.State = api.FlowSlow
 	}
 	return sum
 }
 
-// judgeOutflow returns the state of a destination, and a note with the reason or a remark. The note may be empty. f has the sum of
-// the members' reports, whose State is set only if a member has found the destination down or slow.
-func judgeOutflow(v *tables.View, st *api.Status, f api.Outflow) (state api.FlowState, note string) {
-	d := st.FindDatabase(f.Queue.Database()) // nil if the destination is no mailbox database
+// evaluateOutflow returns a destination's state and an optional explanatory
+// note. f is the sum of the members' reports, so f.State is set only if a
+// member found the destination to be down or slow.
+func evaluateOutflow(v *tables.View, st *api.Status, f api.Outflow) (state api.FlowState, note string) {
+	d := st.LookupDatabase(f.Queue.Database()) // nil if the destination isn't a mailbox database
 
-	// First look for a reason why the mail does not flow.
+	// Check for anything that is holding up delivery.
 	switch {
 	case v.Settings().IsSuspended(f.Queue):
 		return api.FlowSuspended, ""
-	case st.Member.Leader == 0: // members deliver only while there is a leader
-		return api.FlowWaits, ""
-	case d != nil && d.Switchover > st.Now(): // the database is being moved to another server
-		return api.FlowWaits, "switchover"
-	case f.State == api.FlowDown || f.State == api.FlowSlow: // as the members have reported
+	case st.Member.Leader == 0: // members don't deliver without a leader
+		return api.FlowWaiting, ""
+	case d != nil && d.Switchover > st.Now():
+		return api.FlowWaiting, "switchover"
+	case f.State == api.FlowDown || f.State == api.FlowSlow: // reported by the members
 		return f.State, f.Note
 	case d != nil && f.Rate == 0:
 		if fault := activeCopyError(d); fault != "" {
@@ -107,30 +110,32 @@ func judgeOutflow(v *tables.View, st *api.Status, f api.Outflow) (state api.Flow
 		}
 	}
 
-	// The mail flows. A resubmit request sends delivered mail again, for example after a failover, and has a separate queue.
+	// Mail is flowing. Resubmitted mail has its own queue, and its own state.
 	state = api.FlowUp
 	if f.Queue.Kind() == mail.QueueResubmit {
-		state = api.FlowAgain
+		state = api.FlowResubmitting
 	}
 	if d == nil {
 		return state, ""
 	}
 
-	// While a resubmit request for the database is open, the note names the request or the failover that has caused it.
+	// If the database has an open resubmit request, mention the request or the
+	// failover that caused it.
 	for _, r := range st.Requests.Items {
 		switch {
 		case r.Database != d.Name:
 			continue
-		case state == api.FlowAgain:
+		case state == api.FlowResubmitting:
 			return state, "request " + r.ID
-		case r.ID == d.Request: // the request of the last failover
+		case r.ID == d.Request: // created by the most recent failover
 			return state, "now on copy " + d.Active
 		}
 	}
 	return state, ""
 }
 
-// activeCopyError returns why the active copy of a database, the server that gets its mail, is dead. It returns "" if it is not.
+// activeCopyError returns the reason that d has no working active copy, or ""
+// if the active copy isn't dead.
 func activeCopyError(d *api.Database) string {
 	switch active := d.ActiveCopy(); {
 	case active.Name == "":
@@ -141,8 +146,9 @@ func activeCopyError(d *api.Database) string {
 	return ""
 }
 
-// limitOutflows keeps the status small if there are many destinations. It prefers mailbox databases to other
-// servers, and then the destinations with the most deliveries. The result is sorted by name.
+// limitOutflows trims list to api.MaxFlowQueues entries to keep the status
+// small, and sorts the result by queue name. It prefers mailbox databases to
+// other servers, then higher delivery rates to lower ones.
 func limitOutflows(list []api.Outflow) []api.Outflow {
 	rank := func(f api.Outflow) int {
 		if f.Queue.Kind() == mail.QueueRelay {
@@ -154,7 +160,7 @@ func limitOutflows(list []api.Outflow) []api.Outflow {
 	slices.SortFunc(list, func(a, b api.Outflow) int {
 		return cmp.Or(rank(a)-rank(b), cmp.Compare(b.Rate, a.Rate), cmp.Compare(a.Queue, b.Queue))
 	})
-	list = list[:min(len(list), api.FlowQueuesMax)]
+	list = list[:min(len(list), api.MaxFlowQueues)]
 	slices.SortFunc(list, func(a, b api.Outflow) int { return cmp.Compare(a.Queue, b.Queue) })
 	return list
 }

@@ -70,21 +70,21 @@ func TestFlowOfMembers(t *testing.T) {
 
 func TestFlowIsLimitedToImportantDestinations(t *testing.T) {
 	list := []api.Outflow{{Queue: "db/DB1"}, {Queue: "resubmit/DB1"}}
-	for i := range 2 * api.FlowQueuesMax {
+	for i := range 2 * api.MaxFlowQueues {
 		list = append(list, api.Outflow{Queue: mail.QueueRelay.Key(fmt.Sprintf("smtp://host%03d", i)), Rate: float64(i)})
 	}
 	got := limitOutflows(list)
-	if len(got) != api.FlowQueuesMax || got[0].Queue != "db/DB1" || got[1].Rate != api.FlowQueuesMax+2 || got[len(got)-1].Queue != "resubmit/DB1" {
+	if len(got) != api.MaxFlowQueues || got[0].Queue != "db/DB1" || got[1].Rate != api.MaxFlowQueues+2 || got[len(got)-1].Queue != "resubmit/DB1" {
 		t.Errorf("%d destinations: %+v", len(got), got)
 	}
 }
 
 func TestStoppedMailHasTheEarliestKnownTime(t *testing.T) {
-	j := &judgement{Status: &api.Status{Databases: make([]api.Database, 1)}}
+	j := &evaluator{Status: &api.Status{Databases: make([]api.Database, 1)}}
 	for _, since := range []mail.Time{9, 5, unknownSince, 7} {
 		j.problems = append(j.problems, problem{stoppedDatabases: []string{"DB1"}, stoppedSince: since})
 	}
-	j.answerForStopped()
+	j.setStoppedDeliveryAnswers()
 
 	if got := j.problems[0].delivery.Since; got != 5 {
 		t.Errorf("mail has stopped at %d, want 5", got)

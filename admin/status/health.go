@@ -17,35 +17,39 @@ import (
 	"mailraft/internal/metric"
 )
 
-// Health returns the handler of the health listener. Load balancers and monitoring use it without authentication, so it shows no
-// mail and changes nothing. A copy is a mailbox server that stores a database, and only the active copy gets its mail.
+// Health returns the handler for the health listener, which is used by load
+// balancers and monitoring systems. It's unauthenticated, so it is read-only
+// and doesn't expose any mail. It serves these paths:
 //
-//	/livez                   200 if the process replies
-//	/readyz                  200 if the member accepts mail, else 503 and the reasons; ?verbose lists all checks
-//	/active/DATABASE/COPY    200 if this copy is active, 404 while users leave it, 409 if passive, 503 without a quorum;
-//	                         ?last answers without a quorum too
-//	/metrics                 metrics for Prometheus
+//	/livez                 200 if the process is responding
+//	/readyz                200 if the member is accepting mail, otherwise 503
+//	                       with the failed checks; ?verbose lists all checks
+//	/active/DATABASE/COPY  200 if the database copy is active, 404 if it's
+//	                       draining or unknown, 409 if it's passive, 503 if
+//	                       there's no quorum; ?last allows a stale result
+//	/metrics               Prometheus metrics
 func (r *Reporter) Health() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
 	mux.HandleFunc("GET /readyz", r.serveReadiness)
 	mux.Handle("/active/", r.Active())
-	mux.Handle("GET /metrics", r.checkName(r.metricsHandler()))
+	mux.Handle("GET /metrics", r.checkHost(r.metricsHandler()))
 	return mux
 }
 
-// Active returns a handler that serves only /active of the health listener.
+// Active returns a handler for just the /active/ path of [Reporter.Health].
 func (r *Reporter) Active() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /active/{database}/{copy}", r.serveActive)
 	return mux
 }
 
-// checkName refuses requests for host names that are not ours. Otherwise a web page could read
-// the metrics with the browser of an administrator: the page's own name only has to lead to our
-// address (DNS rebinding). IP addresses and names without a dot are always allowed, because
-// no stranger can own them.
-func (r *Reporter) checkName(h http.Handler) http.Handler {
+// checkHost wraps h to reject requests whose Host header isn't in r.Names. This
+// prevents DNS rebinding, in which a web page points its own hostname at our
+// address and reads the metrics through an administrator's browser. IP
+// addresses and names without a dot are always allowed, since an attacker can't
+// register them.
+func (r *Reporter) checkHost(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		name := req.Host
 		if host, _, err := net.SplitHostPort(name); err == nil {
@@ -67,8 +71,9 @@ func (r *Reporter) checkName(h http.Handler) http.Handler {
 	})
 }
 
-// serveReadiness replies to load balancers, which send mail only to members that are ready. If a check fails,
-// SMTP rejects mail, too. The mail filters are not checked, because all members may use the same filter.
+// serveReadiness tells load balancers whether to send mail to this member. If
+// any of the checks fails, the SMTP server rejects mail too. Mail filters
+// aren't checked, because all members may share the same one.
 func (r *Reporter) serveReadiness(w http.ResponseWriter, req *http.Request) {
 	var lines []string
 	ready := true
@@ -90,32 +95,39 @@ func (r *Reporter) serveReadiness(w http.ResponseWriter, req *http.Request) {
 	fmt.Fprintln(w, strings.Join(lines, "\n"))
 }
 
-// catchUpTime limits how long a load balancer waits before it is told to ask another member.
-const catchUpTime = time.Second
+// catchUpTimeout is how long serveActive tries to catch up with the leader
+// before telling the load balancer to try another member.
+const catchUpTimeout = time.Second
 
-// drainTime lets HAProxy move the connections that still retry a replaced copy, before it ends all sessions of that copy.
-const drainTime = 2 * time.Second
+// drainPeriod is how long a copy is reported as draining after it's replaced.
+// This lets HAProxy redirect connections that are still retrying the copy
+// before it closes all of the copy's sessions.
+const drainPeriod = 2 * time.Second
 
-// serveActive replies to load balancers for IMAP, which send users only to the active copy. It catches up
-// with the leader first, because a member that was stopped or cut off may have missed an activation.
+// serveActive tells IMAP load balancers whether a copy is active, so that they
+// route users only to that copy. It catches up with the leader first, because a
+// member that was stopped or partitioned may have missed an activation.
 //
-// A load balancer may close the users' sessions with a copy that has become passive. It must not do that only because this
-// member has no quorum. So the two cases have different codes, 409 and 503. With 404, HAProxy drains a copy: it keeps the
-// sessions, and holds new connections.
+// A load balancer may close users' sessions when a copy becomes passive (409),
+// but must not do so just because this member has lost its quorum (503). A 404
+// makes HAProxy drain the copy: existing sessions are kept and new connections
+// are held.
 //
-// A load balancer that has just started remembers no active copy, and would lock all users out without a quorum. It adds the
-// parameter "last" to get the copy that was active last. A member that has had no quorum since its start gives no such answer,
-// because the others may have activated another copy while its host was off.
+// A load balancer that starts while there's no quorum doesn't know which copy
+// is active, and would lock everyone out. It can add the "last" query parameter
+// to use the last known active copy. We only honor that if we've had a quorum
+// since startup, because another copy may have been activated while this host
+// was down.
 func (r *Reporter) serveActive(w http.ResponseWriter, req *http.Request) {
-	ctx, cancel := context.WithTimeout(req.Context(), catchUpTime)
+	ctx, cancel := context.WithTimeout(req.Context(), catchUpTimeout)
 	defer cancel()
 	isCurrent := r.CatchUp == nil || r.CatchUp(ctx) == nil
 	if isCurrent {
 		r.hasHadQuorum.Store(true)
 	}
 
-	mayBeStale := req.URL.Query().Has("last") && r.hasHadQuorum.Load()
-	if !isCurrent && !mayBeStale {
+	allowStale := req.URL.Query().Has("last") && r.hasHadQuorum.Load()
+	if !isCurrent && !allowStale {
 		http.Error(w, "this member cannot reach a quorum; try another member", http.StatusServiceUnavailable)
 		return
 	}
@@ -124,13 +136,13 @@ func (r *Reporter) serveActive(w http.ResponseWriter, req *http.Request) {
 	defer v.Close()
 	d, ok := v.Database(req.PathValue("database"))
 	name := req.PathValue("copy")
-	isClosing := isCurrent && d.Active == name && d.PendingSwitchover(v.Tables.Applied().Time) != 0
-	isJustReplaced := d.Active != name && d.Previous == name && time.Since(d.Since.Std()).Abs() < drainTime
+	isSwitchingOver := isCurrent && d.Active == name && d.PendingSwitchover(v.Tables.Applied().Time) != 0
+	isJustReplaced := d.Active != name && d.Previous == name && time.Since(d.Since.Std()).Abs() < drainPeriod
 
 	switch {
 	case !ok || d.Copy(name) == nil:
 		http.Error(w, "no such database or copy", http.StatusNotFound)
-	case isClosing || isJustReplaced:
+	case isSwitchingOver || isJustReplaced:
 		http.Error(w, "this copy is draining", http.StatusNotFound)
 	case d.Active != name:
 		http.Error(w, "another copy is active", http.StatusConflict)

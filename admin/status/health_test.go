@@ -73,12 +73,12 @@ func TestCopyIsDrainedWhileUsersLeaveIt(t *testing.T) {
 		b.Must(command.KindActivate, command.Activate{Database: "DB1", Copy: "b", From: "a", Activation: 1})
 		time.Sleep(time.Until(b.Now.Std()))
 		expect("just after an activation", 404, 200)
-		time.Sleep(2 * drainTime)
+		time.Sleep(2 * drainPeriod)
 		expect("later", 409, 200)
 	})
 }
 
-func TestOutdatedMemberNamesNoActiveCopy(t *testing.T) {
+func TestOutdatedMemberReportsNoActiveCopy(t *testing.T) {
 	b := admintest.New(t)
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: "put", Name: "DB1", Copies: []tables.Copy{{Name: "b", Addr: "maildir:/b"}}})
 	r := newReporter(b)
@@ -123,8 +123,9 @@ func currentStatus(t *testing.T, b *admintest.Boundary) api.Status {
 	return newReporter(b).Status(t.Context(), v)
 }
 
-// A web page can make its own name lead to our address, and read what the browser gets.
-func TestMetricsAreServedOnlyForOwnNames(t *testing.T) {
+// With DNS rebinding, a web page can point its own hostname at our address and
+// read the response.
+func TestMetricsAreServedOnlyForOwnHostnames(t *testing.T) {
 	r := newReporter(admintest.New(t))
 	r.Names = []string{"m1.example.org"}
 	h := r.Health()

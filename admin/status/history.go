@@ -8,16 +8,18 @@ import (
 	"mailraft/internal/mail"
 )
 
-// answerHistory lets the status say for how long each of its answers (is mail accepted, delivered, protected?)
-// has held. The replicated state records this only for some problems, so the member remembers its last answers.
-// After a start of the member, the time is unknown (zero) until an answer changes.
+// answerHistory tracks how long each of the status's answers, such as whether
+// mail is being accepted, has had its current value. The replicated state
+// records a start time for only some problems, so we detect other changes by
+// comparing successive statuses. After a restart, the time is unknown (zero)
+// until the answer changes.
 type answerHistory struct {
 	mu   sync.Mutex
 	last api.Answers // guarded by mu; empty before the first status
 }
 
-// fillSince sets the time since which each answer has held, unless the state has supplied that time. It then remembers the
-// answers for the next call.
+// fillSince sets Since on each answer that doesn't already have it, and saves
+// the answers for the next call.
 func (h *answerHistory) fillSince(answers *api.Answers, now mail.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

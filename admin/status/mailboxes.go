@@ -13,31 +13,35 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// A mailbox server can defer the mail of one user for days, for example because it cannot write that user's files. The mail
-// of other users makes the server look healthy, and the deferred mail is finally returned. This file finds such mailboxes in
-// the replicated queue.
+// A mailbox server can defer one user's mail for days, for example because it
+// can't write to that user's files. Deliveries to other users make the server
+// look healthy, so nobody notices until the mail bounces. This file detects
+// such mailboxes by scanning the replicated queue.
 //
-// A full mailbox is only listed, and does not change the health, because it is normal and its user can empty it.
+// Full mailboxes are listed as a warning but don't affect the cluster's health.
+// They're common, and the user can free up space.
 
 const (
-	// stuckAge exceeds the hour for which the mail of a removed user is retried before it is returned.
+	// stuckAge is the age at which deferred mail counts as stuck. It's longer
+	// than the one hour for which we retry a deleted user's mail before
+	// bouncing it.
 	stuckAge = 2 * time.Hour
 
-	mailboxFull    = "4.2.2" // RFC 3463
-	mailboxesShown = 5
+	mailboxFull        = "4.2.2" // enhanced status code (RFC 3463)
+	maxListedMailboxes = 5
 )
 
-// stuckMailboxes sums up the deferred mail that is older than stuckAge.
+// stuckMailboxes summarizes the mailboxes that have deferred mail older than stuckAge.
 type stuckMailboxes struct {
 	addresses map[string]bool
 
-	// These fields describe the oldest message.
+	// Details of the oldest message.
 	accepted  mail.Time
 	recipient string
-	reply     mail.Reply // to its last attempt
+	reply     mail.Reply // from the most recent attempt
 }
 
-// addToMailboxes records the mailboxes for which a message is stuck.
+// addToMailboxes records any mailboxes for which m is stuck.
 func (q *queueScan) addToMailboxes(m *tables.Message) {
 	if m.Suspension != nil || q.now.Sub(m.Accepted) < stuckAge {
 		return
@@ -46,9 +50,9 @@ func (q *queueScan) addToMailboxes(m *tables.Message) {
 	for r := range m.PendingRecipients() {
 		switch {
 		case r.Database == "" || r.Unrouted:
-			// The recipient is not a mailbox.
+			// The recipient isn't a mailbox.
 		case r.Reply == nil || r.Remote == "":
-			// No server was reached, which is a problem of the whole database.
+			// We never reached a server, so the problem affects the whole database.
 		case r.Reply.Enhanced == mailboxFull:
 			q.full.add(r, m.Accepted)
 		default:
@@ -67,46 +71,50 @@ func (s *stuckMailboxes) add(r *tables.Recipient, accepted mail.Time) {
 	s.addresses[r.Address] = true
 }
 
-// describeStuck names the mailbox that has waited longest with its last reply, and then some of the other mailboxes.
-func (j *judgement) describeStuck(s stuckMailboxes) string {
-	text := fmt.Sprintf("mail for %s has been queued for %s: %s", s.recipient, j.formatAge(s.accepted), s.reply.String())
+// describeStuck describes the mailbox that has been stuck the longest,
+// including its last reply, and lists some of the others.
+func (e *evaluator) describeStuck(s stuckMailboxes) string {
+	text := fmt.Sprintf("mail for %s has been queued for %s: %s", s.recipient, e.formatAge(s.accepted), s.reply.String())
 
 	others := slices.DeleteFunc(slices.Sorted(maps.Keys(s.addresses)), func(address string) bool { return address == s.recipient })
 	return text + mail.Prefix("; mail is also deferred for ", listMailboxes(others))
 }
 
-// listMailboxes names the first addresses, and counts the others.
+// listMailboxes formats up to maxListedMailboxes addresses, followed by a count
+// of the rest.
 func listMailboxes(addresses []string) string {
-	if hidden := len(addresses) - mailboxesShown; hidden > 0 {
-		addresses = append(slices.Clone(addresses[:mailboxesShown]), fmt.Sprintf("%d more", hidden))
+	if hidden := len(addresses) - maxListedMailboxes; hidden > 0 {
+		addresses = append(slices.Clone(addresses[:maxListedMailboxes]), fmt.Sprintf("%d more", hidden))
 	}
 	return english.WordSeries(addresses, "and")
 }
 
-// judgeStuckMailboxes reports all stuck mailboxes as one problem, because they often have one cause.
-func (j *judgement) judgeStuckMailboxes() {
-	if len(j.stuck.addresses) == 0 {
+// evaluateStuckMailboxes reports all stuck mailboxes as a single problem, since
+// they often share a cause.
+func (e *evaluator) evaluateStuckMailboxes() {
+	if len(e.stuck.addresses) == 0 {
 		return
 	}
 
-	text := j.describeStuck(j.stuck)
-	j.add(problem{
+	text := e.describeStuck(e.stuck)
+	e.add(problem{
 		key:      "mail is deferred for some mailboxes",
 		text:     text,
-		delivery: answerPartly("not to "+english.Plural(len(j.stuck.addresses), "mailbox", ""), j.stuck.accepted, sentence(text)),
-		remedies: []remedy{
+		delivery: answerPartly("not to "+english.Plural(len(e.stuck.addresses), "mailbox", ""), e.stuck.accepted, sentence(text)),
+		fixes: []fix{
 			advise("Fix the problem reported in the mailbox server's log, then retry delivery",
-				"mailraft message retry --recipient", j.stuck.recipient),
+				"mailraft message retry --recipient", e.stuck.recipient),
 			listMessages(api.StateDeferred),
 		},
 	})
 }
 
-// findFullMailboxes returns a warning that lists the full mailboxes, if there are any.
-func (j *judgement) findFullMailboxes() []string {
-	n := len(j.full.addresses)
-	if n == 0 || !j.hasLeader() {
+// fullMailboxWarnings returns one warning that lists the full mailboxes. It
+// returns nil if there are none, or if there's no leader.
+func (e *evaluator) fullMailboxWarnings() []string {
+	n := len(e.full.addresses)
+	if n == 0 || !e.hasLeader() {
 		return nil
 	}
-	return []string{english.Plural(n, "mailbox is", "mailboxes are") + " full. " + sentence(j.describeStuck(j.full))}
+	return []string{english.Plural(n, "mailbox is", "mailboxes are") + " full. " + sentence(e.describeStuck(e.full))}
 }

@@ -10,7 +10,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-func TestMailThatWaitsForHoursIsNamed(t *testing.T) {
+func TestMailDeferredForHoursIsReported(t *testing.T) {
 	for name, row := range map[string]struct {
 		status, remote string
 		age            time.Duration

@@ -10,76 +10,80 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// This file turns what each member reports about itself (certificates, mail filters, disk, memory) into problems. So the
-// status of any member shows the problems of all members. members.go judges the members as a group, such as their quorum.
+// This file finds problems in what each member reports about itself:
+// certificates, mail filters, disk space, memory and corrupt content. Every
+// member's report is evaluated, so the status covers the whole cluster no
+// matter which member builds it. For problems with the members as a group, such
+// as loss of quorum, see members.go.
 //
-// Each problem has a line for the list of reasons, and commands that help. It can also make the answer to a question of the
-// status worse: acceptance answers "Is mail accepted?", and protection "May a disk fail without loss of mail?" (see judge.go).
-//
-// The last part is about content, the stored bytes of messages. A member reads all its content regularly to find damage
-// (Scrub), and fetches damaged or missing content from other members (Refill).
+// Corruption is detected by a periodic scan of all stored message content
+// (Scrub in the report), and repaired by fetching corrupt or missing content
+// from other members (Refill).
 
-// Problems of a member that are reported only after some time, or some time in advance.
 const (
-	certWarnTime = 14 * 24 * time.Hour // before a certificate expires; it should have been renewed long before
-	damageTime   = 24 * time.Hour      // after damaged content was found; the disk may damage more
+	// certWarnPeriod is how far in advance we warn that a certificate will
+	// expire. It should have been renewed long before then.
+	certWarnPeriod       = 14 * 24 * time.Hour
+	corruptionWarnPeriod = 24 * time.Hour // keep warning this long after finding corruption, which may recur
 )
 
-// Members describes all members, each with the problems that its own report shows.
+// Members returns a description of every member, with Problems filled in from
+// that member's own report.
 func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
-	now := v.Tables.Applied().Time.Add(reports.Own().StateAge.Std()) // without a leader, the state stands still
+	now := v.Tables.Applied().Time.Add(reports.Own().StateAge.Std()) // the state's time doesn't advance without a leader
 	members := view.Members(v, reports)
 
 	for i := range members {
 		m := &members[i]
-		j := judgement{now: now} // collects only the problems of this member
+		e := evaluator{now: now} // collects only this member's problems
 		report := reports.ByMember[m.ID]
-		j.judgeMember(&report.MemberStatus, m)
-		for _, p := range j.problems {
+		e.evaluateMember(&report.MemberStatus, m)
+		for _, p := range e.problems {
 			m.Problems = append(m.Problems, p.text)
 		}
 	}
 	return members
 }
 
-// judgeReports reports the problems that members find in themselves, beginning with
-// the member that replies.
-func (j *judgement) judgeReports() {
-	// j.Member is the report of the member that makes the status, and j.self is its entry in the list of all members.
-	self := &j.Member
-	j.judgeMember(self, &j.self)
+// evaluateReports evaluates each member's report, starting with the local member's.
+func (e *evaluator) evaluateReports() {
+	// e.Member is the local member's report, and e.self is its entry in the
+	// member list.
+	self := &e.Member
+	e.evaluateMember(self, &e.self)
 
-	// The leader delays resubmission, the sending of delivered mail once more, while any member is short of resources.
-	isReported := self.Pressure.Number() != 0 // if this member is short itself, judgePressure has said so
-	if reason := j.LeaderView.RequestDelayReason; reason != "" && !isReported {
-		j.warnWithKey("resubmission is delayed by back pressure",
+	// The leader delays resubmission while any member is under back pressure.
+	alreadyReported := self.Pressure.Number() != 0 // local back pressure is reported by evaluatePressure
+	if reason := e.LeaderView.RequestDelayReason; reason != "" && !alreadyReported {
+		e.warnWithKey("resubmission is delayed by back pressure",
 			"resubmission is delayed by back pressure: "+reason)
 	}
 
-	for _, m := range j.Members {
-		if report, replied := j.reports[m.ID]; replied && m.ID != self.ID {
-			j.judgeMember(&report.MemberStatus, &m)
+	for _, m := range e.Members {
+		if report, replied := e.reports[m.ID]; replied && m.ID != self.ID {
+			e.evaluateMember(&report.MemberStatus, &m)
 		}
 	}
 }
 
-// judgeMember reports the problems in m, the report of one member. info is what the replicated state says about that member.
-func (j *judgement) judgeMember(m *api.MemberStatus, info *api.MemberInfo) {
+// evaluateMember reports the problems in m, a member's report about itself.
+// info describes the same member according to the replicated state.
+func (e *evaluator) evaluateMember(m *api.MemberStatus, info *api.MemberInfo) {
 	host := hostOf(info)
 
 	for _, n := range m.Notices {
-		j.warnForMember(n.Name, n.Text)
+		e.warnForMember(n.Name, n.Text)
 	}
-	j.judgeCertificates(m, host)
+	e.evaluateCertificates(m, host)
 
 	for _, fault := range m.Faults {
 		check := advise("Check the configuration on "+m.Name, "mailraft config check").on(host).withEffect("Shows the file and the error.")
-		j.warnForMember(m.Name, fault, check)
+		e.warnForMember(m.Name, fault, check)
 	}
 
 	for _, milter := range m.Milters {
 		if effect := milterEffects[milter.WhenAway]; milter.Away && effect != "" {
-			j.add(problem{
+			e.add(problem{
 				key: m.Name + ": milter " + milter.Name + " is not responding",
 				text: fmt.Sprintf("%s: milter %s (%s) has been unavailable for %s, so %s: %s",
 					m.Name, milter.Name, milter.Address, formatSpan(milter.AwayFor.Std()), effect, milter.Error),
@@ -88,44 +92,48 @@ func (j *judgement) judgeMember(m *api.MemberStatus, info *api.MemberInfo) {
 		}
 	}
 
-	// A witness only votes. It has no SMTP clients to slow down, and judgeAcceptance reports if its disk is full.
+	// A witness has no SMTP clients to throttle. If its disk is full,
+	// evaluateAcceptance reports that.
 	if !info.Witness {
-		j.judgePressure(m, host)
-		j.judgeSpace(m, host)
+		e.evaluatePressure(m, host)
+		e.evaluateSpace(m, host)
 	}
 
-	j.judgeFailedCheck(m, host)
-	j.judgeUrgentCheck(m, host)
-	j.judgeDamage(m, host)
+	e.evaluateUnreadableContent(m, host)
+	e.evaluateUrgentScrub(m, host)
+	e.evaluateCorruption(m, host)
 }
 
-// milterEffects has the consequence for mail while a milter (a mail filter) does not answer, by the configured
-// policy. The policy tempfail is missing, because the member then refuses mail, which judgeAcceptance reports.
+// milterEffects describes what happens to mail while a milter (mail filter) is
+// unavailable, for each failure policy. The tempfail policy is omitted because
+// it makes the member defer all mail, which evaluateAcceptance reports.
 var milterEffects = map[string]string{
 	"accept":     "mail is being accepted without it",
 	"quarantine": "mail is being quarantined",
 }
 
-// judgeCertificates reports certificates that expire soon: the one with which the member talks to other
-// members, and those that it shows to SMTP clients.
-func (j *judgement) judgeCertificates(m *api.MemberStatus, host string) {
-	if m.CertNotAfter != 0 && m.CertNotAfter.Sub(j.now) < certWarnTime {
-		j.warn(fmt.Sprintf("%s: member certificate expires at %s", m.Name, m.CertNotAfter),
+// evaluateCertificates reports certificates that have expired or are about to.
+// It covers both the member certificate, used within the cluster, and those
+// presented to SMTP clients.
+func (e *evaluator) evaluateCertificates(m *api.MemberStatus, host string) {
+	if m.CertNotAfter != 0 && m.CertNotAfter.Sub(e.now) < certWarnPeriod {
+		e.warn(fmt.Sprintf("%s: member certificate expires at %s", m.Name, m.CertNotAfter),
 			advise("See why "+m.Name+" could not renew it", "journalctl -u mailraft -p warning -g certificate").on(host))
 	}
 
 	for _, c := range m.SMTPCerts {
-		// Some certificates are valid for a few days only, and would always cause a warning. Warn of those in their last quarter.
+		// A certificate that is valid for only a few days would always trigger
+		// the warning, so wait until the last quarter of its lifetime.
 		lifetime := c.NotAfter.Sub(c.NotBefore)
-		left := c.NotAfter.Sub(j.now)
-		if left >= min(certWarnTime, lifetime/4) {
+		left := c.NotAfter.Sub(e.now)
+		if left >= min(certWarnPeriod, lifetime/4) {
 			continue
 		}
 
 		p := problem{
 			text:     fmt.Sprintf("%s: SMTP certificate %s expires at %s", m.Name, c.File, c.NotAfter),
 			headline: fmt.Sprintf("The SMTP certificate on %s expires in %s.", m.Name, formatSpan(left)),
-			remedies: []remedy{
+			fixes: []fix{
 				advise("Renew the certificate, for example with certbot", "certbot renew").
 					on(host).withEffect("mailraft will load the new file automatically."),
 				advise("Or inspect the certificate", "openssl x509 -noout -subject -issuer -enddate -in", c.File).on(host),
@@ -137,14 +145,15 @@ func (j *judgement) judgeCertificates(m *api.MemberStatus, host string) {
 			p.headline = fmt.Sprintf("The SMTP certificate on %s has expired. Clients that verify it will not send mail.", m.Name)
 			p.acceptance = answerDegraded(c.NotAfter, fmt.Sprintf("Clients that verify certificates will not send mail to %s.", m.Name))
 		}
-		j.add(p)
+		e.add(p)
 	}
 }
 
-// judgePressure reports the resource that causes back pressure. A member whose disk, memory or queue fills up
-// first delays resubmissions (level medium), and then refuses new mail (level high).
-func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
-	// The level of the member is that of its scarcest resource.
+// evaluatePressure reports back pressure and the resource causing it. As a
+// member's disk, memory or queue fills up, it first delays resubmission (medium
+// pressure) and then stops accepting new mail (high pressure).
+func (e *evaluator) evaluatePressure(m *api.MemberStatus, host string) {
+	// The member's overall level is that of its scarcest resource.
 	level := m.Pressure.Level
 	i := slices.IndexFunc(m.Pressure.Resources, func(r api.Resource) bool { return r.Level == level })
 	if level == api.PressureNormal || i < 0 {
@@ -152,7 +161,7 @@ func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
 	}
 
 	r := &m.Pressure.Resources[i]
-	amount := r.Amount(r.Value)
+	amount := r.FormatAmount(r.Value)
 	limit := r.Medium
 	effect := "resubmission is delayed"
 	if level == api.PressureHigh {
@@ -167,70 +176,76 @@ func (j *judgement) judgePressure(m *api.MemberStatus, host string) {
 
 	switch r.Name {
 	case api.ResourceDisk:
-		p.text += fmt.Sprintf(" free (%s threshold: %s)", level, r.Amount(limit))
+		p.text += fmt.Sprintf(" free (%s threshold: %s)", level, r.FormatAmount(limit))
 		p.headline = fmt.Sprintf("The disk on %s is nearly full (%s free), so %s.", m.Name, amount, effect)
-		p.remedies = j.freeDisk(host)
+		p.fixes = e.adviseFullDisk(host)
 	case api.ResourceMemory:
-		p.text += fmt.Sprintf(" in use (%s threshold: %s)", level, r.Amount(limit))
+		p.text += fmt.Sprintf(" in use (%s threshold: %s)", level, r.FormatAmount(limit))
 		p.headline = fmt.Sprintf("%s is using %s of memory, so %s.", m.Name, amount, effect)
-		p.remedies = []remedy{advise("See what is using the memory", "systemd-cgtop --order=memory").on(host)}
-	default: // the length of the queue
-		p.text += fmt.Sprintf(" (%s threshold: %s)", level, r.Amount(limit))
+		p.fixes = []fix{advise("See what is using the memory", "systemd-cgtop --order=memory").on(host)}
+	default: // queue length
+		p.text += fmt.Sprintf(" (%s threshold: %s)", level, r.FormatAmount(limit))
 		p.headline = fmt.Sprintf("The queue is too long (%s), so %s.", amount, effect)
-		p.remedies = []remedy{advise("See which destination is backed up", listQueues)}
+		p.fixes = []fix{advise("See which destination is backed up", listQueues)}
 	}
-	j.add(p)
+	e.add(p)
 }
 
-// judgeFailedCheck reports files of content that a member cannot read for its check. The files are not known to be damaged, so
-// the member does not replace them. But they are not known to be intact either, so another disk may have the only good copy.
-func (j *judgement) judgeFailedCheck(m *api.MemberStatus, host string) {
+// evaluateUnreadableContent reports content files that a member couldn't read
+// during its scrub. They aren't known to be corrupt, so the member doesn't
+// replace them. They aren't known to be intact either, so another disk may hold
+// the only good copy.
+func (e *evaluator) evaluateUnreadableContent(m *api.MemberStatus, host string) {
 	if m.Scrub.Unchecked == 0 {
 		return
 	}
 
 	key := m.Name + ": cannot check some messages for corruption"
-	j.add(problem{
+	e.add(problem{
 		key:      key,
 		text:     key + ": " + m.Scrub.Error,
 		headline: m.Name + " cannot read some of its stored messages.",
 		protection: answerDegraded(unknownSince,
 			m.Name+" cannot read some messages. Do not erase another member's disk until this is fixed."),
-		remedies: []remedy{
+		fixes: []fix{
 			advise("Find the unreadable files and fix the cause", "journalctl -u mailraft -g corrupt").
 				on(host).withEffect("The check will be retried automatically."),
 		},
 	})
 }
 
-// judgeUrgentCheck reports that a member checks all its content after damage. Until the check ends, its disk does
-// not count as a copy of any message.
-func (j *judgement) judgeUrgentCheck(m *api.MemberStatus, host string) {
+// evaluateUrgentScrub reports that a member is verifying all its content after
+// finding corruption. Until it finishes, its disk doesn't count as a copy of
+// any message.
+func (e *evaluator) evaluateUrgentScrub(m *api.MemberStatus, host string) {
 	if !m.Scrub.Urgent {
 		return
 	}
 
-	j.add(problem{
+	e.add(problem{
 		text:     m.Name + ": found corruption and is checking all messages; do not erase any other disk until the check finishes",
 		headline: m.Name + " found corruption on its disk and is checking all its messages.",
 		protection: answerDegraded(m.Scrub.LastDamageTime,
 			"More messages may be corrupt on "+m.Name+". Do not erase another member's disk until the check finishes."),
-		remedies: []remedy{findDiskErrors.on(host)},
+		fixes: []fix{checkDiskErrors.on(host)},
 	})
 }
 
-var findDiskErrors = advise("Check for disk errors", "journalctl --dmesg --priority=err")
+var checkDiskErrors = advise("Check for disk errors", "journalctl --dmesg --priority=err")
 
-// judgeDamage reports that the disk of a member has damaged stored content. The member replaces the
-// content from other members, but the disk may damage more. So the warning stays for damageTime.
-func (j *judgement) judgeDamage(m *api.MemberStatus, host string) {
+// evaluateCorruption reports corrupt content on a member's disk. The member
+// restores the content from other members, but the disk may corrupt more, so
+// the warning remains for corruptionWarnPeriod even if everything has been
+// repaired.
+func (e *evaluator) evaluateCorruption(m *api.MemberStatus, host string) {
 	unrepaired := m.Refill.Damaged - m.Refill.Repaired
-	isRecent := m.Scrub.LastDamageTime != 0 && j.now.Sub(m.Scrub.LastDamageTime) <= damageTime
+	isRecent := m.Scrub.LastDamageTime != 0 && e.now.Sub(m.Scrub.LastDamageTime) <= corruptionWarnPeriod
 	if unrepaired <= 0 && !isRecent {
 		return
 	}
 
-	// The counts of damage begin anew when the member starts. Content that was damaged before then counts as missing.
+	// The corruption counters reset when the member restarts. Content that was
+	// corrupted before then is counted as missing.
 	unrepaired = max(unrepaired, m.Refill.Missing)
 	state := "Those found so far have been restored from other members."
 	var protection api.StatusAnswer
@@ -240,13 +255,13 @@ func (j *judgement) judgeDamage(m *api.MemberStatus, host string) {
 	}
 
 	key := m.Name + ": corrupt message content found on disk"
-	j.add(problem{
+	e.add(problem{
 		key:        key,
 		text:       key + ": " + m.Scrub.LastDamage,
 		headline:   fmt.Sprintf("The disk on %s has corrupted some messages. %s", m.Name, state),
 		protection: protection,
-		remedies: []remedy{
-			findDiskErrors.on(host),
+		fixes: []fix{
+			checkDiskErrors.on(host),
 			replaceMember("If you find any, replace the disk and the member", m.Name),
 		},
 	})

@@ -14,41 +14,43 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// This file finds the problems of the members as a group. The members that vote in Raft are the voters. Mail flows only while
-// they have a quorum, which is a majority that has elected a leader.
+// This file reports problems with the members as a group, chiefly loss of
+// quorum. Mail flows only while a majority of the Raft voters are connected and
+// have elected a leader.
 //
-// "This member" is the one that makes the status. It has asked all other members for their reports. A member that does not
-// reply may have failed, or may only be cut off from this member. So the status must not claim more than the reports prove.
+// The local member builds the status by requesting a report from every other
+// member. One that doesn't respond may have failed, or may just be partitioned
+// from us, so we take care not to claim more than the reports prove. We
+// distinguish three things about another member:
 //
-// Three facts about another member are kept apart:
-//
-//   - It is down if its connection has been lost for some seconds, or if the replicated state says so. It may still be running.
-//   - It has replied if its report has arrived for this status (hasReplied).
-//   - It is heard if it has replied, or if a member that has replied is connected to it (isHeard). Then it is running.
-//
-// Each problem has a line for the list of reasons, a headline, and commands that help. It can also make the answers of the status
-// worse: whether mail is accepted, is delivered, and is protected against the loss of a disk (see problem in judge.go).
+//   - It's down if its connection has been lost for several seconds, or if the
+//     replicated state says so. It may still be running.
+//   - It has responded if we received its report for this status
+//     (hasResponded).
+//   - It's known to be running if it has responded, or is connected to a member
+//     that has (isKnownRunning).
 
-// Commands of several remedies.
+// Commands shared by several fixes.
 const (
-	restartCommand = "systemctl restart mailraft" // also helps if the process still exists, but hangs
+	restartCommand = "systemctl restart mailraft" // also works if the process is hung
 	recentWarnings = "journalctl -u mailraft -p warning --since -10min"
 )
 
-// addMember returns the remedy for a boundary with too few members.
-func addMember(label string) remedy {
+// addMember suggests adding a member to the cluster.
+func addMember(label string) fix {
 	return advise(label, "mailraft boundary token").withEffect("Prints a join token for the next host.")
 }
 
-// replaceMember returns the remedy for a member whose disk is lost or unreliable.
-func replaceMember(label, member string) remedy {
+// replaceMember suggests replacing a member whose disk is lost or unreliable.
+func replaceMember(label, member string) fix {
 	return advise(label, "mailraft boundary token --replace", member).withEffect("Prints a join token for the new host.")
 }
 
-// replaceHost returns the remedy for a lost member. If the member ran on one of two mailbox servers, its Dovecot is lost
-// too. Then one command on the surviving server replaces both.
-func (j *judgement) replaceHost(label string, m *api.MemberInfo) remedy {
-	for _, s := range j.sites {
+// replaceHost suggests replacing a lost member. If it ran on one of a pair of
+// mailbox servers, that server's Dovecot is gone too, so we suggest the command
+// that replaces both from the surviving server.
+func (e *evaluator) replaceHost(label string, m *api.MemberInfo) fix {
+	for _, s := range e.sites {
 		lost := slices.IndexFunc(s.servers, func(srv *server) bool { return srv.Name == m.Name })
 		if lost >= 0 && len(s.servers) == 2 {
 			survivor := s.servers[1-lost]
@@ -59,118 +61,124 @@ func (j *judgement) replaceHost(label string, m *api.MemberInfo) remedy {
 	return replaceMember(label, m.Name)
 }
 
-// hostOf returns the name of the host on which a member runs, or its address. It returns "" for an empty member.
+// hostOf returns m's hostname, falling back to its address and then its name.
+// It returns "" if m is empty.
 func hostOf(m *api.MemberInfo) string {
 	host, _, _ := net.SplitHostPort(m.Address)
 	return cmp.Or(m.Host, host, m.Name)
 }
 
-// judgeSetup reports that SMTP is not open yet, because too few members have joined the new boundary. It returns
-// the answers "Not yet", because a boundary that is being set up is no reason for alarm.
-func (j *judgement) judgeSetup() api.Answers {
+// evaluateSetup reports that SMTP isn't open yet because too few members have
+// joined the new cluster. It returns "Not yet" answers rather than "No", since
+// this is no cause for alarm during setup.
+func (e *evaluator) evaluateSetup() api.Answers {
 	notYet := func(text string) api.StatusAnswer {
 		return api.StatusAnswer{Value: api.ValueNone, Short: "Not yet", Text: text}
 	}
 
-	voters := j.Boundary.Voters
-	joined := fmt.Sprintf("%d of %d members %s joined", voters, j.MinVoters, english.PluralWord(voters, "has", "have"))
+	voters := e.Boundary.Voters
+	joined := fmt.Sprintf("%d of %d members %s joined", voters, e.MinVoters, english.PluralWord(voters, "has", "have"))
 	a := api.Answers{
 		Accepted:  notYet(joined + ". SMTP will open once they have all joined."),
 		Delivered: notYet("No mail has been accepted yet."),
 		Protected: notYet("Mail will be protected once all members have joined."),
 	}
 
-	j.add(problem{
+	e.add(problem{
 		key:        "SMTP is not open yet",
-		text:       fmt.Sprintf("SMTP is not open yet: %d of %d voters (min-voters) have joined", voters, j.MinVoters),
+		text:       fmt.Sprintf("SMTP is not open yet: %d of %d voters (min-voters) have joined", voters, e.MinVoters),
 		headline:   "This cluster is being set up: " + joined + ".",
 		acceptance: a.Accepted,
 		delivery:   a.Delivered,
 		protection: a.Protected,
-		remedies:   []remedy{addMember("Add the next member")},
+		fixes:      []fix{addMember("Add the next member")},
 	})
 	return a
 }
 
-// judgeQuorum reports that voters are down or missing.
-func (j *judgement) judgeQuorum() {
-	b := &j.Boundary
+// evaluateQuorum reports loss of quorum, voters that are down, and having too
+// few voters.
+func (e *evaluator) evaluateQuorum() {
+	b := &e.Boundary
 	majority := b.Voters/2 + 1
-	lacksQuorum := b.VotersUp < majority || !j.hasLeader()
+	noQuorum := b.VotersUp < majority || !e.hasLeader()
 
-	// The unreached voters are those that are down and have not replied. All other voters count as reached, because a voter that
-	// is down but has just replied is running.
-	unreached := slices.DeleteFunc(j.findDown(), j.hasReplied)
+	// A voter that is marked as down but has just responded is clearly running,
+	// so count it as reached.
+	unreached := slices.DeleteFunc(e.downVoters(), e.hasResponded)
 	reached := b.Voters - len(unreached)
 
-	// A voter with outdated data may not vote until it has caught up, and for that it needs a leader. So an election needs a
-	// majority without these voters.
-	outdated := countOutdatedVoters(j.Members, j.reports)
+	// A voter with outdated data can't vote until it has caught up, which
+	// requires a leader. An election therefore needs a majority without those
+	// voters.
+	outdated := countOutdatedVoters(e.Members, e.reports)
 	tooFewMayVote := reached-outdated < majority
-	electionNeedsUnreached := lacksQuorum && tooFewMayVote && len(unreached) > 0
+	electionNeedsUnreached := noQuorum && tooFewMayVote && len(unreached) > 0
 
 	switch {
-	case lacksQuorum && j.othersHaveQuorum():
-		// Only this member is cut off.
-		j.reportCutOff()
+	case noQuorum && e.othersHaveQuorum():
+		// Only the local member is partitioned.
+		e.reportPartitioned()
 	case reached < majority || electionNeedsUnreached:
-		// Mail has stopped until voters return.
-		j.reportMajorityLost(unreached, majority+outdated)
-	case lacksQuorum:
-		// The voters are there, so an election is probably in progress.
-		j.reportNoLeader()
+		// Mail has stopped until enough voters return.
+		e.reportMajorityLost(unreached, majority+outdated)
+	case noQuorum:
+		// Enough voters are running, so an election is probably in progress.
+		e.reportNoLeader()
 	case b.VotersUp < b.Voters:
-		// The quorum holds, with fewer voters to spare.
-		j.reportVotersDown()
+		// We have a quorum, but can tolerate fewer failures.
+		e.reportVotersDown()
 	case b.Voters == 2:
-		// All voters are up, but the majority of two is two.
-		j.add(problem{
+		// Both voters are up, but a majority requires both.
+		e.add(problem{
 			key:      "losing one voter would stop the cluster",
 			text:     "with 2 voters, losing either one would stop the cluster",
 			headline: "Mail is flowing, but will stop if either of the 2 members fails.",
-			remedies: []remedy{j.adviseAnotherVoter()},
+			fixes:    []fix{e.adviseAnotherVoter()},
 		})
 	}
 
-	j.judgeMinVoters()
+	e.evaluateMinVoters()
 }
 
-// judgeMinVoters reports that the boundary has fewer voters than the administrator has asked for.
-func (j *judgement) judgeMinVoters() {
-	b := &j.Boundary
-	addAnother := j.adviseAnotherVoter()
+// evaluateMinVoters reports a cluster with fewer voters than min-voters.
+func (e *evaluator) evaluateMinVoters() {
+	b := &e.Boundary
+	addAnother := e.adviseAnotherVoter()
 	switch {
-	case b.Voters < j.MinVoters && b.Voters == 1:
-		j.add(problem{
+	case b.Voters < e.MinVoters && b.Voters == 1:
+		e.add(problem{
 			critical:   true,
-			text:       fmt.Sprintf("UNPROTECTED: one voter, but min-voters is %d; accepted mail is on a single disk", j.MinVoters),
+			text:       fmt.Sprintf("UNPROTECTED: one voter, but min-voters is %d; accepted mail is on a single disk", e.MinVoters),
 			headline:   singleDisk,
 			protection: answerNo(unknownSince, singleDisk),
-			remedies:   []remedy{addAnother},
+			fixes:      []fix{addAnother},
 		})
-	case b.Voters < j.MinVoters:
-		text := fmt.Sprintf("%d voters, fewer than min-voters (%d)", b.Voters, j.MinVoters)
-		j.warnWithKey("fewer voters than min-voters", text, addAnother)
+	case b.Voters < e.MinVoters:
+		text := fmt.Sprintf("%d voters, fewer than min-voters (%d)", b.Voters, e.MinVoters)
+		e.warnWithKey("fewer voters than min-voters", text, addAnother)
 	}
 }
 
-// adviseAnotherVoter returns the remedy for too few voters. After a recovery from the loss of a majority, it prefers one of the
-// lost members to a new one, because the old disk may have mail that no other disk has.
-func (j *judgement) adviseAnotherVoter() remedy {
-	if len(j.awaitedMembers) > 0 {
-		name := j.awaitedMembers[0]
+// adviseAnotherVoter suggests adding a voter. If the cluster was recovered
+// after losing its majority, it suggests rejoining one of the lost members
+// instead of a new one, because the old disk may have the only copy of some
+// mail.
+func (e *evaluator) adviseAnotherVoter() fix {
+	if len(e.awaitedMembers) > 0 {
+		name := e.awaitedMembers[0]
 		return replaceMember("Rejoin "+name+", with its old message content if the disk survived", name)
 	}
 	return addMember("Add another member")
 }
 
-// isVoter reports whether a member with this role votes. The leader does, too.
+// isVoter reports whether role is a voting role, which includes the leader.
 func isVoter(role api.MemberRole) bool { return role != api.RoleNonVoter }
 
-// findDown returns the voters that are down.
-func (j *judgement) findDown() (down []*api.MemberInfo) {
-	for i := range j.Members {
-		if m := &j.Members[i]; isVoter(m.Role) && m.State == api.MemberDown {
+// downVoters returns the voters that are down.
+func (e *evaluator) downVoters() (down []*api.MemberInfo) {
+	for i := range e.Members {
+		if m := &e.Members[i]; isVoter(m.Role) && m.State == api.MemberDown {
 			down = append(down, m)
 		}
 	}
@@ -184,95 +192,103 @@ func namesOf(members []*api.MemberInfo) (names []string) {
 	return names
 }
 
-// hasReplied reports whether a member has sent its report for this status.
-func (j *judgement) hasReplied(m *api.MemberInfo) bool {
-	_, replied := j.reports[m.ID]
-	return replied || m.ID == j.Member.ID
+// hasResponded reports whether we have m's report for this status. It's always
+// true for the local member.
+func (e *evaluator) hasResponded(m *api.MemberInfo) bool {
+	_, replied := e.reports[m.ID]
+	return replied || m.ID == e.Member.ID
 }
 
-// othersHaveQuorum reports whether another member has a lease, which only a leader with a quorum can grant.
-// A witness or a member that refuses mail proves that as well as any other.
-func (j *judgement) othersHaveQuorum() bool {
-	return slices.ContainsFunc(j.Members, func(m api.MemberInfo) bool { return m.ID != j.Member.ID && j.reports[m.ID].HasLease() })
+// othersHaveQuorum reports whether any other member holds a lease, which only a
+// leader with a quorum can grant. Any member will do as evidence, even a
+// witness or one that isn't accepting mail.
+func (e *evaluator) othersHaveQuorum() bool {
+	return slices.ContainsFunc(e.Members, func(m api.MemberInfo) bool { return m.ID != e.Member.ID && e.reports[m.ID].HasLease() })
 }
 
-// findWorking returns the names of the other members that report that they accept mail.
-func (j *judgement) findWorking() (names []string) {
-	for _, m := range j.Members {
-		if m.ID == j.Member.ID || m.Witness {
+// othersAccepting returns the names of the other members that report that
+// they're accepting mail.
+func (e *evaluator) othersAccepting() (names []string) {
+	for _, m := range e.Members {
+		if m.ID == e.Member.ID || m.Witness {
 			continue
 		}
-		if j.reports[m.ID].AcceptsMail() {
+		if e.reports[m.ID].AcceptsMail() {
 			names = append(names, m.Name)
 		}
 	}
 	return names
 }
 
-// limitToOwnView keeps a member that is cut off from claiming that all mail has stopped. If a majority of the voters has not
-// replied, this member cannot tell whether they have failed, or work without it. So each "No" becomes "Not on" this member.
-func (j *judgement) limitToOwnView() {
-	var unanswered []string // voters that have not replied, whether or not they count as down
-	for _, m := range j.Members {
-		if isVoter(m.Role) && !j.hasReplied(&m) {
-			unanswered = append(unanswered, m.Name)
+// limitToOwnView stops a partitioned member from claiming that all mail has
+// stopped. If a majority of the voters haven't responded, we can't tell whether
+// they've failed or are running without us. In problems that stop acceptance,
+// "No" is therefore narrowed to "Not on" the local member.
+func (e *evaluator) limitToOwnView() {
+	var unresponsive []string // voters that haven't responded, even if not marked as down
+	for _, m := range e.Members {
+		if isVoter(m.Role) && !e.hasResponded(&m) {
+			unresponsive = append(unresponsive, m.Name)
 		}
 	}
-	if len(unanswered) <= j.Boundary.Voters/2 {
+	if len(unresponsive) <= e.Boundary.Voters/2 {
 		return
 	}
 
-	self := j.Member.Name
-	for i := range j.problems {
-		p := &j.problems[i]
+	self := e.Member.Name
+	for i := range e.problems {
+		p := &e.problems[i]
 		if p.acceptance.Value != api.ValueNo {
 			continue
 		}
 		p.headline = fmt.Sprintf("%s is not accepting mail and cannot reach %s. Mail is flowing only if they are working without it.",
-			self, english.WordSeries(unanswered, "or"))
+			self, english.WordSeries(unresponsive, "or"))
 		p.acceptance.Short = "Not on " + self
-		p.delivery.Short = "Not on " + self // counts only if the problem gives this answer a value
+		p.delivery.Short = "Not on " + self // ignored unless the problem sets a delivery answer
 	}
 }
 
-// majorityLostSince returns when the quorum was lost, or unknownSince. needed is the number of voters that must run.
-// If five voters can spare two, the quorum was lost with the third failure.
-func (j *judgement) majorityLostSince(down []*api.MemberInfo, needed int) mail.Time {
+// majorityLostSince returns the time at which the quorum was lost, or
+// unknownSince. needed is the number of voters that must be running. For
+// example, if three of five are needed, it returns the time of the third
+// failure.
+func (e *evaluator) majorityLostSince(down []*api.MemberInfo, needed int) mail.Time {
 	var times []mail.Time
 	for _, m := range down {
 		times = append(times, m.Since)
 	}
 	slices.Sort(times)
 
-	if spare := j.Boundary.Voters - needed; spare >= 0 && spare < len(times) {
+	if spare := e.Boundary.Voters - needed; spare >= 0 && spare < len(times) {
 		return times[spare]
 	}
 	return unknownSince
 }
 
-// sendersRetry explains what happens to new mail while no member accepts it.
+// sendersRetry explains what happens to new mail while no member is accepting it.
 const sendersRetry = "Senders will queue their mail and retry later, so none is lost."
 
-// describeNoQuorum returns the reason for the lack of a quorum. Without a leader, the member knows only
-// an old state of everything else.
-func (j *judgement) describeNoQuorum() string {
-	b := &j.Boundary
-	if j.hasLeader() {
+// describeNoQuorum returns the reason for the loss of quorum. If there's no
+// leader, it also says how stale the local member's replicated state is.
+func (e *evaluator) describeNoQuorum() string {
+	b := &e.Boundary
+	if e.hasLeader() {
 		return fmt.Sprintf("no quorum: %d of %d voters are up", b.VotersUp, b.Voters)
 	}
 	text := "no quorum: there is no leader"
-	if age := j.Member.StateAge.Std(); age > 0 {
+	if age := e.Member.StateAge.Std(); age > 0 {
 		text += "; message and database information is " + formatSpan(age) + " old"
 	}
 	return text
 }
 
-// reportMajorityLost reports that mail has stopped, and how many of the voters that are down must return. needed is the
-// number of voters that must run for an election.
-func (j *judgement) reportMajorityLost(down []*api.MemberInfo, needed int) {
-	b := &j.Boundary
+// reportMajorityLost reports that mail has stopped, and how many of the voters
+// in down must return for it to resume. needed is the number of running voters
+// required for an election.
+func (e *evaluator) reportMajorityLost(down []*api.MemberInfo, needed int) {
+	b := &e.Boundary
 	names := namesOf(down)
-	since := j.majorityLostSince(down, needed)
+	since := e.majorityLostSince(down, needed)
 
 	running := b.Voters - len(down)
 	missing := min(needed-running, len(down))
@@ -290,23 +306,23 @@ func (j *judgement) reportMajorityLost(down []*api.MemberInfo, needed int) {
 	p := problem{
 		key:        "no quorum",
 		critical:   true,
-		text:       j.describeNoQuorum(),
-		headline:   fmt.Sprintf("Mail has stopped: %s cannot reach %s, and needs %s for a quorum.", j.Member.Name, anyDown, howMany),
+		text:       e.describeNoQuorum(),
+		headline:   fmt.Sprintf("Mail has stopped: %s cannot reach %s, and needs %s for a quorum.", e.Member.Name, anyDown, howMany),
 		acceptance: answerNo(since, sendersRetry),
 		delivery:   answerNo(since, "Accepted mail is queued on disk. Delivery will resume automatically once enough members are up."),
 		protection: answerDegraded(since, fmt.Sprintf("Accepted mail is stored on %d of %d members. Do not erase the disk on %s.",
 			b.Holders, b.Voters, anyDown)),
-		lastResort: []remedy{advise("Only if the disks in "+english.WordSeries(names, "and")+" are destroyed",
+		lastResort: []fix{advise("Only if the disks in "+english.WordSeries(names, "and")+" are destroyed",
 			"mailraft boundary recover --help").
-			on(hostOf(&j.self)).withEffect("Explains how to recover without them.")},
+			on(hostOf(&e.self)).withEffect("Explains how to recover without them.")},
 	}
 
-	// Suggest as many restarts as are needed, and further ones as alternatives.
-	const restartsShown = 3
-	for i, m := range down[:min(len(down), restartsShown)] {
-		a := j.restartMember(m)
+	// Suggest as many restarts as are needed, and offer the rest as alternatives.
+	const maxRestartFixes = 3
+	for i, m := range down[:min(len(down), maxRestartFixes)] {
+		a := e.restartMember(m)
 		switch {
-		case j.isHeard(m): // it is running, so its remedy is about the network
+		case e.isKnownRunning(m): // already running, so keep the advice about the network
 		case i < missing:
 			a.Label += " or reconnect it"
 			a.Effect = "Mail will resume in about a minute, or within seconds if all members are up."
@@ -314,73 +330,78 @@ func (j *judgement) reportMajorityLost(down []*api.MemberInfo, needed int) {
 			a.Label = "Or restart " + m.Name
 			a.Effect = fmt.Sprintf("%d of them %s enough.", missing, english.PluralWord(missing, "is", "are"))
 		}
-		p.remedies = append(p.remedies, a)
+		p.fixes = append(p.fixes, a)
 	}
-	j.add(p)
+	e.add(p)
 }
 
-// countOutdatedVoters counts the voters whose data is outdated, for example because they were restored from an old disk image.
-// They do not vote until they have caught up.
+// countOutdatedVoters returns the number of voters with outdated data, such as
+// those restored from an old disk image. They don't vote until they've caught
+// up.
 func countOutdatedVoters(members []api.MemberInfo, reports map[mail.MemberID]api.MemberReport) int {
 	return tables.Count(members, func(m api.MemberInfo) bool { return isVoter(m.Role) && reports[m.ID].RolledBack })
 }
 
-// reportNoLeader reports that enough voters are connected, but do not have a leader. They elect a leader within
-// seconds, unless some of them may not vote.
-func (j *judgement) reportNoLeader() {
-	j.add(problem{
+// reportNoLeader reports that enough voters are connected but there's no
+// leader. They should elect one within seconds, unless some of them aren't
+// allowed to vote.
+func (e *evaluator) reportNoLeader() {
+	e.add(problem{
 		key:      "no quorum",
 		critical: true,
-		text:     j.describeNoQuorum(),
+		text:     e.describeNoQuorum(),
 		headline: "Mail has stopped because the cluster has no leader. " +
 			"An election takes seconds, or a minute if a member has been down for a long time.",
 		acceptance: answerNo(unknownSince, sendersRetry),
 		delivery:   answerNo(unknownSince, "Accepted mail is queued on disk until a leader is elected."),
-		remedies:   []remedy{advise("If it takes longer, check the log", recentWarnings).on(hostOf(&j.self))},
+		fixes:      []fix{advise("If it takes longer, check the log", recentWarnings).on(hostOf(&e.self))},
 	})
 }
 
-// reportCutOff reports that this member has no quorum, while the other members have one.
-// It says that mail flows only if a member has reported that it accepts mail.
-func (j *judgement) reportCutOff() {
-	self := j.Member.Name
+// reportPartitioned reports that the other members have a quorum without the
+// local member. It only claims that mail is flowing if one of them has reported
+// that it's accepting mail.
+func (e *evaluator) reportPartitioned() {
+	self := e.Member.Name
 
 	others := "The other members have a leader and are running without " + self + "."
 	elsewhere := answerNo(unknownSince, others)
 	elsewhere.Short = "Not on " + self
 	advice := "The other members have a leader; check their status to see whether mail is flowing."
-	if working := j.findWorking(); len(working) > 0 {
+	if working := e.othersAccepting(); len(working) > 0 {
 		elsewhere = answerPartly("not on "+self, unknownSince, others)
 		advice = "Mail is flowing on " + english.WordSeries(working, "and") + "."
 	}
 
-	j.add(problem{
+	e.add(problem{
 		critical:   true,
 		text:       self + ": cannot reach the leader",
 		headline:   self + " is not accepting mail because it cannot reach the leader. " + advice,
 		acceptance: elsewhere,
 		delivery:   elsewhere,
-		remedies:   []remedy{advise("Check its firewall", "nft list ruleset").on(hostOf(&j.self))},
+		fixes:      []fix{advise("Check its firewall", "nft list ruleset").on(hostOf(&e.self))},
 	})
 }
 
-// reportVotersDown reports that the boundary works with fewer members.
-func (j *judgement) reportVotersDown() {
-	b := &j.Boundary
-	down := j.findDown()
+// reportVotersDown reports that some voters are down but the cluster still has
+// a quorum.
+func (e *evaluator) reportVotersDown() {
+	b := &e.Boundary
+	down := e.downVoters()
 	names := namesOf(down)
 	if len(down) == 0 {
 		return
 	}
 
-	// Name the voters that are down. Only those that are not even heard may really have failed.
+	// Name the voters that are down. If they're all known to be running, none
+	// has actually failed.
 	subject := "Member " + names[0] + " is"
 	if len(names) > 1 {
 		subject = "Members " + english.WordSeries(names, "and") + " are"
 	}
-	unheard := slices.DeleteFunc(slices.Clone(down), j.isHeard)
+	possiblyFailed := slices.DeleteFunc(slices.Clone(down), e.isKnownRunning)
 	state := " down."
-	if len(unheard) == 0 {
+	if len(possiblyFailed) == 0 {
 		state = " running, but out of service."
 	}
 
@@ -391,20 +412,21 @@ func (j *judgement) reportVotersDown() {
 	case b.Tolerance > 0:
 		spare = fmt.Sprintf("and the cluster can tolerate losing %d more", b.Tolerance)
 		risk = fmt.Sprintf("The cluster can tolerate losing %d more.", b.Tolerance)
-	case len(j.shards) > 1: // each group of members stores only a part of the mail
+	case len(e.shards) > 1: // each shard stores only part of the mail
 		risk = "If another member fails, some or all mail may be delayed."
 	default:
 		risk = "If another member fails, mail will stop until one of them is back."
 	}
 
-	// Say where mail is stored meanwhile. With mailbox servers that report, the headline may also have to say where the
-	// users are, so the details go into the answer instead.
+	// Say where mail is being stored during the outage. If there are mailbox
+	// servers that report, the headline may also need to say where the users
+	// are, so put these details in the answer instead.
 	headline := subject + state + " Mail is still flowing, " + spare + "."
 	protection := fmt.Sprintf("New mail is stored on %s. %s", english.Plural(min(b.VotersUp, b.Holders), "member", ""), risk)
-	if len(j.sites) > 0 {
-		protection += j.describeStandIns()
+	if len(e.sites) > 0 {
+		protection += e.describeStandIns()
 	} else {
-		headline += j.describeStandIns()
+		headline += e.describeStandIns()
 	}
 
 	p := problem{
@@ -414,105 +436,115 @@ func (j *judgement) reportVotersDown() {
 		protection: answerDegraded(down[0].Since, protection),
 	}
 	for _, m := range down {
-		p.remedies = append(p.remedies, j.restartMember(m))
+		p.fixes = append(p.fixes, e.restartMember(m))
 	}
 
-	// A replacement gives up the old disk. If some mail is only on members that are down, that must be the last resort.
-	for _, m := range unheard {
-		if j.hasStrandedMail() {
-			p.lastResort = append(p.lastResort, j.replaceHost("Only if the disk in "+m.Name+" is destroyed, replace the member", m).
+	// Replacing a member discards its disk, so make that a last resort if some
+	// mail exists only on members that are down.
+	for _, m := range possiblyFailed {
+		if e.hasStrandedMail() {
+			p.lastResort = append(p.lastResort, e.replaceHost("Only if the disk in "+m.Name+" is destroyed, replace the member", m).
 				withEffect("Requires confirmation, because mail stored only on that disk will be lost."))
 		} else {
-			p.remedies = append(p.remedies, j.replaceHost("Or, if the disk in "+m.Name+" is lost, replace the member", m))
+			p.fixes = append(p.fixes, e.replaceHost("Or, if the disk in "+m.Name+" is lost, replace the member", m))
 		}
 	}
-	j.add(p)
+	e.add(p)
 }
 
-// isHeard reports whether a member has replied, or whether a member that has replied is connected to it.
-func (j *judgement) isHeard(m *api.MemberInfo) bool {
-	for _, r := range j.reports {
+// isKnownRunning reports whether m has responded, or is connected to a member that has.
+func (e *evaluator) isKnownRunning(m *api.MemberInfo) bool {
+	for _, r := range e.reports {
 		if slices.Contains(r.Connected, m.ID) {
 			return true
 		}
 	}
-	return j.hasReplied(m)
+	return e.hasResponded(m)
 }
 
-// restartMember returns the remedy for a member that counts as down. If any member hears it, a restart does not help.
-func (j *judgement) restartMember(m *api.MemberInfo) remedy {
-	if j.isHeard(m) {
+// restartMember suggests restarting a member that appears to be down. If it's
+// known to be running, a restart won't help, so it suggests checking the
+// network instead.
+func (e *evaluator) restartMember(m *api.MemberInfo) fix {
+	if e.isKnownRunning(m) {
 		label := m.Name + " is running; check the network and firewall between it and the other members"
 		return advise(label, recentWarnings).on(hostOf(m))
 	}
 
 	command := restartCommand
-	if j.reports[j.Member.ID].IsStandalone { // the other members were probably started in the same way
+	if e.reports[e.Member.ID].IsStandalone { // not started by systemd, so the others probably weren't either
 		command = "mailraft serve --config FILE"
 	}
 	return advise("Restart "+m.Name, command).on(hostOf(m)).withEffect("It will catch up automatically.")
 }
 
-// judgeMembers reports members that do not reply, and passes on the warnings that members have worded themselves.
-func (j *judgement) judgeMembers() {
-	for i := range j.Members {
-		m := &j.Members[i]
+// evaluateMembers reports unresponsive members, and passes on the warnings that
+// members have supplied as text.
+func (e *evaluator) evaluateMembers() {
+	for i := range e.Members {
+		m := &e.Members[i]
 		for _, text := range slices.Concat(m.Shortages, m.VerifyWarnings) {
-			j.warnForMember(m.Name, text)
+			e.warnForMember(m.Name, text)
 		}
 
-		isDeadVoter := m.State == api.MemberDown && m.Role == api.RoleVoter && !j.isHeard(m)
-		if isDeadVoter && j.canDoWithout(m) {
-			j.warn(m.Name+" is down but still counts toward the quorum",
+		isDeadVoter := m.State == api.MemberDown && m.Role == api.RoleVoter && !e.isKnownRunning(m)
+		if isDeadVoter && e.canSuggestRemoval(m) {
+			e.warn(m.Name+" is down but still counts toward the quorum",
 				advise("If "+m.Name+" is not coming back, remove it", "mailraft boundary remove", m.Name))
 		}
 
 		if m.UnreachableFor != 0 && m.State != api.MemberRetired {
-			j.warnWithKey(m.Name+": no response",
-				m.Name+": no response for "+formatSpan(m.UnreachableFor.Std()), j.restartMember(m))
+			e.warnWithKey(m.Name+": no response",
+				m.Name+": no response for "+formatSpan(m.UnreachableFor.Std()), e.restartMember(m))
 		}
 	}
 }
 
-// canDoWithout reports whether the status may suggest the removal of a dead voter. The removal lowers the majority that the
-// other voters need. But it must not cost mail, or leave too few members.
-func (j *judgement) canDoWithout(dead *api.MemberInfo) bool {
+// canSuggestRemoval reports whether it's safe to suggest removing a dead voter.
+// Removal can reduce the size of the majority that the remaining voters need,
+// but it mustn't lose mail or leave too few members.
+func (e *evaluator) canSuggestRemoval(dead *api.MemberInfo) bool {
 	switch {
-	case j.Boundary.VotersUp < j.MinVoters:
-		// The member must be replaced instead.
+	case e.Boundary.VotersUp < e.MinVoters:
+		// The member needs to be replaced instead.
 		return false
-	case j.hasStrandedMail():
+	case e.hasStrandedMail():
 		// Its disk may have the only copy of some mail.
 		return false
-	case j.IsUniform():
-		// All members store all mail, so none of them is special.
+	case e.IsUniform():
+		// Every member stores all the mail, so they're interchangeable.
 		return true
 	default:
-		// Only the members of its shard store the same mail, so two of them must remain. A witness is in no shard, and stays.
+		// Only members of the same shard store the same mail, so two of them
+		// must remain. A witness isn't in a shard, so we never suggest removing
+		// it.
 		hasTwoOthers := func(s api.Shard) bool { return s.Number == dead.Shard && len(s.Running) >= 2 }
-		return slices.ContainsFunc(j.shards, hasTwoOthers)
+		return slices.ContainsFunc(e.shards, hasTwoOthers)
 	}
 }
 
-// contactMax is how long two running members may be without contact. It is longer than they need to reconnect.
-const contactMax = 30 * time.Second
+// contactTimeout is how long two running members can be out of contact before
+// it's a problem. It's longer than they need to reconnect.
+const contactTimeout = 30 * time.Second
 
-// judgeContacts reports running members that cannot reach each other. Then one of them cannot store its new mail on the
-// other, or cannot show the other's report in its status.
-func (j *judgement) judgeContacts() {
-	for _, to := range j.Members {
+// evaluateConnectivity reports pairs of running members that can't reach each
+// other. A member can't replicate new mail to a peer that it can't reach, or
+// include that peer's report in its status.
+func (e *evaluator) evaluateConnectivity() {
+	for _, to := range e.Members {
 		if to.State != api.MemberUp {
 			continue
 		}
-		for _, from := range j.Members {
-			r := j.reports[from.ID]
-			// Unreachable is how long the connection has been lost, and Unanswered is how long requests for a report have failed.
-			away := max(r.Unreachable[to.ID], r.Unanswered[to.ID])
-			if target, replied := j.reports[to.ID]; replied {
-				away = min(away, target.Uptime) // it was not reachable before its start
+		for _, from := range e.Members {
+			r := e.reports[from.ID]
+			// Use the longer of the time that the connection has been down and
+			// the time that report requests have been failing.
+			outOfContact := max(r.Unreachable[to.ID], r.Unanswered[to.ID])
+			if target, replied := e.reports[to.ID]; replied {
+				outOfContact = min(outOfContact, target.Uptime) // don't count the time before it started
 			}
-			if away.Std() >= contactMax {
-				j.warn(from.Name + ": connections to " + to.Name + " are failing")
+			if outOfContact.Std() >= contactTimeout {
+				e.warn(from.Name + ": connections to " + to.Name + " are failing")
 			}
 		}
 	}

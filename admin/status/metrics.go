@@ -14,14 +14,16 @@ import (
 	"mailraft/internal/metric"
 )
 
-// reportsTime limits how long a request for metrics waits for the reports of other members.
-const reportsTime = 5 * time.Second
+// reportsTimeout limits how long a scrape waits for the other members' reports.
+const reportsTimeout = 5 * time.Second
 
-// writeMetrics writes the status as metrics for Prometheus, so that monitoring judges the boundary by the same
-// facts as "mailraft status". The arguments of w.Gauge are the name, the help text, the value, and pairs of a
-// label and its value.
+// writeMetrics exports the status as Prometheus metrics, so that monitoring and
+// "mailraft status" agree about the cluster's health.
+//
+// The arguments to w.Gauge are the metric's name, help text and value, followed
+// by label name/value pairs.
 func (r *Reporter) writeMetrics(w metric.Writer) {
-	ctx, cancel := context.WithTimeout(context.Background(), reportsTime)
+	ctx, cancel := context.WithTimeout(context.Background(), reportsTimeout)
 	defer cancel()
 	v := r.State.View()
 	defer v.Close()
@@ -32,7 +34,7 @@ func (r *Reporter) writeMetrics(w metric.Writer) {
 	w.Gauge("failure_tolerance", "Number of member failures that the cluster can tolerate, in the worst case, without stopping any mail.",
 		float64(st.Boundary.Tolerance))
 	for _, a := range st.Answers.List() {
-		if n, ok := answerNumbers[a.Value]; ok {
+		if n, ok := answerMetricValues[a.Value]; ok {
 			w.Gauge("answer",
 				"Answer to a status question: 1 yes, 0.5 partly, 0 no. The questions are whether mail is being accepted (accepted), "+
 					"is being delivered to mailbox databases (delivered), and would survive another disk failure (protected). Behind "+
@@ -60,7 +62,7 @@ func (r *Reporter) writeMetrics(w metric.Writer) {
 	writePressure(w, &st.Member.Pressure)
 
 	if st.Member.Leader == 0 {
-		return // the rest comes from the replicated state, which may be old without a leader
+		return // the remaining metrics come from the replicated state, which may be stale without a leader
 	}
 	writeDatabases(w, st.Databases)
 	writeServers(w, &st)
@@ -71,12 +73,13 @@ func (r *Reporter) writeMetrics(w metric.Writer) {
 	writeDeliveries(w, v, r.State.Coverage())
 }
 
-// answerNumbers has the value of the metric "answer" for each answer. api.ValueNone has no metric.
-var answerNumbers = map[string]float64{api.ValueOK: 1, api.ValueWarn: 0.5, api.ValueNo: 0}
+// answerMetricValues maps a status answer to the value of the "answer" metric.
+// An unknown answer (api.ValueNone) isn't exported.
+var answerMetricValues = map[string]float64{api.ValueOK: 1, api.ValueWarn: 0.5, api.ValueNo: 0}
 
-// writeMembers writes the metrics about all members of the boundary.
+// writeMembers writes the metrics that cover all members of the cluster.
 func writeMembers(w metric.Writer, members []api.MemberInfo) {
-	// A state without members is written as 0, so that its time series has no gaps.
+	// Export unused states as 0 to avoid gaps in their time series.
 	states := map[api.MemberState]int{api.MemberUp: 0, api.MemberDown: 0, api.MemberDraining: 0, api.MemberDrained: 0, api.MemberRetired: 0}
 	for _, m := range members {
 		states[m.State]++
@@ -93,7 +96,7 @@ func writeMembers(w metric.Writer, members []api.MemberInfo) {
 	}
 }
 
-// writeMember writes the metrics about the member that replies.
+// writeMember writes the metrics for the local member.
 func writeMember(w metric.Writer, m *api.MemberStatus) {
 	w.Gauge("build_info", "Always 1, labeled with the mailraft and Go versions.",
 		1, "version", m.Version, "go_version", runtime.Version())
@@ -121,7 +124,8 @@ func writeMember(w metric.Writer, m *api.MemberStatus) {
 	w.Gauge("state_bytes", "Size of the state tables.", float64(m.StateBytes))
 }
 
-// writePressure writes how close each resource of the member is to the limits at which the member slows mail down.
+// writePressure writes how close each of the member's resources is to its back
+// pressure thresholds.
 func writePressure(w metric.Writer, p *api.Pressure) {
 	for _, r := range p.Resources {
 		if r.Unknown {
@@ -144,7 +148,7 @@ func writePressure(w metric.Writer, p *api.Pressure) {
 	}
 }
 
-// writeDatabases writes the metrics of the mailbox databases, and of their copies, the mailbox servers that store them.
+// writeDatabases writes the metrics for the mailbox databases and their copies.
 func writeDatabases(w metric.Writer, list []api.Database) {
 	states := map[api.DatabaseState]int{}
 	for _, d := range list {
@@ -185,9 +189,9 @@ func writeDatabases(w metric.Writer, list []api.Database) {
 	}
 }
 
-// writeRequests writes the metrics of resubmit requests, the jobs that send delivered mail again.
+// writeRequests writes the metrics for resubmit requests.
 func writeRequests(w metric.Writer, r *api.RequestsInfo) {
-	// The loop covers all states, so that a state without requests is written as 0.
+	// Loop over every state so that unused ones are exported as 0.
 	for s := tables.RequestRunning; s <= tables.RequestFailed; s++ {
 		w.Gauge("resubmit_requests",
 			"Resubmit requests, by state. Finished requests are counted until request-retention expires.",
@@ -213,7 +217,7 @@ func writeRequests(w metric.Writer, r *api.RequestsInfo) {
 	}
 }
 
-// writeQueue writes the totals of the active messages, which are those with pending recipients.
+// writeQueue writes the totals for active messages (those with pending recipients).
 func writeQueue(w metric.Writer, q *queueScan) {
 	for labels, sum := range q.sums {
 		w.Gauge("messages",
@@ -239,16 +243,17 @@ func writeQueue(w metric.Writer, q *queueScan) {
 func writeDestinations(w metric.Writer, st *api.Status) {
 	w.Gauge("queues_suspended", "Queues that an administrator has suspended.", float64(len(st.Suspensions)))
 	for _, f := range st.Flow.Out {
-		hasFault := f.State == api.FlowDown || f.State == api.FlowSlow
+		isDownOrSlow := f.State == api.FlowDown || f.State == api.FlowSlow
 		w.Gauge("destination_down",
 			"1 if mail is queued for a destination that is not accepting any. Absent if no mail is queued. All domains "+
 				"routed by MX lookup share the destination relay/mx:.",
-			metric.Bool(hasFault && f.Rate <= 0), "queue", string(f.Queue))
+			metric.Bool(isDownOrSlow && f.Rate <= 0), "queue", string(f.Queue))
 	}
 }
 
-// writeDeliveries writes how much delivered mail the Safety Net keeps for each database. It writes nothing until the
-// deliveries are counted, which takes a moment after the start.
+// writeDeliveries writes the number of deliveries that the Safety Net holds for
+// each database, and the age of the oldest. After startup, it writes nothing
+// until the deliveries have been counted.
 func writeDeliveries(w metric.Writer, v *tables.View, sums *coverage.Sums) {
 	if !sums.Complete() {
 		return
@@ -265,7 +270,8 @@ func writeDeliveries(w metric.Writer, v *tables.View, sums *coverage.Sums) {
 	}
 }
 
-// writeSafetyNet writes the reasons why the Safety Net may keep mail for longer than usual.
+// writeSafetyNet writes the metrics that explain why the Safety Net may be
+// retaining mail past its hold time.
 func writeSafetyNet(w metric.Writer, n *api.SafetyNetInfo) {
 	w.Gauge("safetynet_expiry_paused", "1 if Safety Net expiry is paused after a long loss of quorum.",
 		metric.Bool(n.ExpiryPause != nil || n.PausedUntil != 0))

@@ -59,5 +59,5 @@ func TestMetrics(t *testing.T) {
 	}
 }
 
-// hasSeries reports whether a line of the metrics begins with a text.
+// hasSeries reports whether any line in metrics starts with begin.
 func hasSeries(metrics, begin string) bool { return strings.Contains("\n"+metrics, "\n"+begin) }

@@ -10,11 +10,16 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// The texts of a status quote mail servers and administrators, so they can name people in any spelling. A monitoring
-// program must not learn such names. It gets a new status, to which only numbers and the texts listed here are copied.
+// The monitor role must not see personal data. Status text can quote mail
+// servers and administrators, so names and addresses may appear in any form and
+// can't be reliably filtered out. Instead, we build a new status from the
+// numbers, the booleans and an allowlist of text fields.
 
-// monitorTexts are the fields that contain only fixed words, or the names of members, databases and copies.
-var monitorTexts = []string{
+// monitorAllowlist lists the text fields that the monitor role may see, as
+// "Type.Field". They contain only fixed strings or the names of members,
+// databases and copies. Entries are matched by reflection, so update them when
+// renaming a type or field.
+var monitorAllowlist = []string{
 	"Status.Health", "Headline.Value", "StatusAnswer.Value", "StatusAnswer.Short", "BoundaryInfo.Name", "Check.Name",
 	"MemberStatus.Name", "MemberStatus.Version", "MemberStatus.Role", "MemberStatus.LeaderName", "Certificate.File",
 	"Pressure.Level", "Resource.Name", "Resource.Level", "MemberInfo.Name", "MemberInfo.State", "MemberInfo.Role",
@@ -22,13 +27,15 @@ var monitorTexts = []string{
 	"Server.Name", "Server.Database", "Server.Copy", "Condition.Value", "Condition.Short", "Finding.Kind",
 }
 
-// ForMonitor returns what the role monitor may see of a status.
+// ForMonitor returns a redacted copy of full for the monitor role. It omits any
+// text that could identify a person, and replaces the headline, reasons and
+// actions with generic ones.
 func ForMonitor(full api.Status) (st api.Status) {
-	copyAnonymous(reflect.ValueOf(&st).Elem(), reflect.ValueOf(full))
-	explainFindings(st.Servers) // without their details, which were not copied
+	copyRedacted(reflect.ValueOf(&st).Elem(), reflect.ValueOf(full))
+	explainFindings(st.Servers) // the findings' details have been redacted
 
-	// The headline and the reasons were not copied either, so word new ones that quote nothing.
-	st.Headline.Text = describeHealthy(&st)
+	// Rebuild the headline and reasons from the redacted data.
+	st.Headline.Text = healthyHeadline(&st)
 	st.Reasons = []string{}
 	if len(full.Reasons) == 0 {
 		return st
@@ -38,8 +45,9 @@ func ForMonitor(full api.Status) (st api.Status) {
 	st.Actions = []api.Action{{Label: "For details, run this on a member", Command: "sudo mailraft status"}}
 	st.Reasons = append(st.Reasons, listServerFaults(&st)...)
 
-	// The short answers ("accepted: Yes") serve as reasons, too. If a server has a fault, list only the bad answers, because
-	// a row of good ones would distract from the fault.
+	// Use the short answers ("accepted: Yes") as additional reasons. If there's
+	// a server fault, leave out the OK answers, which would only distract from
+	// it.
 	hasServerFault := len(st.Reasons) > 0
 	for _, a := range st.Answers.List() {
 		if !hasServerFault || a.Value != api.ValueOK {
@@ -49,10 +57,11 @@ func ForMonitor(full api.Status) (st api.Status) {
 	return st
 }
 
-// listServerFaults names the servers and programs that have a fault, in fixed words.
+// listServerFaults returns a reason for each server fault, using only fixed
+// strings and the names of servers and databases.
 func listServerFaults(st *api.Status) (reasons []string) {
 	for _, s := range st.Servers {
-		if s.Silent && st.Member.Leader != 0 { // without a leader, no server can report
+		if s.Silent && st.Member.Leader != 0 { // servers can't report without a leader
 			reasons = append(reasons, s.Name+": server is not reporting")
 		}
 		for _, f := range s.Findings {
@@ -61,34 +70,35 @@ func listServerFaults(st *api.Status) (reasons []string) {
 	}
 
 	for _, d := range st.Databases {
-		if st.FindComparison(d.Name).Count > 0 {
+		if st.LatestComparison(d.Name).Count > 0 {
 			reasons = append(reasons, "the servers for "+d.Name+" differ")
 		}
 	}
 	return reasons
 }
 
-// copyAnonymous copies the parts of a value that cannot name a person: numbers, booleans, and the fields in monitorTexts.
-// It leaves out all other strings and all maps, so a field that is added later stays hidden until it is listed.
-func copyAnonymous(to, from reflect.Value) {
-	isNumber := from.CanInt() || from.CanUint() || from.CanFloat()
-	switch kind := from.Kind(); {
+// copyRedacted recursively copies the parts of a value that can't identify a
+// person: numbers, booleans and the fields in monitorAllowlist. It skips all
+// other strings and all maps, so a new text field is hidden by default.
+func copyRedacted(dst, src reflect.Value) {
+	isNumber := src.CanInt() || src.CanUint() || src.CanFloat()
+	switch kind := src.Kind(); {
 	case isNumber, kind == reflect.Bool:
-		to.Set(from)
-	case kind == reflect.Pointer && !from.IsNil():
-		to.Set(reflect.New(from.Type().Elem()))
-		copyAnonymous(to.Elem(), from.Elem())
-	case kind == reflect.Slice && from.Type().Elem().Kind() == reflect.Struct:
-		to.Set(reflect.MakeSlice(from.Type(), from.Len(), from.Len()))
-		for i := range from.Len() {
-			copyAnonymous(to.Index(i), from.Index(i))
+		dst.Set(src)
+	case kind == reflect.Pointer && !src.IsNil():
+		dst.Set(reflect.New(src.Type().Elem()))
+		copyRedacted(dst.Elem(), src.Elem())
+	case kind == reflect.Slice && src.Type().Elem().Kind() == reflect.Struct:
+		dst.Set(reflect.MakeSlice(src.Type(), src.Len(), src.Len()))
+		for i := range src.Len() {
+			copyRedacted(dst.Index(i), src.Index(i))
 		}
 	case kind == reflect.Struct:
-		for field, value := range from.Fields() {
-			if slices.Contains(monitorTexts, from.Type().Name()+"."+field.Name) {
-				to.FieldByIndex(field.Index).Set(value)
+		for field, value := range src.Fields() {
+			if slices.Contains(monitorAllowlist, src.Type().Name()+"."+field.Name) {
+				dst.FieldByIndex(field.Index).Set(value)
 			} else if field.IsExported() {
-				copyAnonymous(to.FieldByIndex(field.Index), value)
+				copyRedacted(dst.FieldByIndex(field.Index), value)
 			}
 		}
 	}

@@ -10,7 +10,8 @@ import (
 	"mailraft/admin/api"
 )
 
-// fillMarked fills all fields of a document: numbers with 7, and texts with the name of their field between tildes.
+// fillMarked populates every field of v. Numbers are set to 7, and strings to
+// their field name between tildes.
 func fillMarked(v reflect.Value, name string) {
 	switch kind := v.Kind(); {
 	case kind == reflect.String:
@@ -38,7 +39,7 @@ func fillMarked(v reflect.Value, name string) {
 	}
 }
 
-func TestMonitorGetsNumbersAndOnlyTheListedTexts(t *testing.T) {
+func TestMonitorGetsNumbersAndOnlyAllowlistedStrings(t *testing.T) {
 	var full api.Status
 	fillMarked(reflect.ValueOf(&full).Elem(), "")
 	st := ForMonitor(full)
@@ -52,7 +53,7 @@ func TestMonitorGetsNumbersAndOnlyTheListedTexts(t *testing.T) {
 	}
 	slices.Sort(seen)
 	seen = slices.Compact(seen)
-	if want := slices.Sorted(slices.Values(monitorTexts)); !slices.Equal(seen, want) {
+	if want := slices.Sorted(slices.Values(monitorAllowlist)); !slices.Equal(seen, want) {
 		t.Errorf("a monitor sees the texts\n%q, want\n%q", seen, want)
 	}
 	if st.Queue.Messages != 7 {

@@ -16,15 +16,15 @@ import (
 
 type byMember = map[mail.MemberID]api.MemberReport
 
-// working returns the report of a member that accepts mail under a leader.
+// working returns the report of a member that has a leader and is accepting mail.
 func working(leader mail.MemberID) api.MemberReport {
 	return api.MemberReport{MemberStatus: api.MemberStatus{Leader: leader, LeaseLeft: 8_000, Uptime: 600_000}}
 }
 
 const askOthers = "m1 is not accepting mail because it cannot reach the leader. The other members have a leader; check their status to see whether mail is flowing."
 
-// In each case m1 is asked, and some member accepts mail or may do so.
-func TestPartialFaultsAreNoStop(t *testing.T) {
+// Each case queries m1 while some member is, or may be, accepting mail.
+func TestPartialFailuresAreNotReportedAsOutage(t *testing.T) {
 	const m1, m2, m3 = admintest.M1, admintest.M2, admintest.M3
 	noLease := api.Check{Name: api.CheckQuorum, Reason: "no lease"}
 	const ownView = "m1 is not accepting mail and cannot reach m2 or m3. Mail is flowing only if they are working without it."
@@ -109,19 +109,19 @@ func TestMembersThatReplyAreNotCalledUnreachable(t *testing.T) {
 }
 
 func TestExpiringPeersAreReported(t *testing.T) {
-	now := admintest.Start.Add(2 * pki.ClientLife)
-	j := judgement{Status: &api.Status{Boundary: api.BoundaryInfo{Protected: true}}, now: now}
+	now := admintest.Start.Add(2 * pki.ClientLifetime)
+	j := evaluator{Status: &api.Status{Boundary: api.BoundaryInfo{Protected: true}}, now: now}
 	j.peers = []tables.Peer{
-		{Name: "renewed", Joined: admintest.Start, Renewed: now.Add(-pki.ClientLife * 2 / 3)},
-		{Name: "used", Joined: now.Add(-pki.ClientLife + certWarnTime), Role: tables.RoleClient},
-		{Name: "unused", Joined: now.Add(-pki.ClientLife + time.Hour), Role: tables.RoleMonitor},
-		{Name: "mbx1", Joined: now.Add(-pki.ClientLife + time.Hour), Role: tables.RoleMailbox},
-		{Name: "old", Joined: now.Add(-pki.ClientLife - time.Hour), Role: tables.RoleReader},
+		{Name: "renewed", Joined: admintest.Start, Renewed: now.Add(-pki.ClientLifetime * 2 / 3)},
+		{Name: "used", Joined: now.Add(-pki.ClientLifetime + certWarnPeriod), Role: tables.RoleClient},
+		{Name: "unused", Joined: now.Add(-pki.ClientLifetime + time.Hour), Role: tables.RoleMonitor},
+		{Name: "mbx1", Joined: now.Add(-pki.ClientLifetime + time.Hour), Role: tables.RoleMailbox},
+		{Name: "old", Joined: now.Add(-pki.ClientLifetime - time.Hour), Role: tables.RoleReader},
 	}
-	j.judgeBoundary()
+	j.evaluateBoundary()
 	var got []string
 	for _, p := range j.problems {
-		got = append(got, stablePart(p.text)+" / "+p.remedies[len(p.remedies)-1].Command)
+		got = append(got, stablePrefix(p.text)+" / "+p.fixes[len(p.fixes)-1].Command)
 	}
 	want := []string{
 		"client unused: certificate expires at / mailraft boundary client remove unused",
@@ -140,10 +140,10 @@ func listCommands(st api.Status) (commands []string) {
 	return commands
 }
 
-// The link between m1 and m2 is cut, and the witness hears both.
-func TestMemberThatIsHeardIsNotRestarted(t *testing.T) {
+// The link between m1 and m2 is down, but the witness can reach both.
+func TestRestartIsNotSuggestedForReachableMember(t *testing.T) {
 	for _, leader := range []mail.MemberID{admintest.M1, admintest.M2} {
-		b := admintest.NewShape(t, 1, 1, admintest.Witness)
+		b := admintest.NewTopology(t, 1, 1, admintest.Witness)
 		b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M2: 75_000}
 		if leader != admintest.M1 {
 			b.Member.Leader = 0
@@ -159,9 +159,9 @@ func TestMemberThatIsHeardIsNotRestarted(t *testing.T) {
 	}
 }
 
-// m1 was restored from an image, and m2 is off.
+// m1 was restored from a disk image, and m2 is powered off.
 func TestImpossibleElectionIsNotPromised(t *testing.T) {
-	b := admintest.NewShape(t, 1, 1, admintest.Witness)
+	b := admintest.NewTopology(t, 1, 1, admintest.Witness)
 	b.Member.Leader = 0
 	b.Unreachable = map[mail.MemberID]mail.Duration{admintest.M2: 75_000}
 	b.Reported = byMember{admintest.M1: {RolledBack: true}, admintest.M3: {}}
@@ -179,9 +179,10 @@ func TestImpossibleElectionIsNotPromised(t *testing.T) {
 	}
 }
 
-// A member that has just returned lacks nothing of the mail that it knows, but does not know that of the outage yet.
+// A member that has just returned has all the mail it knows about, but doesn't
+// yet know about the mail that arrived while it was down.
 func TestFullWitnessIsKeptUntilAMemberHasCaughtUp(t *testing.T) {
-	b := admintest.NewShape(t, 1, 1, admintest.Witness)
+	b := admintest.NewTopology(t, 1, 1, admintest.Witness)
 	returned, witness := working(admintest.M1), working(admintest.M1)
 	returned.LeaseLeft, witness.Refusal = 0, &api.Check{Name: api.CheckDisk}
 	b.Reported = byMember{admintest.M2: returned, admintest.M3: witness}
@@ -190,9 +191,9 @@ func TestFullWitnessIsKeptUntilAMemberHasCaughtUp(t *testing.T) {
 	}
 }
 
-func TestFullWitnessCostsNoSafetyNet(t *testing.T) {
+func TestFullWitnessAdviceLeavesSafetyNetAlone(t *testing.T) {
 	for name, isDown := range map[string]bool{"mailraft boundary token --replace w1": false, "reject-message-on-shadow-failure=false": true} {
-		b := admintest.NewShape(t, 1, 1, admintest.Witness)
+		b := admintest.NewTopology(t, 1, 1, admintest.Witness)
 		witness := working(admintest.M1)
 		witness.Refusal = &api.Check{Name: api.CheckDisk}
 		b.Reported = byMember{admintest.M2: working(admintest.M1), admintest.M3: witness}

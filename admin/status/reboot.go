@@ -7,34 +7,40 @@ import (
 	"mailraft/fsm/failover"
 )
 
-// A reboot can keep the users of a site waiting, or leave them on the other server for a while. Both end by themselves, but an
-// administrator must learn why it takes long, and how to decide otherwise. fsm/failover/reboot.go has the rules.
+// Rebooting the active server can leave users waiting for it to return, or
+// leave them on the other server for a while afterward. Both situations resolve
+// automatically (see fsm/failover/reboot.go). This file tells the administrator
+// what's causing the delay and how to override it. It also covers an active
+// server that has been reverted to a snapshot.
 
-// judgeRebootWait reports that users wait for the reboot of the active server, because the other one is impaired.
-func (j *judgement) judgeRebootWait(s *site) {
+// evaluateRebootWait adds a problem if users are waiting for the active server
+// to reboot because the passive server is impaired.
+func (e *evaluator) evaluateRebootWait(s *site) {
 	active, passive := s.find((*server).isActive), s.find((*server).isPassive)
 	if s.rebootDeadline == 0 || active == nil || passive == nil {
 		return
 	}
 
 	key := fmt.Sprintf("users are waiting for %s to reboot because %s was impaired when the reboot began", active.Name, passive.Name)
-	text := key + "; failing over in " + formatSpan(s.rebootDeadline.Sub(j.now))
+	text := key + "; failing over in " + formatSpan(s.rebootDeadline.Sub(e.now))
 	p := problem{key: key, text: text, critical: true, mailAccess: answerNo(unknownSince, sentence(text))}
 
-	// Such a copy would not be activated after the wait either. It may be empty, or under maintenance.
+	// Don't promise or suggest a failover if the passive copy wouldn't be
+	// activated at the deadline anyway. It may be empty or under maintenance.
 	isSuspended := s.Suspended != nil || passive.copy.Suspended != nil
 	if isSuspended || s.ratings[passive.Copy].Grade() == failover.Unusable {
 		p.text = key
 	} else {
 		label := "To stop waiting, move users to " + passive.Name
 		activate := advise(label, "mailraft database activate", s.Name, "--copy", passive.Copy, "--force")
-		p.remedies = []remedy{activate.withEffect("They will stay there until you switch back.")}
+		p.fixes = []fix{activate.withEffect("They will stay there until you switch back.")}
 	}
-	j.add(p)
+	e.add(p)
 }
 
-// judgeRevert reports that users are still on a server that was reverted to a snapshot.
-func (j *judgement) judgeRevert(s *site) {
+// evaluateRevert adds a problem if the active server has been reverted to a
+// snapshot and users are still on it.
+func (e *evaluator) evaluateRevert(s *site) {
 	active, passive := s.find((*server).isActive), s.find((*server).isPassive)
 	if active == nil || !active.revert.IsPending {
 		return
@@ -42,19 +48,20 @@ func (j *judgement) judgeRevert(s *site) {
 
 	key := active.Name + " was reverted to a snapshot and is still active"
 	snapshot := active.revert.SnapshotAt.String()
-	p := problem{key: key, text: key + ", so users are missing mail since " + snapshot, critical: true, mailAccess: j.answerReadable(s)}
+	p := problem{key: key, text: key + ", so users are missing mail since " + snapshot, critical: true, mailAccess: e.answerReadable(s)}
 	if passive != nil && !passive.revert.IsPending && s.ratings[passive.Copy].Grade() != failover.Unusable {
 		label := "Once " + passive.Name + " is working, move users there"
-		p.remedies = append(p.remedies, advise(label, "mailraft database activate", s.Name, "--copy", passive.Copy, "--force"))
+		p.fixes = append(p.fixes, advise(label, "mailraft database activate", s.Name, "--copy", passive.Copy, "--force"))
 	}
 
 	stay := advise("To stay on "+active.Name, "mailraft database activate", s.Name, "--copy", active.Copy, "--data-through", snapshot)
-	p.remedies = append(p.remedies, stay.withEffect("Received mail will be resubmitted from the Safety Net."))
-	j.add(p)
+	p.fixes = append(p.fixes, stay.withEffect("Received mail will be resubmitted from the Safety Net."))
+	e.add(p)
 }
 
-// judgeFailback reports that the users have not returned to the designated copy after a reboot, and why.
-func (j *judgement) judgeFailback(s *site) {
+// evaluateFailback adds a problem if users haven't returned to the designated
+// copy after a reboot, and explains what's blocking the failback.
+func (e *evaluator) evaluateFailback(s *site) {
 	active := s.find((*server).isActive)
 	designated := s.find(func(srv *server) bool { return srv.Copy == s.Designated })
 	if active == nil || designated == nil {
@@ -64,8 +71,8 @@ func (j *judgement) judgeFailback(s *site) {
 	key := fmt.Sprintf("users are on %s and have not failed back to %s since it shut down", active.Name, designated.Name)
 	p := problem{key: key, text: key + ": " + cmp.Or(s.failbackObstacle, "Failback is about to start.")}
 	if s.ratings[designated.Copy].Grade() == failover.Ready {
-		p.remedies = append(p.remedies, advise("To move them now", "mailraft database activate", s.Name, "--copy", designated.Copy))
+		p.fixes = append(p.fixes, advise("To move them now", "mailraft database activate", s.Name, "--copy", designated.Copy))
 	}
-	p.remedies = append(p.remedies, advise("To keep them on "+active.Name, "mailraft database activate", s.Name, "--copy", active.Copy))
-	j.add(p)
+	p.fixes = append(p.fixes, advise("To keep them on "+active.Name, "mailraft database activate", s.Name, "--copy", active.Copy))
+	e.add(p)
 }

@@ -8,97 +8,108 @@ import (
 	"mailraft/admin/api"
 )
 
-// A mailbox database has one active copy, which is the server that gets its mail, and passive copies. The mailbox servers
-// replicate the active copy to the passive ones, and mailraft only learns how far they are. After a failover, mailraft sends the
-// new copy the mail that it lacks. But mailraft keeps delivered mail only for a limited time, so a copy that is too far behind
-// would lose mail. This file warns before that happens.
+// This file warns about passive database copies that are falling behind.
 //
-// mailraft has two ways to know how complete a copy is:
+// Mail is delivered to a database's active copy. The mailbox servers replicate
+// it to the passive copies, and the cluster only tracks their progress. After a
+// failover, any mail that the new active copy is missing is resubmitted from
+// the Safety Net. That only holds mail for a limited time, so failing over to a
+// copy that's too far behind would lose mail.
 //
-//   - The replication reports the time up to which the copy is complete. That is DataThrough, which is 0 without any report.
-//   - An administrator has declared the copy live, for example because its storage is shared. A live copy counts as
-//     complete whenever it is healthy.
+// There are two ways to know how current a copy is:
+//
+//   - The replication service reports the time up to which the copy is in sync.
+//     This is DataThrough, which is zero until the first report.
+//   - An administrator declares the copy live, for example because it uses
+//     shared storage. A live copy is considered in sync whenever it's healthy.
 
-// replicationLog is the command that shows the log of the service that synchronizes two Dovecot servers.
+// replicationLog is the command that displays the log of a Dovecot pair's
+// replication service.
 const replicationLog = "journalctl -u mailraft-host"
 
-var repairReplication = advise("Fix replication. For a Dovecot pair replicated by mailraft, check the log on those servers", replicationLog)
+var fixReplication = advise("Fix replication. For a Dovecot pair replicated by mailraft, check the log on those servers", replicationLog)
 
-// judgeReplication reports a passive copy that does not follow the active copy, as a whole or for some mailboxes.
-func (j *judgement) judgeReplication(d *api.Database, c api.DatabaseCopy) {
+// evaluateReplication adds problems if the passive copy c, or some of its
+// mailboxes, isn't keeping up with the active copy.
+func (e *evaluator) evaluateReplication(d *api.Database, c api.DatabaseCopy) {
 	r := c.Replication
-	if r == nil { // the active copy has none
+	if r == nil { // c is the active copy
 		return
 	}
 
-	// If a known fault of a server stops the replication, the status names that fault instead of its consequences.
-	isExplained := j.serverFaultStopsReplication(d)
-	if r.Failures > 0 && !isExplained { // Failures counts the mailboxes that could not be replicated
-		j.add(problem{
+	// If a known server fault has stopped replication, report that fault rather
+	// than its symptoms.
+	isExplained := e.serverFaultStopsReplication(d)
+	if r.Failures > 0 && !isExplained { // number of mailboxes that failed to replicate
+		e.add(problem{
 			key:      fmt.Sprintf("database %s: replication to copy %s has failed", d.Name, c.Name),
-			text:     fmt.Sprintf("database %s: copy %s: %s", d.Name, c.Name, r.DescribeFailures()+r.DescribeLoss(j.now)),
+			text:     fmt.Sprintf("database %s: copy %s: %s", d.Name, c.Name, r.DescribeFailures()+r.DescribeLoss(e.now)),
 			headline: fmt.Sprintf("Replication of %s to copy %s has failed for some or all mailboxes.", d.Name, c.Name),
-			remedies: []remedy{repairReplication},
+			fixes:    []fix{fixReplication},
 		})
 	}
 
-	// Mailboxes always wait while a new copy is seeded, so that does not count as slow.
+	// A backlog is expected during seeding, so don't report it as slow replication.
 	switch {
 	case isExplained:
 	case r.Unseeded:
-		j.reportUnseededCopy(d, c)
-	case r.Waiting > 0 && r.Waiting <= r.Seeding.Mailboxes-r.Failures: // no other mailbox waits
-		j.reportFirstCopies(d, c)
+		e.reportUnseededCopy(d, c)
+	case r.Waiting > 0 && r.Waiting <= r.Seeding.Mailboxes-r.Failures: // only mailboxes being seeded are waiting
+		e.reportSeedingMailboxes(d, c)
 	default:
-		j.judgeReplicationSpeed(d, c)
+		e.evaluateReplicationSpeed(d, c)
 	}
 
 	if r.Stale {
-		j.reportStaleCopy(d, c)
+		e.reportStaleCopy(d, c)
 	}
 	if r.StaleSubscriptions > 0 && !isExplained {
-		j.reportStaleSubscriptions(d, c)
+		e.reportStaleSubscriptions(d, c)
 	}
 }
 
-func (j *judgement) reportStaleSubscriptions(d *api.Database, c api.DatabaseCopy) {
+func (e *evaluator) reportStaleSubscriptions(d *api.Database, c api.DatabaseCopy) {
 	key := fmt.Sprintf("database %s: copy %s has outdated folder subscriptions", d.Name, c.Name)
-	j.add(problem{
+	e.add(problem{
 		key:      key,
 		text:     fmt.Sprintf("%s; mailboxes affected: %d", key, c.Replication.StaleSubscriptions),
 		headline: fmt.Sprintf("Some users may have to resubscribe to folders after a failover of %s. No mail is at risk.", d.Name),
-		remedies: []remedy{advise("Find the mailboxes and the cause on the mailbox servers", replicationLog+" -g subscriptions")},
+		fixes:    []fix{advise("Find the mailboxes and the cause on the mailbox servers", replicationLog+" -g subscriptions")},
 	})
 }
 
-// reportUnseededCopy reports a new or emptied copy that has not got all mailboxes yet.
-func (j *judgement) reportUnseededCopy(d *api.Database, c api.DatabaseCopy) {
+// reportUnseededCopy adds a problem for a new or wiped copy whose initial sync
+// hasn't finished.
+func (e *evaluator) reportUnseededCopy(d *api.Database, c api.DatabaseCopy) {
 	r := c.Replication
 	key := fmt.Sprintf("database %s: copy %s is new or was wiped, and is not seeded yet", d.Name, c.Name)
-	j.add(problem{
+	e.add(problem{
 		key:      key,
 		text:     key + "; " + cmp.Or(r.DescribeSeeding(), fmt.Sprint("mailboxes left: ", r.Waiting+r.Failures)),
 		headline: fmt.Sprintf("%s would not fail over to copy %s because the initial sync has not finished.", d.Name, c.Name),
-		remedies: []remedy{advise("Wait for the initial sync, or check the replication service's log", replicationLog)},
+		fixes:    []fix{advise("Wait for the initial sync, or check the replication service's log", replicationLog)},
 	})
 }
 
-// reportFirstCopies reports single mailboxes that are being seeded, while the copy as a whole is ready.
-func (j *judgement) reportFirstCopies(d *api.Database, c api.DatabaseCopy) {
+// reportSeedingMailboxes adds a problem for individual mailboxes that are being
+// seeded on an otherwise ready copy.
+func (e *evaluator) reportSeedingMailboxes(d *api.Database, c api.DatabaseCopy) {
 	key := fmt.Sprintf("database %s: some mailboxes on copy %s are being seeded", d.Name, c.Name)
-	j.add(problem{
+	e.add(problem{
 		key:      key,
 		text:     key + "; " + c.Replication.DescribeSeeding(),
 		headline: fmt.Sprintf("If %s failed over to copy %s, some users would be missing their older mail.", d.Name, c.Name),
-		remedies: []remedy{advise("Wait, or list the affected mailboxes", "mailraft database show", d.Name)},
+		fixes:    []fix{advise("Wait, or list the affected mailboxes", "mailraft database show", d.Name)},
 	})
 }
 
-// judgeReplicationSpeed reports that mailboxes wait to be copied, if the whole copy or single mailboxes have fallen behind.
-func (j *judgement) judgeReplicationSpeed(d *api.Database, c api.DatabaseCopy) {
+// evaluateReplicationSpeed adds a problem if mailboxes are waiting to be
+// replicated, and either the whole copy or individual mailboxes have fallen
+// behind.
+func (e *evaluator) evaluateReplicationSpeed(d *api.Database, c api.DatabaseCopy) {
 	r := c.Replication
-	isCopyBehind := r.Behind.Std() > time.Minute        // the time since the copy was last known to be complete
-	isAnythingBehind := isCopyBehind || r.NeedsRepair() // a single mailbox is behind the others
+	isCopyBehind := r.Behind.Std() > time.Minute        // time since the copy was last known to be in sync
+	isAnythingBehind := isCopyBehind || r.NeedsRepair() // some mailboxes lag behind the rest
 	isSlow := r.Waiting > 0 && isAnythingBehind
 	if !isSlow {
 		return
@@ -107,19 +118,20 @@ func (j *judgement) judgeReplicationSpeed(d *api.Database, c api.DatabaseCopy) {
 	key := fmt.Sprintf("database %s: replication to copy %s is slow", d.Name, c.Name)
 	text := key
 	if isCopyBehind {
-		text += ": " + r.Describe(j.now)
+		text += ": " + r.Describe(e.now)
 	}
-	j.add(problem{
+	e.add(problem{
 		key:      key,
-		text:     fmt.Sprintf("%s; mailboxes waiting: %d%s", text, r.Waiting, r.DescribeLoss(j.now)),
+		text:     fmt.Sprintf("%s; mailboxes waiting: %d%s", text, r.Waiting, r.DescribeLoss(e.now)),
 		headline: fmt.Sprintf("Replication of %s to copy %s is falling behind.", d.Name, c.Name),
-		remedies: []remedy{advise("If this persists, check the load on both mailbox servers", "mailraft database show", d.Name)},
+		fixes:    []fix{advise("If this persists, check the load on both mailbox servers", "mailraft database show", d.Name)},
 	})
 }
 
-// reportStaleCopy reports a copy that is so far behind that an administrator must act.
-func (j *judgement) reportStaleCopy(d *api.Database, c api.DatabaseCopy) {
-	state := c.Replication.Describe(j.now)
+// reportStaleCopy adds a problem for a copy that is so far behind that an
+// administrator needs to intervene.
+func (e *evaluator) reportStaleCopy(d *api.Database, c api.DatabaseCopy) {
+	state := c.Replication.Describe(e.now)
 	key := fmt.Sprintf("database %s: copy %s is stale", d.Name, c.Name)
 	p := problem{
 		key:      key,
@@ -128,30 +140,33 @@ func (j *judgement) reportStaleCopy(d *api.Database, c api.DatabaseCopy) {
 	}
 
 	show := advise("See how far behind copy "+c.Name+" is", "mailraft database show", d.Name)
-	hasFailedOver := d.Request != "" // each activation creates a request that sends the missing mail
+	hasFailedOver := d.Request != "" // every activation creates a resubmit request
 	failedOverToNonLive := hasFailedOver && !d.ActiveCopy().Live
 	switch {
 	case c.Live && failedOverToNonLive:
-		// New mail goes to a server that does not share the storage of this copy.
+		// New mail is going to a server that doesn't share this copy's storage.
 		p.text += fmt.Sprintf("; a live copy only stays in sync with other live copies, and active copy %s is not live", d.Active)
 		activate := advise("Activate copy "+c.Name+" and resubmit the mail it is missing",
 			"mailraft database activate", d.Name, "--copy", c.Name)
-		p.remedies = append([]remedy{activate}, adviseDeclaringLive(d, d.ActiveCopy())...)
+		p.fixes = append([]fix{activate}, adviseDeclaringLive(d, d.ActiveCopy())...)
 	case c.Live:
-		// A live copy has no replication that could be repaired.
+		// A live copy isn't replicated, so there's no fix to suggest.
 	case c.DataThrough != 0:
-		// The replication has reported before. Declaring the copy live would hide the mail that it is known to lack.
-		p.remedies = []remedy{repairReplication, show}
+		// Replication has reported on this copy before. Don't suggest declaring
+		// it live, which would hide the fact that it's missing mail.
+		p.fixes = []fix{fixReplication, show}
 	default:
-		// The replication has never reported. It may be broken, or the administrator has forgotten to declare the copy live.
-		p.remedies = append([]remedy{repairReplication, show}, adviseDeclaringLive(d, c)...)
+		// Replication has never reported on this copy. Either it's broken, or
+		// the administrator forgot to declare the copy live.
+		p.fixes = append([]fix{fixReplication, show}, adviseDeclaringLive(d, c)...)
 	}
-	j.add(p)
+	e.add(p)
 }
 
-// judgeQuarantinedMail reports mail that has vanished from one mailbox server. Only an administrator can know whether it was lost
-// or deleted on purpose. Until then the replication keeps it in quarantine.
-func (j *judgement) judgeQuarantinedMail(d *api.Database) {
+// evaluateQuarantinedMail adds a problem if mail has disappeared from one of
+// the mailbox servers. Only an administrator can tell whether it was lost or
+// deliberately deleted, so replication quarantines it until they decide.
+func (e *evaluator) evaluateQuarantinedMail(d *api.Database) {
 	if d.Quarantine == nil {
 		return
 	}
@@ -160,12 +175,12 @@ func (j *judgement) judgeQuarantinedMail(d *api.Database) {
 	if len(d.Quarantine.Named) > 0 {
 		user = d.Quarantine.Named[0].Mailbox
 	}
-	j.add(problem{
+	e.add(problem{
 		key:  fmt.Sprintf("database %s: mail is quarantined", d.Name),
 		text: fmt.Sprintf("database %s: %s", d.Name, api.DescribeQuarantine(d.Quarantine)),
 		headline: fmt.Sprintf("Some mailboxes in %s may have lost messages. "+
 			"The messages are quarantined until you recover them or accept the loss. Quarantine alone does not suspend replication.", d.Name),
-		remedies: []remedy{
+		fixes: []fix{
 			advise("List the quarantined mail on either mailbox server", "mailraft dovecot quarantine"),
 			advise("If it was lost, recover it on either server", "mailraft dovecot recover", user),
 			advise("If it was deleted on purpose, accept the loss on either server", "mailraft dovecot accept-loss", user),
@@ -173,12 +188,14 @@ func (j *judgement) judgeQuarantinedMail(d *api.Database) {
 	})
 }
 
-// adviseDeclaringLive returns the advice to declare a copy live. A failover sends a live copy almost no mail, so this advice
-// would lose mail if the copy can lag, for example because a tool replicates it. Then the function returns nothing.
-func adviseDeclaringLive(d *api.Database, c api.DatabaseCopy) []remedy {
+// adviseDeclaringLive suggests declaring c live. It returns nil if the copy
+// could lag, for example because a tool replicates it. Almost nothing is
+// resubmitted after a failover to a live copy, so following the advice would
+// then lose mail.
+func adviseDeclaringLive(d *api.Database, c api.DatabaseCopy) []fix {
 	if !d.MayBeLive() {
 		return nil
 	}
-	return []remedy{advise("Only if the storage for copy "+c.Name+" is shared or replicated synchronously",
+	return []fix{advise("Only if the storage for copy "+c.Name+" is shared or replicated synchronously",
 		"mailraft database copy set", d.Name, c.Name, "--replication", "live")}
 }

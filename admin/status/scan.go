@@ -12,106 +12,115 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The status and the metrics show totals of the queue, such as the number of deferred messages. A scan computes
-// them by reading every active message, which takes microseconds per message. Programs request the totals again
-// and again, so this file limits and reuses the scans. Otherwise monitoring would slow down a long queue further.
+// The status and metrics include queue totals, such as the number of deferred
+// messages. Computing them requires a scan of every active message (one with
+// pending recipients), at a few microseconds each. Monitoring tools poll
+// constantly, so scans are capped and cached to avoid adding load when the
+// queue is already long.
 //
-// A message is active while it has pending recipients. It is overdue if its delivery to a mailbox database should have been
-// attempted overdueMax ago, and that database has got no mail since. This reveals a delivery that is stuck without an error.
+// The scan also detects deliveries that are stuck without an error. A message
+// is overdue if its delivery to a mailbox database has been due for at least
+// maxOverdue, and the database hasn't received any mail in the last maxOverdue.
 
-// Numbers of messages.
+// Queue size thresholds, in messages.
 const (
-	queueScanMax = 50_000 // a scan stops here, and marks its totals as truncated
-	longQueue    = 10_000 // from here on, even a status for administrators may reuse a scan
+	maxQueueScan       = 50_000 // a scan stops here and marks its totals as truncated
+	longQueueThreshold = 10_000 // at this size or above, currentQueue caches its scans too
 )
 
-// reusePolicy says how long the result of a scan is reused. With a factor of 200, a scan that took 0.1 s is reused for 20 s.
-// The upper limit is needed because a scan may have been slow only because the host was busy.
-type reusePolicy struct {
-	factor      time.Duration // multiplies the time that the scan took
-	least, most time.Duration // limits of the result
+// cachePolicy determines how long a scan is cached, in proportion to how long
+// it took. With a factor of 200, a 0.1s scan is cached for 20s. The TTL is
+// capped because a scan may have been slow only because the host was busy.
+type cachePolicy struct {
+	factor         time.Duration // unitless multiplier for the scan's duration
+	minTTL, maxTTL time.Duration // bounds on the resulting TTL
 }
 
 var (
-	monitorReuse = reusePolicy{factor: 200, least: 10 * time.Second, most: time.Minute}
-	watchReuse   = reusePolicy{factor: 10, most: 10 * time.Second} // for administrators, who may ask every second
+	monitorCachePolicy = cachePolicy{factor: 200, minTTL: 10 * time.Second, maxTTL: time.Minute}
+	watchCachePolicy   = cachePolicy{factor: 10, maxTTL: 10 * time.Second} // for administrators, who may poll every second
 )
 
-// scans has the latest scan of the queue.
-type scans struct {
-	latest   atomic.Pointer[queueScan] // nil before the first scan
-	scanning sync.Mutex                // held during a scan
+// scanCache caches the most recent queue scan. It is safe for concurrent use.
+type scanCache struct {
+	latest   atomic.Pointer[queueScan] // nil until the first scan finishes
+	scanning sync.Mutex                // held while scanning
 }
 
-// recentQueue returns a scan of the queue that may be as old as monitorReuse allows.
-func (s *scans) recentQueue(v *tables.View) *queueScan {
-	return s.get(monitorReuse, func() *queueScan { return scanQueue(v, queueScanMax) })
+// recentQueue returns a queue scan, cached according to monitorCachePolicy.
+func (s *scanCache) recentQueue(v *tables.View) *queueScan {
+	return s.get(monitorCachePolicy, func() *queueScan { return scanQueue(v, maxQueueScan) })
 }
 
-// currentQueue returns a new scan of the queue. If the queue is long, the scan may be as old as watchReuse allows.
-func (s *scans) currentQueue(v *tables.View) *queueScan {
-	var p reusePolicy // no reuse
-	if last := s.latest.Load(); last != nil && last.total.Messages >= longQueue {
-		p = watchReuse
+// currentQueue scans the queue again, unless the previous scan found a long
+// queue. In that case, scans are cached according to watchCachePolicy. Either
+// way, it returns the previous result if another caller is already scanning.
+func (s *scanCache) currentQueue(v *tables.View) *queueScan {
+	var p cachePolicy // the zero value disables caching
+	if last := s.latest.Load(); last != nil && last.total.Messages >= longQueueThreshold {
+		p = watchCachePolicy
 	}
-	return s.get(p, func() *queueScan { return scanQueue(v, queueScanMax) })
+	return s.get(p, func() *queueScan { return scanQueue(v, maxQueueScan) })
 }
 
-// get returns the result of the last scan, or calls scan if the result is too old. While one caller scans, other
-// callers get the last result, because a scan of a long queue can take seconds on a busy host.
-func (s *scans) get(p reusePolicy, scan func() *queueScan) *queueScan {
+// get returns the cached scan if it's fresh enough for p, and otherwise calls
+// scan and caches the result. If another caller is already scanning, get
+// returns the stale result rather than blocking, because a long queue can take
+// seconds to scan on a busy host.
+func (s *scanCache) get(p cachePolicy, scan func() *queueScan) *queueScan {
 	result := s.latest.Load()
 	switch {
 	case result.isFresh(p):
 		return result
-	case result == nil: // there is nothing to return yet, so wait for the first scan
+	case result == nil: // nothing is cached yet, so we have to wait
 		s.scanning.Lock()
 	case !s.scanning.TryLock(): // another caller is scanning
 		return result
 	}
 	defer s.scanning.Unlock()
 
-	if result = s.latest.Load(); result.isFresh(p) { // another caller has scanned since
+	if result = s.latest.Load(); result.isFresh(p) { // another caller just finished a scan
 		return result
 	}
 
-	begun := time.Now()
+	start := time.Now()
 	result = scan()
 	result.end = time.Now()
-	result.took = result.end.Sub(begun)
+	result.took = result.end.Sub(start)
 	s.latest.Store(result)
 	return result
 }
 
-// isFresh reports whether there is a scan, and p allows reusing it.
-func (q *queueScan) isFresh(p reusePolicy) bool {
-	return q != nil && time.Since(q.end) < max(p.least, min(p.factor*q.took, p.most))
+// isFresh reports whether q is recent enough to reuse under p. A nil q is never fresh.
+func (q *queueScan) isFresh(p cachePolicy) bool {
+	return q != nil && time.Since(q.end) < max(p.minTTL, min(p.factor*q.took, p.maxTTL))
 }
 
-// queueScan has the totals of the active messages. Except in total, a message with pending recipients in
-// several databases or destinations counts once for each of them.
+// queueScan holds the results of scanning the active messages. In the
+// breakdowns by database and destination, a message is counted once for each
+// one that it has pending recipients for. In total, it's counted only once.
 type queueScan struct {
-	// These fields decide how long the scan is reused.
+	// When the scan finished and how long it took. See isFresh.
 	end  time.Time
 	took time.Duration
 
-	// The scan reads these values from the state before it begins.
+	// Inputs, read from the replicated state before the scan.
 	now         mail.Time
-	quorumSince mail.Time // when the quorum returned after the last outage; zero if that was long ago
-	noticeHop   string    // the parameter notice-next-hop, the server that gets all bounces
+	quorumSince mail.Time // when quorum was last regained, or zero if that was long ago
+	dsnHop      string    // the notice-next-hop parameter: the relay for all DSNs
 
-	// The results.
+	// Results.
 	total       api.QueueTotals
-	lost        int                       // messages whose content no member has
-	sums        map[queueLabels]*queueSum // for the metrics
-	byDatabase  map[string]int            // messages by database
-	overdue     map[string]int            // messages whose delivery should have been attempted long ago, by database
-	waiting     map[mail.QueueKey]int     // messages by destination, see view.FlowQueue
-	notices     stuckNotices              // bounces that cannot be sent
-	stuck, full stuckMailboxes            // mailboxes whose mail has waited for hours, because of a fault or of their quota
+	lost        int                       // messages whose content isn't on any member
+	sums        map[queueLabels]*queueSum // for metrics
+	byDatabase  map[string]int            // message count by database
+	overdue     map[string]int            // messages due for at least maxOverdue, by database
+	waiting     map[mail.QueueKey]int     // message count by destination; see view.FlowQueue
+	dsns        stuckDSNs                 // DSNs that can't be sent
+	stuck, full stuckMailboxes            // mailboxes with mail deferred for hours, due to an error or their quota
 }
 
-// queueLabels are the labels of the metrics that are made from a queueSum.
+// queueLabels holds the metric labels for a queueSum.
 type queueLabels struct{ state, database string }
 
 type queueSum struct {
@@ -120,40 +129,42 @@ type queueSum struct {
 	oldest   mail.Time
 }
 
-// scanQueue adds up the active messages, but at most messagesMax.
-func scanQueue(v *tables.View, messagesMax int) *queueScan {
+// scanQueue computes totals for up to maxMessages active messages.
+func scanQueue(v *tables.View, maxMessages int) *queueScan {
 	b, _ := v.Boundary()
 	q := &queueScan{
 		now:         v.Tables.Applied().Time,
 		quorumSince: b.QuorumReturned,
-		noticeHop:   v.Params().NoticeNextHop,
+		dsnHop:      v.Params().NoticeNextHop,
 		sums:        map[queueLabels]*queueSum{},
 		byDatabase:  map[string]int{},
 		overdue:     map[string]int{},
 		waiting:     map[mail.QueueKey]int{},
 	}
 
-	q.addMessages(v, messagesMax)
-	q.lost = countLostMessages(v, messagesMax)
+	q.addMessages(v, maxMessages)
+	q.lost = countLostMessages(v, maxMessages)
 	if q.total.Truncated {
 		q.addDestinations(v)
 	}
 
-	// After an outage or a suspension, old messages have been due for long, but are being delivered. So
-	// messages count as overdue only if their database has got no mail recently.
+	// After an outage or suspension, the backlog is long past due even though
+	// it's draining normally. Only count messages as overdue if their database
+	// hasn't received any mail recently.
 	for database, messages := range q.overdue {
-		if !hasDeliveries(v, database, q.now.Add(-overdueMax)) {
+		if !hasDeliveries(v, database, q.now.Add(-maxOverdue)) {
 			q.total.Overdue += messages
 		}
 	}
 	return q
 }
 
-// addMessages counts the active messages. Each one is listed under the member that must deliver it.
-func (q *queueScan) addMessages(v *tables.View, messagesMax int) {
+// addMessages counts up to maxMessages active messages. The state indexes them
+// by the member responsible for delivery.
+func (q *queueScan) addMessages(v *tables.View, maxMessages int) {
 	for member := range v.Members() {
 		for m := range v.Active(member.ID) {
-			if q.total.Messages == messagesMax {
+			if q.total.Messages == maxMessages {
 				q.total.Truncated = true
 				return
 			}
@@ -161,14 +172,14 @@ func (q *queueScan) addMessages(v *tables.View, messagesMax int) {
 			q.addToTotal(m, state)
 			q.addToSums(m, state)
 			q.addToDestinations(m)
-			q.addToNotices(m)
+			q.addToDSNs(m)
 			q.addToMailboxes(m)
 		}
 	}
 }
 
-// addDestinations adds the destinations of the messages that a truncated scan has not reached. Each of these
-// destinations has at least one message.
+// addDestinations fills in the destinations that a truncated scan didn't reach.
+// Each gets a count of 1, as a lower bound.
 func (q *queueScan) addDestinations(v *tables.View) {
 	for member := range v.Members() {
 		for _, queue := range v.Destinations(member.ID) {
@@ -179,33 +190,35 @@ func (q *queueScan) addDestinations(v *tables.View) {
 	}
 }
 
-// countLostMessages counts the messages whose content no member has. The candidates are the messages whose content was marked as
-// lost (v.Lost), but a member may have found that content since (m.Lost is false). It looks at no more than messagesMax
-// candidates.
-func countLostMessages(v *tables.View, messagesMax int) (n int) {
-	looked := 0
+// countLostMessages returns the number of messages whose content isn't on any
+// member, examining at most maxMessages. v.Lost yields the messages that were
+// marked as lost, but a member may have found the content since, so each one is
+// rechecked.
+func countLostMessages(v *tables.View, maxMessages int) (n int) {
+	examined := 0
 	for m := range v.Lost(mail.ID{}) {
 		if m.Lost() {
 			n++
 		}
-		looked++
-		if looked == messagesMax {
+		examined++
+		if examined == maxMessages {
 			break
 		}
 	}
 	return n
 }
 
-// hasDeliveries reports whether mail was delivered to a database since a time.
+// hasDeliveries reports whether any mail has been delivered to database since
+// the given time.
 func hasDeliveries(v *tables.View, database string, since mail.Time) bool {
 	const noEnd = 0
-	for range v.SafetyNet(database, since, noEnd) { // the Safety Net lists the recent deliveries
+	for range v.SafetyNet(database, since, noEnd) { // the Safety Net indexes recent deliveries
 		return true
 	}
 	return false
 }
 
-// addToTotal counts a message for the totals of the whole queue.
+// addToTotal adds m to the queue-wide totals.
 func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
 	q.total.Messages++
 	q.total.Bytes += m.Content.Size
@@ -218,7 +231,7 @@ func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
 	case api.StatePoison:
 		q.total.Poison++
 	case api.StateReady:
-		if database := q.findOverdue(m); database != "" {
+		if database := q.overdueDatabase(m); database != "" {
 			q.overdue[database]++
 		}
 	}
@@ -226,7 +239,7 @@ func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
 	if m.Unrouted() {
 		q.total.Unrouted++
 	}
-	if m.Shadow == 0 { // no second member stands by to deliver the message
+	if m.Shadow == 0 { // no shadow server could take over delivery
 		q.total.NoShadow++
 	}
 	if m.Risks.FewHolders {
@@ -237,29 +250,30 @@ func (q *queueScan) addToTotal(m *tables.Message, state api.State) {
 	}
 }
 
-// findOverdue returns the database to which a delivery should have been attempted long ago, or "". Resubmissions
-// may wait longer, because their rate is limited.
-func (q *queueScan) findOverdue(m *tables.Message) string {
-	if m.Request != 0 { // a resubmission, which sends delivered mail again
+// overdueDatabase returns a database for which m has been due for at least
+// maxOverdue, or "" if there is none. Resubmitted messages are exempt because
+// they're rate limited.
+func (q *queueScan) overdueDatabase(m *tables.Message) string {
+	if m.Request != 0 { // resubmitted
 		return ""
 	}
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
-		waitsForDatabase := r.State == tables.Pending && r.Database != ""
-		dueSince := max(r.Next, m.Accepted, q.quorumSince) // nothing can be delivered without a quorum
-		if waitsForDatabase && q.now.Sub(dueSince) >= overdueMax {
+		isQueuedForDatabase := r.State == tables.Pending && r.Database != ""
+		dueSince := max(r.Next, m.Accepted, q.quorumSince) // delivery requires a quorum
+		if isQueuedForDatabase && q.now.Sub(dueSince) >= maxOverdue {
 			return r.Database
 		}
 	}
 	return ""
 }
 
-// addToSums counts a message once for each database in which it has pending recipients.
+// addToSums counts m once for each database that it has pending recipients in.
 func (q *queueScan) addToSums(m *tables.Message, state api.State) {
 	counted := map[string]bool{}
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
-		database := cmp.Or(r.Database, "none") // none: not a mailbox of this boundary
+		database := cmp.Or(r.Database, "none") // "none" if the recipient isn't in one of our databases
 		if r.State != tables.Pending || counted[database] {
 			continue
 		}
@@ -278,7 +292,8 @@ func (q *queueScan) addToSums(m *tables.Message, state api.State) {
 	}
 }
 
-// addToDestinations counts a message once for each destination at which it has pending recipients.
+// addToDestinations counts m once for each destination that it has pending
+// recipients for.
 func (q *queueScan) addToDestinations(m *tables.Message) {
 	counted := map[mail.QueueKey]bool{}
 	for i := range m.Recipients {

@@ -18,20 +18,20 @@ func TestScanIsBounded(t *testing.T) {
 	}
 }
 
-func TestScansUseLittleProcessorTime(t *testing.T) {
+func TestScansUseLittleCPUTime(t *testing.T) {
 	for _, c := range []struct {
 		takes time.Duration
-		reuse reusePolicy
+		reuse cachePolicy
 		scans int // in an hour with a request every second
 	}{
-		{time.Millisecond, monitorReuse, 360},
-		{time.Second, monitorReuse, 60},
-		{20 * time.Second, monitorReuse, 45},
-		{time.Second, watchReuse, 328},
-		{time.Millisecond, reusePolicy{}, 3597},
+		{time.Millisecond, monitorCachePolicy, 360},
+		{time.Second, monitorCachePolicy, 60},
+		{20 * time.Second, monitorCachePolicy, 45},
+		{time.Second, watchCachePolicy, 328},
+		{time.Millisecond, cachePolicy{}, 3597},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			var s scans
+			var s scanCache
 			scans := 0
 			for end := time.Now().Add(time.Hour); time.Now().Before(end); time.Sleep(time.Second) {
 				s.get(c.reuse, func() *queueScan {
@@ -47,16 +47,16 @@ func TestScansUseLittleProcessorTime(t *testing.T) {
 	}
 }
 
-func TestOnlyLongQueueIsNotCountedForEachStatus(t *testing.T) {
+func TestScanIsReusedOnlyForLongQueue(t *testing.T) {
 	b := admintest.New(t)
 	for _, long := range []bool{false, true} {
-		var s scans
+		var s scanCache
 		v := b.View()
 		before := s.currentQueue(v)
 		v.Close()
 		b.AcceptSamples()
 		if long {
-			before.total.Messages = longQueue
+			before.total.Messages = longQueueThreshold
 		}
 		before.took = time.Hour // as if the scan had taken so long
 		v = b.View()

@@ -12,15 +12,21 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// A site has two servers, each with Postfix, HAProxy, Dovecot and a member of the boundary. The Dovecot of the active server has
-// the users, and both HAProxies lead mail programs to it. The service mailraft-host on each server tests these programs, and
-// reports each fault as a finding. This file turns the findings into problems of the status, with remedies (see judge.go).
+// This file turns the findings reported by a site's servers into status
+// problems, with suggested fixes.
 //
-// One fault shows in many places. A stopped Dovecot fails the members' probes, both HAProxies, the lookup of users and the
-// replication. The administrator should see only the cause, so a finding is left out while another finding explains it.
-// If it has a cause of its own, it appears when the other fault is repaired.
+// A site (see site.go) has two servers, each running Postfix, HAProxy, Dovecot
+// and a cluster member. Both HAProxies route mail clients to the active
+// server's Dovecot. On each server, mailraft-host monitors these services and
+// reports each fault as a finding.
+//
+// One fault can have many symptoms. When Dovecot stops, for example, the
+// members' probes, both HAProxies, user lookups and replication all fail. To
+// show only the root cause, we suppress a finding while another fault explains
+// it. If it turns out to be a separate problem, it will appear once the other
+// fault is fixed.
 
-// part is one of the parts of a server that the status shows side by side.
+// part identifies a server component whose condition is shown in the status.
 type part int
 
 const (
@@ -31,30 +37,35 @@ const (
 	diskPart
 )
 
-// fault says what a kind of finding means.
+// fault describes how to present one kind of finding.
 type fault struct {
-	text      string        // follows the name of the server
-	part      part          // that has the fault
-	condition api.Condition // the status shows it for that part
-	remedies  []remedy      // to be run on that server
+	text      string        // description, shown after the server's name
+	part      part          // the affected component
+	condition api.Condition // the condition to show for that component
+	fixes     []fix         // commands to run on the affected server
 }
 
-func failing(short string) api.Condition  { return api.Condition{Value: api.ValueNo, Short: short} }
-func doubtful(short string) api.Condition { return api.Condition{Value: api.ValueWarn, Short: short} }
+func failedCondition(short string) api.Condition {
+	return api.Condition{Value: api.ValueNo, Short: short}
+}
+func warningCondition(short string) api.Condition {
+	return api.Condition{Value: api.ValueWarn, Short: short}
+}
 
 var unknownCondition = api.Condition{Value: api.ValueNone, Short: "unknown"}
 
-// No server reports these two kinds. listCauses derives them from other facts, so that they can share the table of faults.
+// Servers never report these kinds. rootCauses synthesizes them from other data
+// so that they can go through the faults table like any other finding.
 const (
 	findingDovecotDown api.FindingKind = "dovecot-down"
 	findingUsersFail   api.FindingKind = "users-fail"
 )
 
-// Commands of several remedies.
+// Commands used in suggested fixes.
 const (
-	connectHost   = "mailraft host connect"
-	reloadWatcher = "systemctl reload mailraft-host" // lets the service try everything at once
-	showWarnings  = "journalctl -n 20 -p warning --facility mail"
+	connectHost    = "mailraft host connect"
+	reloadWatchdog = "systemctl reload mailraft-host" // makes mailraft-host rerun all its checks immediately
+	showWarnings   = "journalctl -n 20 -p warning --facility mail"
 )
 
 var (
@@ -62,219 +73,226 @@ var (
 	renewCertificate = advise("Renew the certificate, then reload the services", "systemctl reload postfix dovecot mailraft-host")
 	inspectDisk      = advise("Find the affected disk and free up space", "df -h; df -i")
 
-	repairUsers = []remedy{
+	userDatabaseFixes = []fix{
 		advise("Start the user database, such as MariaDB, and reload Dovecot",
 			"systemctl restart mariadb && doveadm reload"),
 		advise("Check Dovecot's error log", "doveadm log errors"),
 	}
 )
 
-// faults has the meaning of each kind of finding.
+// faults describes every known kind of finding.
 var faults = map[api.FindingKind]fault{
 	api.FindingPostfixDown: {
-		text: "Postfix is not responding", part: postfixPart, condition: failing("not responding"),
-		remedies: []remedy{advise("Restart Postfix", "systemctl restart postfix"), advise("If it fails again, see why", showWarnings)},
+		text: "Postfix is not responding", part: postfixPart, condition: failedCondition("not responding"),
+		fixes: []fix{advise("Restart Postfix", "systemctl restart postfix"), advise("If it fails again, see why", showWarnings)},
 	},
 	api.FindingPostfixDefers: {
-		text: "Postfix is not accepting mail", part: postfixPart, condition: failing("refusing mail"),
-		remedies: []remedy{advise("Find and fix the failing milter, table, key, SASL socket or disk", showWarnings)},
+		text: "Postfix is not accepting mail", part: postfixPart, condition: failedCondition("refusing mail"),
+		fixes: []fix{advise("Find and fix the failing milter, table, key, SASL socket or disk", showWarnings)},
 	},
 	api.FindingPostfixBypass: {
-		text: "Postfix is bypassing mailraft for mailbox delivery", part: postfixPart, condition: failing("bypassing mailraft"),
-		remedies: []remedy{advise("Reconnect Postfix", connectHost).withEffect("Mail clients will be disconnected once.")},
+		text: "Postfix is bypassing mailraft for mailbox delivery", part: postfixPart, condition: failedCondition("bypassing mailraft"),
+		fixes: []fix{advise("Reconnect Postfix", connectHost).withEffect("Mail clients will be disconnected once.")},
 	},
 	api.FindingPostfixFallback: {
-		text: "Postfix uses this server as its own fallback", part: postfixPart, condition: doubtful("no fallback"),
-		remedies: []remedy{advise("Check myhostname, then fix the transport", connectHost).
+		text: "Postfix uses this server as its own fallback", part: postfixPart, condition: warningCondition("no fallback"),
+		fixes: []fix{advise("Check myhostname, then fix the transport", connectHost).
 			withEffect("Mail clients will be disconnected once.")},
 	},
 	api.FindingPostfixBacklog: {
-		text: "mailbox deliveries are piling up in Postfix", part: postfixPart, condition: doubtful("backlogged"),
-		remedies: []remedy{advise("Flush the Postfix queue", "postqueue -f"), advise("See why the mail is queued", "postqueue -p")},
+		text: "mailbox deliveries are piling up in Postfix", part: postfixPart, condition: warningCondition("backlogged"),
+		fixes: []fix{advise("Flush the Postfix queue", "postqueue -f"), advise("See why the mail is queued", "postqueue -p")},
 	},
 	api.FindingSpoolUncopied: {
-		text: "the Postfix queue is not being mirrored to the other server", part: postfixPart, condition: doubtful("not mirrored"),
-		remedies: []remedy{advise("See why", "journalctl -n 20 -u mailraft-host"), advise("List the queued mail", "postqueue -p")},
+		text: "the Postfix queue is not being mirrored to the other server", part: postfixPart, condition: warningCondition("not mirrored"),
+		fixes: []fix{advise("See why", "journalctl -n 20 -u mailraft-host"), advise("List the queued mail", "postqueue -p")},
 	},
 	api.FindingSpoolStranded: {
 		text: "mail mirrored from the other server's Postfix queue is waiting for takeover",
-		remedies: []remedy{advise("If that server will not be back soon, take over its queue", "mailraft host takeover-queue").
+		fixes: []fix{advise("If that server will not be back soon, take over its queue", "mailraft host takeover-queue").
 			withEffect("That server will not send this mail again.")},
 	},
 	api.FindingSpoolCloned: {
 		text: "a clone of the other server may be running, so its Postfix queue was not taken over again",
-		remedies: []remedy{advise("Power off any clone first, then send the mirrored mail",
+		fixes: []fix{advise("Power off any clone first, then send the mirrored mail",
 			"mailraft host takeover-queue --confirm send-stale").
 			withEffect(`Some recipients may get duplicates. See "Stop a clone of a member" in docs/operations/disaster-recovery.md.`)},
 	},
 	api.FindingProxyDown: {
-		text: "HAProxy is not responding", part: proxyPart, condition: failing("not responding"),
-		remedies: []remedy{advise("Restart HAProxy", "systemctl restart mailraft-haproxy")},
+		text: "HAProxy is not responding", part: proxyPart, condition: failedCondition("not responding"),
+		fixes: []fix{advise("Restart HAProxy", "systemctl restart mailraft-haproxy")},
 	},
 	api.FindingProxyMisleads: {
-		text: "HAProxy is not routing to the active Dovecot", part: proxyPart, condition: failing("misrouting"),
-		remedies: []remedy{advise("Reconnect HAProxy", connectHost).withEffect("Mail clients will be disconnected once.")},
+		text: "HAProxy is not routing to the active Dovecot", part: proxyPart, condition: failedCondition("misrouting"),
+		fixes: []fix{advise("Reconnect HAProxy", connectHost).withEffect("Mail clients will be disconnected once.")},
 	},
 	api.FindingDovecotSettings: {
-		text: "Dovecot is missing mailraft's settings", part: dovecotPart, condition: failing("settings missing"),
-		remedies: []remedy{advise("Restore the settings", connectHost).withEffect("Mail clients will be disconnected once.")},
+		text: "Dovecot is missing mailraft's settings", part: dovecotPart, condition: failedCondition("settings missing"),
+		fixes: []fix{advise("Restore the settings", connectHost).withEffect("Mail clients will be disconnected once.")},
 	},
 	findingDovecotDown: {
-		text: "Dovecot is not responding", part: dovecotPart, condition: failing("not responding"),
-		remedies: []remedy{restartDovecot},
+		text: "Dovecot is not responding", part: dovecotPart, condition: failedCondition("not responding"),
+		fixes: []fix{restartDovecot},
 	},
 	findingUsersFail: {
-		text: "Dovecot cannot serve any users", part: dovecotPart, condition: failing("cannot serve users"),
-		remedies: repairUsers,
+		text: "Dovecot cannot serve any users", part: dovecotPart, condition: failedCondition("cannot serve users"),
+		fixes: userDatabaseFixes,
 	},
 	api.FindingUserList: {
-		text: "Dovecot cannot list its users", part: dovecotPart, condition: failing("cannot list users"),
-		remedies: repairUsers,
+		text: "Dovecot cannot list its users", part: dovecotPart, condition: failedCondition("cannot list users"),
+		fixes: userDatabaseFixes,
 	},
 	api.FindingLookupSlow: {
-		text: "Dovecot user lookups are too slow", part: dovecotPart, condition: doubtful("slow"),
-		remedies: []remedy{advise("Check for a brute-force attack or a hung user database", "journalctl -n 50 -u dovecot")},
+		text: "Dovecot user lookups are too slow", part: dovecotPart, condition: warningCondition("slow"),
+		fixes: []fix{advise("Check for a brute-force attack or a hung user database", "journalctl -n 50 -u dovecot")},
 	},
 	api.FindingDovecotPort: {
-		text: "Dovecot is not sending a greeting", part: dovecotPart, condition: failing("no greeting"),
-		remedies: []remedy{restartDovecot, advise("If that does not help, check the log", "doveadm log errors")},
+		text: "Dovecot is not sending a greeting", part: dovecotPart, condition: failedCondition("no greeting"),
+		fixes: []fix{restartDovecot, advise("If that does not help, check the log", "doveadm log errors")},
 	},
 	api.FindingUserReplication: {
 		text: "MariaDB is not replicating, so users and passwords may be stale",
-		remedies: []remedy{
+		fixes: []fix{
 			advise("See why", `mariadb -e 'show all slaves status\G'`),
 			advise("Fix the cause, then restart replication", "mariadb -e 'stop all slaves; start all slaves'"),
 		},
 	},
-	api.FindingRehearsal: {
-		text: "the Dovecot self-test failed", part: dovecotPart, condition: doubtful("self-test failed"),
-		remedies: []remedy{
-			advise("Fix the cause, then rerun the self-test", reloadWatcher),
+	api.FindingSelfTest: {
+		text: "the Dovecot self-test failed", part: dovecotPart, condition: warningCondition("self-test failed"),
+		fixes: []fix{
+			advise("Fix the cause, then rerun the self-test", reloadWatchdog),
 			advise("Or regenerate mailraft's Dovecot configuration, which also reruns the self-test", "mailraft dovecot setup"),
 		},
 	},
 	api.FindingIMAPBroken: {
-		text: "the IMAP self-test failed", part: dovecotPart, condition: failing("cannot start IMAP"),
-		remedies: []remedy{advise("Fix the configuration or install the missing plugin, then test again",
+		text: "the IMAP self-test failed", part: dovecotPart, condition: failedCondition("cannot start IMAP"),
+		fixes: []fix{advise("Fix the configuration or install the missing plugin, then test again",
 			"systemctl reload dovecot mailraft-host")},
 	},
-	api.FindingCertificateExpired:  {text: "a certificate is not valid", remedies: []remedy{renewCertificate}},
-	api.FindingCertificateExpiring: {text: "a certificate expires soon", remedies: []remedy{renewCertificate}},
+	api.FindingCertificateExpired:  {text: "a certificate is not valid", fixes: []fix{renewCertificate}},
+	api.FindingCertificateExpiring: {text: "a certificate expires soon", fixes: []fix{renewCertificate}},
 	api.FindingFirewallRestored: {
 		text: "mailraft's nftables table was missing",
-		remedies: []remedy{advise("If this happens again, check when the table disappeared", "journalctl -u mailraft-host -g firewall").
+		fixes: []fix{advise("If this happens again, check when the table disappeared", "journalctl -u mailraft-host -g firewall").
 			withEffect("This warning will clear automatically.")},
 	},
 	api.FindingFirewallMissing: {
-		text:     "mailraft's nftables table is missing; internal ports are exposed",
-		remedies: []remedy{advise("Regenerate and load the table", "mailraft host firewall")},
+		text:  "mailraft's nftables table is missing; internal ports are exposed",
+		fixes: []fix{advise("Regenerate and load the table", "mailraft host firewall")},
 	},
 	api.FindingDiskLow: {
-		text: "the Dovecot mail disk is nearly full", part: diskPart, condition: doubtful("nearly full"),
-		remedies: []remedy{inspectDisk},
+		text: "the Dovecot mail disk is nearly full", part: diskPart, condition: warningCondition("nearly full"),
+		fixes: []fix{inspectDisk},
 	},
 	api.FindingDiskUnusable: {
-		text: "cannot write to the Dovecot mail disk", part: diskPart, condition: failing("cannot write"),
-		remedies: []remedy{inspectDisk, advise("If it has free space, check for disk errors", "journalctl -k -p warning")},
+		text: "cannot write to the Dovecot mail disk", part: diskPart, condition: failedCondition("cannot write"),
+		fixes: []fix{inspectDisk, advise("If it has free space, check for disk errors", "journalctl -k -p warning")},
 	},
 	api.FindingDiskMissing: {
-		text: "a Dovecot mail disk is missing", part: diskPart, condition: failing("missing"),
-		remedies: []remedy{
+		text: "a Dovecot mail disk is missing", part: diskPart, condition: failedCondition("missing"),
+		fixes: []fix{
 			advise("Mount the disk", "mount -a && systemctl restart dovecot").
 				withEffect("Mail delivered to this server in the meantime will be resubmitted."),
 			advise("Only if the disk is permanently gone, make mailraft forget it", "rm $(doveconf -h state_dir)/mailraft/disks.json"),
 		},
 	},
-	api.FindingStateDisk: {text: "the replication state cannot be saved", remedies: []remedy{inspectDisk}},
+	api.FindingStateDisk: {text: "the replication state cannot be saved", fixes: []fix{inspectDisk}},
 	api.FindingPermissions: {
-		text:     "Dovecot's files have unsafe permissions",
-		remedies: []remedy{advise("Show the command that fixes them", "mailraft dovecot setup --dry-run")},
+		text:  "Dovecot's files have unsafe permissions",
+		fixes: []fix{advise("Show the command that fixes them", "mailraft dovecot setup --dry-run")},
 	},
 	api.FindingOutdated: {
-		text:     "files or running programs are out of date",
-		remedies: []remedy{advise("Update them", "mailraft host reconfigure").withEffect("Mail clients may be disconnected once.")},
+		text:  "files or running programs are out of date",
+		fixes: []fix{advise("Update them", "mailraft host reconfigure").withEffect("Mail clients may be disconnected once.")},
 	},
 	api.FindingFilesDiffer: {
 		text: "configuration files differ from the other server's",
-		remedies: []remedy{advise("List the files", "mailraft host compare").
+		fixes: []fix{advise("List the files", "mailraft host compare").
 			withEffect(`Then run "mailraft host pull-config" on whichever server is out of date.`)},
 	},
 	api.FindingFilesUncompared: {
-		text:     "configuration files cannot be compared with the other server's",
-		remedies: []remedy{advise("See why", "mailraft host compare")},
+		text:  "configuration files cannot be compared with the other server's",
+		fixes: []fix{advise("See why", "mailraft host compare")},
 	},
 	api.FindingUncompared: {
-		text:     "settings and users cannot be compared with the other server's",
-		remedies: []remedy{advise("See why", "mailraft host compare")},
+		text:  "settings and users cannot be compared with the other server's",
+		fixes: []fix{advise("See why", "mailraft host compare")},
 	},
 }
 
-// faultOfKind returns the meaning of a finding. A newer version of the service may report kinds that this member does not know.
-func faultOfKind(kind api.FindingKind) fault {
+// lookupFault returns the description of a kind of finding. It falls back to a
+// generic one, because a newer mailraft-host may report kinds that this member
+// doesn't know.
+func lookupFault(kind api.FindingKind) fault {
 	if f, isKnown := faults[kind]; isKnown {
 		return f
 	}
-	return fault{text: string(kind), remedies: []remedy{advise("Check the service's log", "journalctl -u mailraft-host")}}
+	return fault{text: string(kind), fixes: []fix{advise("Check the service's log", "journalctl -u mailraft-host")}}
 }
 
-// judgeSites reports the problems of the servers. It must run before the other problems of the mail are added, because it
-// names their cause.
-func (j *judgement) judgeSites() {
-	for _, s := range j.sites {
-		j.judgeRebootWait(s)
-		j.judgeRevert(s)
+// evaluateSites adds the problems of every site's servers. It must run before
+// the mail flow problems are added, so that causes are listed ahead of their
+// symptoms.
+func (e *evaluator) evaluateSites() {
+	for _, s := range e.sites {
+		e.evaluateRebootWait(s)
+		e.evaluateRevert(s)
 		for _, srv := range s.servers {
-			j.judgeSilence(s, srv)
+			e.evaluateSilence(s, srv)
 			for _, f := range srv.causes {
-				j.reportFinding(s, srv, f)
+				e.reportFinding(s, srv, f)
 			}
 		}
-		j.judgeSyncSilence(s)
-		j.judgeDifferences(s)
-		j.judgeFailback(s)
+		e.evaluateSyncSilence(s)
+		e.evaluateDifferences(s)
+		e.evaluateFailback(s)
 	}
 }
 
-// judgeSilence reports a server that sends no reports.
-func (j *judgement) judgeSilence(s *site, srv *server) {
+// evaluateSilence adds a problem if a server isn't sending reports.
+func (e *evaluator) evaluateSilence(s *site, srv *server) {
 	key := srv.Name + ": mailraft-host is not reporting"
 	switch {
 	case !srv.Silent:
-		// The server reports.
-	case srv.isMemberAway:
-		// The service reports through the member on its host, and that member is down, which is a problem of its own.
-	case srv.Reported == 0 && j.now.Sub(s.Since) <= failover.ServerSilenceMax:
-		// "host connect" has just added the database, and the service first completes its checks.
-		j.warnWithKey(key, srv.Name+": mailraft-host has not sent its first report yet",
+		// The server is reporting normally.
+	case srv.isMemberDown:
+		// mailraft-host reports through the local member, which is down. That's
+		// reported as a separate problem.
+	case srv.Reported == 0 && e.now.Sub(s.Since) <= failover.MaxServerSilence:
+		// "host connect" has just added the database, and mailraft-host is
+		// still running its first checks.
+		e.warnWithKey(key, srv.Name+": mailraft-host has not sent its first report yet",
 			advise("Check again in a minute", "mailraft status"))
 	case srv.Reported == 0:
-		j.warnWithKey(key, srv.Name+": mailraft-host has never reported, so Postfix, HAProxy and Dovecot are not being monitored",
+		e.warnWithKey(key, srv.Name+": mailraft-host has never reported, so Postfix, HAProxy and Dovecot are not being monitored",
 			advise("Connect this server", connectHost).on(srv.host))
 	default:
 		text := fmt.Sprintf("%s: mailraft-host has not reported for %s, so Postfix, HAProxy and Dovecot are not being monitored",
-			srv.Name, j.formatAge(srv.Reported))
-		j.warnWithKey(key, text, advise("Restart the service", "systemctl restart mailraft-host").on(srv.host))
+			srv.Name, e.formatAge(srv.Reported))
+		e.warnWithKey(key, text, advise("Restart the service", "systemctl restart mailraft-host").on(srv.host))
 	}
 }
 
-// judgeSyncSilence reports that the service that copies the mailboxes has stopped reporting. Without this check, the status
-// would notice only after hours, when the passive server is far behind.
-func (j *judgement) judgeSyncSilence(s *site) {
-	if !s.isSyncSilent || j.serverFaultStopsReplication(s.Database) {
+// evaluateSyncSilence adds a problem if the replication service has stopped
+// reporting. Otherwise nothing would show up until hours later, when the
+// passive server was already far behind.
+func (e *evaluator) evaluateSyncSilence(s *site) {
+	if !s.isSyncSilent || e.serverFaultStopsReplication(s.Database) {
 		return
 	}
 
 	key := "database " + s.Name + ": the replication service is not reporting"
-	j.warnWithKey(key, fmt.Sprintf("%s; mailboxes were last synced %s ago", key, j.formatAge(s.Reported)),
+	e.warnWithKey(key, fmt.Sprintf("%s; mailboxes were last synced %s ago", key, e.formatAge(s.Reported)),
 		advise("Restart the service on both servers", "systemctl restart mailraft-host"),
 		advise("If that does not help, check its log", "journalctl -u mailraft-host"))
 }
 
-// listCauses returns the findings about a server that no other finding explains.
-func (s *site) listCauses(srv *server) []api.Finding {
+// rootCauses returns the findings for srv that aren't explained by another
+// fault. It also synthesizes a finding if Dovecot is down or can't serve users.
+func (s *site) rootCauses(srv *server) []api.Finding {
 	all := slices.Clone(srv.Findings)
 	switch {
-	case doesNotAnswer(srv.copy):
+	case isUnresponsive(srv.copy):
 		all = append(all, api.Finding{Kind: findingDovecotDown, Detail: srv.copy.Health.Error})
 	case srv.Users == api.UsersFailed:
 		all = append(all, api.Finding{Kind: findingUsersFail, Detail: srv.UsersError})
@@ -283,56 +301,64 @@ func (s *site) listCauses(srv *server) []api.Finding {
 	return slices.DeleteFunc(all, func(f api.Finding) bool { return s.isExplained(srv, f.Kind) })
 }
 
-// isExplained reports whether a finding about a server is the usual consequence of another fault.
+// isExplained reports whether a finding for srv is an expected symptom of
+// another known fault.
 func (s *site) isExplained(srv *server, kind api.FindingKind) bool {
-	lacksSettings := srv.Has(api.FindingDovecotSettings)
-	// Postfix usually looks up its users in the same database as Dovecot.
-	lacksUserDatabase := srv.Users == api.UsersFailed || srv.Has(api.FindingUserList)
+	missingSettings := srv.Has(api.FindingDovecotSettings)
+	// Postfix usually shares Dovecot's user database.
+	userDatabaseDown := srv.Users == api.UsersFailed || srv.Has(api.FindingUserList)
 
 	switch kind {
 	case findingDovecotDown:
-		// Either the whole host is down, or Dovecot lacks our settings. It then finds HAProxy on its ports, and does not start.
-		return srv.isMemberAway || lacksSettings
+		// Either the whole host is down, or Dovecot is missing our settings and
+		// can't start because HAProxy is listening on its ports.
+		return srv.isMemberDown || missingSettings
 
 	case findingUsersFail:
-		return lacksSettings || srv.Has(api.FindingDiskUnusable, api.FindingDiskMissing)
+		return missingSettings || srv.Has(api.FindingDiskUnusable, api.FindingDiskMissing)
 
 	case api.FindingDovecotPort, api.FindingUserList:
-		return lacksSettings || srv.servesNoUser()
+		return missingSettings || srv.cannotServeUsers()
 
 	case api.FindingOutdated:
-		// A renewal needs working settings. The command that adds them, as after an upgrade of Dovecot, also renews all files.
-		return lacksSettings
+		// "host reconfigure" needs working Dovecot settings. The command that
+		// restores them, for example after a Dovecot upgrade, updates all the
+		// files anyway.
+		return missingSettings
 
-	case api.FindingRehearsal, api.FindingIMAPBroken:
-		// The rehearsal tries Dovecot's settings with a temporary mailbox, so it needs a working Dovecot, as the replication does.
+	case api.FindingSelfTest, api.FindingIMAPBroken:
+		// The self-test uses a temporary mailbox, so it depends on a working
+		// Dovecot just as replication does.
 		return srv.stopsReplication()
 
 	case api.FindingProxyDown, api.FindingProxyMisleads:
-		// HAProxy is tested by connecting through it to the active Dovecot.
+		// The HAProxy check connects through the proxy to the active Dovecot,
+		// so it also fails if Dovecot is broken.
 		active := s.find((*server).isActive)
 		if active == nil {
 			return false
 		}
-		return active.servesNoUser() || active.Has(api.FindingDovecotPort, api.FindingDovecotSettings)
+		return active.cannotServeUsers() || active.Has(api.FindingDovecotPort, api.FindingDovecotSettings)
 
 	case api.FindingPostfixDefers:
-		return lacksUserDatabase || srv.Has(api.FindingPostfixDown, api.FindingDiskUnusable)
+		return userDatabaseDown || srv.Has(api.FindingPostfixDown, api.FindingDiskUnusable)
 
 	case api.FindingPostfixBacklog:
-		return lacksUserDatabase || srv.Has(api.FindingPostfixDown, api.FindingPostfixDefers, api.FindingPostfixBypass)
+		return userDatabaseDown || srv.Has(api.FindingPostfixDown, api.FindingPostfixDefers, api.FindingPostfixBypass)
 
 	case api.FindingSpoolUncopied:
-		// The copies of Postfix's queue go to the other server, which may be down.
+		// The Postfix queue is mirrored to the other server, which may be down.
 		return s.find(func(other *server) bool { return other.Silent }) != nil
 
 	case api.FindingFilesDiffer, api.FindingFilesUncompared:
-		// Both servers report the same thing, and it can't be fixed until they can reach each other.
+		// Both servers report this, so show it only for the first. It can't be
+		// fixed until they can reach each other.
 		isUnreachable := func(other *server) bool { return other.Silent || other.Has(api.FindingUncompared) }
 		return s.find(isUnreachable) != nil || s.find(func(other *server) bool { return other.Has(kind) }) != srv
 
 	case api.FindingUncompared:
-		// A comparison needs both servers. If both report that it fails, only the finding of the first server is shown.
+		// A comparison needs both servers to be working. If both report the
+		// failure, show it only for the first.
 		cannotCompare := func(other *server) bool { return other.Silent || other.stopsReplication() }
 		first := s.find(func(other *server) bool { return other.Has(kind) })
 		return s.find(cannotCompare) != nil || first != srv
@@ -340,40 +366,44 @@ func (s *site) isExplained(srv *server, kind api.FindingKind) bool {
 	return false
 }
 
-// stopsReplication reports whether a known fault of the server keeps its mailboxes from being copied.
+// stopsReplication reports whether the server has a known fault that prevents
+// mailbox replication.
 func (srv *server) stopsReplication() bool {
-	lacksUsers := srv.servesNoUser() || srv.Has(api.FindingUserList, api.FindingLookupSlow)
-	hasLostService := srv.Silent && srv.Reported != 0 && !srv.isMemberAway
-	return lacksUsers || hasLostService || srv.Has(api.FindingDovecotSettings, api.FindingDiskUnusable, api.FindingDiskMissing)
+	usersUnavailable := srv.cannotServeUsers() || srv.Has(api.FindingUserList, api.FindingLookupSlow)
+	serviceStopped := srv.Silent && srv.Reported != 0 && !srv.isMemberDown
+	return usersUnavailable || serviceStopped || srv.Has(api.FindingDovecotSettings, api.FindingDiskUnusable, api.FindingDiskMissing)
 }
 
-// serverFaultStopsReplication reports whether a fault of a server is the reason why a database is not replicated.
-func (j *judgement) serverFaultStopsReplication(d *api.Database) bool {
+// serverFaultStopsReplication reports whether any of d's servers has a known
+// fault that prevents replication.
+func (e *evaluator) serverFaultStopsReplication(d *api.Database) bool {
 	return slices.ContainsFunc(d.Copies, func(c api.DatabaseCopy) bool {
-		srv := j.findServer(d, c.Name)
+		srv := e.findServer(d, c.Name)
 		return srv != nil && srv.stopsReplication()
 	})
 }
 
-// serverFaultStopsDelivery reports whether a fault of the active server is the reason why a database stores no mail.
-func (j *judgement) serverFaultStopsDelivery(d *api.Database) bool {
-	srv := j.findServer(d, d.Active)
+// serverFaultStopsDelivery reports whether d's active server has a known fault
+// that prevents it from storing mail.
+func (e *evaluator) serverFaultStopsDelivery(d *api.Database) bool {
+	srv := e.findServer(d, d.Active)
 	if srv == nil {
 		return false
 	}
-	return srv.servesNoUser() || srv.Has(api.FindingDiskUnusable)
+	return srv.cannotServeUsers() || srv.Has(api.FindingDiskUnusable)
 }
 
-// reportFinding adds the problem for a finding about the server srv.
-func (j *judgement) reportFinding(s *site, srv *server, f api.Finding) {
-	meaning := faultOfKind(f.Kind)
-	key := srv.Name + ": " + meaning.text
+// reportFinding adds a problem for the finding f on srv.
+func (e *evaluator) reportFinding(s *site, srv *server, f api.Finding) {
+	info := lookupFault(f.Kind)
+	key := srv.Name + ": " + info.text
 	p := problem{key: key, text: key + mail.Prefix(": ", f.Detail), headline: sentence(key)}
-	for _, r := range meaning.remedies {
-		p.remedies = append(p.remedies, r.on(srv.host))
+	for _, r := range info.fixes {
+		p.fixes = append(p.fixes, r.on(srv.host))
 	}
 
-	// Add the effect on the answers of the status. A fault of the passive Dovecot has none, because it has no users.
+	// Record how the fault affects the status answers. Dovecot faults on the
+	// passive server have no effect, because it isn't serving any users.
 	switch f.Kind {
 	case api.FindingPostfixDown, api.FindingPostfixDefers:
 		if others := s.listNames((*server).mayAcceptMail); len(others) > 0 {
@@ -404,29 +434,31 @@ func (j *judgement) reportFinding(s *site, srv *server, f api.Finding) {
 			"Mail from the other server's Postfix queue is mirrored on "+srv.Name+", but has not been sent yet.")
 
 	case api.FindingProxyDown, api.FindingProxyMisleads:
-		p.mailAccess = j.answerReadable(s)
+		p.mailAccess = e.answerReadable(s)
 		p.critical = p.mailAccess.Value == api.ValueNo
 
 	case api.FindingDovecotPort, api.FindingUserList, api.FindingLookupSlow, api.FindingCertificateExpired, api.FindingIMAPBroken:
 		if srv.Active {
 			p.critical = true
-			p.mailAccess = j.answerReadable(s)
+			p.mailAccess = e.answerReadable(s)
 		}
 
 	case findingDovecotDown, findingUsersFail, api.FindingDovecotSettings, api.FindingDiskUnusable, api.FindingDiskMissing:
 		if srv.Active {
-			j.addEffectOnUsers(&p, s)
+			e.addUserImpact(&p, s)
 		}
 	}
-	j.add(p)
+	e.add(p)
 }
 
-// addEffectOnUsers completes a problem of the active Dovecot, which stops the mail of all users or endangers it.
-func (j *judgement) addEffectOnUsers(p *problem, s *site) {
+// addUserImpact updates p for a fault in the active Dovecot that stops or
+// endangers every user's mail. If delivery has stopped, it also suggests a
+// manual failover where possible.
+func (e *evaluator) addUserImpact(p *problem, s *site) {
 	p.critical = true
-	p.mailAccess = j.answerReadable(s)
-	if !j.serverFaultStopsDelivery(s.Database) {
-		return // Dovecot still stores mail
+	p.mailAccess = e.answerReadable(s)
+	if !e.serverFaultStopsDelivery(s.Database) {
+		return // Dovecot can still store mail
 	}
 
 	if s.find((*server).isActive).Has(api.FindingDiskMissing) {
@@ -436,7 +468,7 @@ func (j *judgement) addEffectOnUsers(p *problem, s *site) {
 		p.stoppedSince = p.mailAccess.Since
 	}
 
-	// Suggest the other server only if it has the mailboxes, and is known to work.
+	// Only suggest the passive server if it's seeded and known to be working.
 	canServe := func(srv *server) bool {
 		hasMailboxes := srv.Behind != nil // nil until the server is seeded
 		works := !srv.Silent && !srv.stopsReplication()
@@ -445,16 +477,18 @@ func (j *judgement) addEffectOnUsers(p *problem, s *site) {
 	if other := s.find(canServe); other != nil {
 		label := "If there is no automatic failover, move users to " + other.Name
 		activate := advise(label, "mailraft database activate", s.Name, "--copy", other.Copy, "--force")
-		p.remedies = append(p.remedies, activate.withEffect("Mail missing from that server will be resubmitted."))
+		p.fixes = append(p.fixes, activate.withEffect("Mail missing from that server will be resubmitted."))
 	}
 }
 
-// judgeDifferences reports that the servers have different settings or users, so that a failover would change what users get.
-// It reports nothing while a server lacks our settings, because that explains the difference.
-func (j *judgement) judgeDifferences(s *site) {
-	c := s.findComparison()
-	lacksSettings := func(srv *server) bool { return srv.Has(api.FindingPostfixBypass, api.FindingDovecotSettings) }
-	if c.Count == 0 || s.find(lacksSettings) != nil {
+// evaluateDifferences adds a problem if the servers' settings or users differ,
+// which would change the service that users get after a failover. It's
+// suppressed while either server is missing mailraft's settings, since that
+// would explain the difference.
+func (e *evaluator) evaluateDifferences(s *site) {
+	c := s.latestComparison()
+	missingSettings := func(srv *server) bool { return srv.Has(api.FindingPostfixBypass, api.FindingDovecotSettings) }
+	if c.Count == 0 || s.find(missingSettings) != nil {
 		return
 	}
 
@@ -465,60 +499,63 @@ func (j *judgement) judgeDifferences(s *site) {
 
 	all := func(*server) bool { return true }
 	key := "servers " + english.WordSeries(s.listNames(all), "and") + " differ"
-	j.add(problem{
+	e.add(problem{
 		key:      key,
 		text:     key + ": " + first,
 		headline: sentence(key),
-		remedies: []remedy{advise("List all differences on either server", "mailraft host compare").
+		fixes: []fix{advise("List all differences on either server", "mailraft host compare").
 			withEffect("Make the servers match, or accept a difference with --accept NAME.")},
 	})
 }
 
-// judgeFailoverReadiness makes sure that a site is not healthy while a failover would not work, even if nothing is broken.
-func (j *judgement) judgeFailoverReadiness(failover api.StatusAnswer) {
+// evaluateFailoverReadiness ensures that the cluster isn't reported as healthy
+// while a failover might not work, even if nothing is currently broken.
+func (e *evaluator) evaluateFailoverReadiness(failover api.StatusAnswer) {
 	hasSite := failover.Value != ""
 	if !hasSite || failover.Value == api.ValueOK {
 		return
 	}
-	if len(j.problems) > 0 {
-		return // the boundary is not called healthy anyway
+	if len(e.problems) > 0 {
+		return // already reported as unhealthy
 	}
 
 	fault := "a failover may not work"
 	if failover.Value == api.ValueNo {
 		fault = "a failover would not work"
 	}
-	j.add(problem{
+	e.add(problem{
 		key:      fault,
 		text:     fault + ": " + failover.Text,
 		headline: "Mail is flowing, but " + fault + ".",
-		remedies: j.adviseForFailover(),
+		fixes:    e.adviseForFailover(),
 	})
 }
 
-// adviseForFailover returns the remedies for those obstacles to a failover that are no problems of their own.
-func (j *judgement) adviseForFailover() (remedies []remedy) {
-	if j.Boundary.Tolerance == 0 {
-		remedies = append(remedies, advise("Check for drained members", "mailraft boundary members"))
+// adviseForFailover suggests how to investigate failover obstacles that aren't
+// reported as problems in their own right.
+func (e *evaluator) adviseForFailover() (fixes []fix) {
+	if e.Boundary.Tolerance == 0 {
+		fixes = append(fixes, advise("Check for drained members", "mailraft boundary members"))
 	}
-	for _, s := range j.sites {
-		remedies = append(remedies, advise("Check the copies and any mailboxes that are behind", "mailraft database show", s.Name))
+	for _, s := range e.sites {
+		fixes = append(fixes, advise("Check the copies and any mailboxes that are behind", "mailraft database show", s.Name))
 	}
-	return remedies
+	return fixes
 }
 
-// setConditions judges the parts of a server by its findings. srv.Findings has all that the server has reported, and srv.causes is
-// the result of listCauses. A server is Silent if it has no current report.
+// setConditions sets the condition of each of the server's components, based on
+// its findings. srv.causes must already be set.
 func (srv *server) setConditions() {
-	// Begin with the condition that each part has without a finding.
-	usual := api.Condition{Value: api.ValueOK, Short: "ok"}
+	// Start with the condition that applies in the absence of findings. If the
+	// server is silent, we don't have a current report.
+	initial := api.Condition{Value: api.ValueOK, Short: "ok"}
 	switch {
-	case srv.isLost():
-		usual = failing("down")
+	case srv.isHostDown():
+		initial = failedCondition("down")
 	case srv.Silent:
-		usual = unknownCondition
+		initial = unknownCondition
 	}
-	srv.Postfix, srv.Proxy, srv.Dovecot, srv.Disk = usual, usual, usual, usual
+	srv.Postfix, srv.Proxy, srv.Dovecot, srv.Disk = initial, initial, initial, initial
 
 	if !srv.Silent && !srv.HasPostfix {
 		srv.Postfix = api.Condition{Value: api.ValueNone, Short: "not used"}
@@ -529,22 +566,23 @@ func (srv *server) setConditions() {
 		srv.Disk.Short = "ok"
 	}
 
-	// Each cause marks its part. A part that fails keeps the first reason.
+	// Apply each root cause to its component. If a component has multiple
+	// failures, the first one wins.
 	conditions := map[part]*api.Condition{postfixPart: &srv.Postfix, proxyPart: &srv.Proxy, dovecotPart: &srv.Dovecot, diskPart: &srv.Disk}
 	for _, f := range srv.causes {
-		meaning := faultOfKind(f.Kind)
-		if c := conditions[meaning.part]; c != nil && c.Value != api.ValueNo {
-			*c = meaning.condition
+		info := lookupFault(f.Kind)
+		if c := conditions[info.part]; c != nil && c.Value != api.ValueNo {
+			*c = info.condition
 		}
 	}
 
-	// A part that suffers from another fault is not known to work.
+	// If a component only has suppressed findings, we can't tell whether it works.
 	for _, f := range srv.Findings {
-		if c := conditions[faultOfKind(f.Kind).part]; c != nil && c.Value == api.ValueOK {
+		if c := conditions[lookupFault(f.Kind).part]; c != nil && c.Value == api.ValueOK {
 			*c = unknownCondition
 		}
 	}
-	if srv.servesNoUser() && srv.Dovecot.Value == api.ValueOK {
-		srv.Dovecot = failing("cannot store mail") // the other reasons are findings
+	if srv.cannotServeUsers() && srv.Dovecot.Value == api.ValueOK {
+		srv.Dovecot = failedCondition("cannot store mail") // any other reason would have produced a finding
 	}
 }

@@ -9,25 +9,27 @@ import (
 	"mailraft/admin/api"
 )
 
-// Each member has its own configuration file, so an administrator easily forgets a change on one host. The members therefore
-// report the settings that should be the same everywhere, and this file compares them. A setting is either a single value, which
-// must be equal on all members, or a list, whose items every member must have.
+// This file detects configuration drift. Each member has its own configuration
+// file, so it's easy to miss a host when making a change. Members report the
+// settings that should be identical everywhere, and we compare them. A single
+// value must be equal on all members, and every item of a list must be present
+// on all members.
 
 const settingsDiffer = "settings differ between members: "
 
-// membersByValue has, for each value of one setting, the names of the members that have this value.
+// membersByValue maps each value of a setting to the names of the members that use it.
 type membersByValue map[string][]string
 
-// judgeSettings reports settings that differ between the members.
-func (j *judgement) judgeSettings() {
-	values := map[string]membersByValue{} // by the name of the setting
-	lists := map[string]membersByValue{}  // by the name of the setting; each item of a list counts as a value
+// evaluateSettings adds problems for settings that differ between members.
+func (e *evaluator) evaluateSettings() {
+	values := map[string]membersByValue{} // keyed by setting name
+	lists := map[string]membersByValue{}  // keyed by setting name; each list item counts as a value
 	var compared []string
 
-	for _, m := range j.Members { // in the order of their names
-		settings := j.reports[m.ID].Settings
+	for _, m := range e.Members { // sorted by name
+		settings := e.reports[m.ID].Settings
 		if settings.Values == nil || m.Witness {
-			continue // the member has not replied, or it only votes and needs no settings
+			continue // the member didn't respond, or is a witness and doesn't need these settings
 		}
 
 		compared = append(compared, m.Name)
@@ -41,40 +43,44 @@ func (j *judgement) judgeSettings() {
 		}
 	}
 
-	// The last step of an installation makes the settings equal.
-	if m := j.findUnconnectedServer(lists["relay-networks"]); m != nil {
-		j.warn("installation is incomplete: "+m.Name+" is not connected", advise("Connect this server", connectHost).on(hostOf(m)))
+	// Settings are expected to differ until the last step of the installation,
+	// so point to that step instead.
+	if m := e.findUnconnectedServer(lists["relay-networks"]); m != nil {
+		e.warn("installation is incomplete: "+m.Name+" is not connected", advise("Connect this server", connectHost).on(hostOf(m)))
 		return
 	}
 
 	for _, setting := range slices.Sorted(maps.Keys(values)) {
-		j.judgeValue(setting, values[setting])
+		e.evaluateValue(setting, values[setting])
 	}
 	for _, setting := range slices.Sorted(maps.Keys(lists)) {
-		j.judgeList(setting, lists[setting], compared)
+		e.evaluateList(setting, lists[setting], compared)
 	}
 }
 
-// findUnconnectedServer returns the first server of a new site if only the second one is connected, or else nil. Such a site has
-// a witness and no database yet, and only the second server trusts the Postfix of the first.
-func (j *judgement) findUnconnectedServer(relayNetworks membersByValue) *api.MemberInfo {
-	hasWitness := slices.ContainsFunc(j.Members, func(m api.MemberInfo) bool { return m.Witness })
-	if !hasWitness || len(j.Databases) > 0 {
+// findUnconnectedServer detects a half-finished installation in which only the
+// second server has been connected. It returns the first server, or nil.
+//
+// At that stage, the cluster has a witness but no database, and the first
+// server's address is only in the second server's relay-networks.
+func (e *evaluator) findUnconnectedServer(relayNetworks membersByValue) *api.MemberInfo {
+	hasWitness := slices.ContainsFunc(e.Members, func(m api.MemberInfo) bool { return m.Witness })
+	if !hasWitness || len(e.Databases) > 0 {
 		return nil
 	}
 
-	for i, m := range j.Members {
-		addr, _ := netip.ParseAddrPort(m.Address) // the hosts of a site have IP addresses
-		trusting := relayNetworks[netip.PrefixFrom(addr.Addr(), addr.Addr().BitLen()).String()]
-		hasSettings := j.reports[m.ID].Settings.Values != nil
-		if hasSettings && len(trusting) == 1 && trusting[0] != m.Name {
-			return &j.Members[i]
+	for i, m := range e.Members {
+		addr, _ := netip.ParseAddrPort(m.Address) // a site's members use IP addresses, not hostnames
+		trustedBy := relayNetworks[netip.PrefixFrom(addr.Addr(), addr.Addr().BitLen()).String()]
+		hasSettings := e.reports[m.ID].Settings.Values != nil
+		if hasSettings && len(trustedBy) == 1 && trustedBy[0] != m.Name {
+			return &e.Members[i]
 		}
 	}
 	return nil
 }
 
-// recordValue records that a member has a value for a setting.
+// recordValue records that member uses value for setting.
 func recordValue(settings map[string]membersByValue, setting, value, member string) {
 	if settings[setting] == nil {
 		settings[setting] = membersByValue{}
@@ -82,8 +88,9 @@ func recordValue(settings map[string]membersByValue, setting, value, member stri
 	settings[setting][value] = append(settings[setting][value], member)
 }
 
-// judgeValue reports a setting that has more than one value, and says which members have which.
-func (j *judgement) judgeValue(setting string, members membersByValue) {
+// evaluateValue adds a problem if a setting has more than one value, listing
+// the members that use each.
+func (e *evaluator) evaluateValue(setting string, members membersByValue) {
 	if len(members) < 2 {
 		return
 	}
@@ -92,16 +99,17 @@ func (j *judgement) judgeValue(setting string, members membersByValue) {
 	for _, value := range slices.Sorted(maps.Keys(members)) {
 		parts = append(parts, value+" on "+strings.Join(members[value], ", "))
 	}
-	j.warn(settingsDiffer + setting + " is " + strings.Join(parts, ", and "))
+	e.warn(settingsDiffer + setting + " is " + strings.Join(parts, ", and "))
 }
 
-// judgeList reports each item of a list that some of the compared members lack.
-func (j *judgement) judgeList(setting string, members membersByValue, compared []string) {
+// evaluateList adds a problem for each list item that's missing on some of the
+// compared members.
+func (e *evaluator) evaluateList(setting string, members membersByValue, compared []string) {
 	for _, item := range slices.Sorted(maps.Keys(members)) {
 		hasItem := func(name string) bool { return slices.Contains(members[item], name) }
-		lacking := slices.DeleteFunc(slices.Clone(compared), hasItem)
-		if len(lacking) > 0 {
-			j.warn(settingsDiffer + setting + " is missing " + item + " on " + strings.Join(lacking, ", "))
+		missingOn := slices.DeleteFunc(slices.Clone(compared), hasItem)
+		if len(missingOn) > 0 {
+			e.warn(settingsDiffer + setting + " is missing " + item + " on " + strings.Join(missingOn, ", "))
 		}
 	}
 }

@@ -31,8 +31,8 @@ func TestDifferentSettings(t *testing.T) {
 	}
 }
 
-// The status of each member has the problems of all members, and each problem once.
-func TestProblemsOfOthers(t *testing.T) {
+// Every member's status lists all members' problems, without duplicates.
+func TestStatusIncludesOtherMembersProblems(t *testing.T) {
 	b := admintest.New(t)
 	b.Member.Faults = []string{"a file is missing"}
 	self := []string{"m1: a file is missing"}

@@ -17,7 +17,8 @@ import (
 
 var overQuota = mail.Reply{Code: 552, Enhanced: "5.2.2", Text: "Quota exceeded"}
 
-// deliverToBen returns a boundary whose copy a has got a message for Ben. Copy b lacks it, unless isCopied is set.
+// deliverToBen returns a cluster that has delivered a message for Ben to copy
+// a. It's replicated to copy b only if isCopied is set.
 func deliverToBen(t *testing.T, isCopied bool) *admintest.Boundary {
 	b := admintest.NewSite(t)
 	id := b.Accept(1, "ann@client.test", 1000, "ben@example.test")
@@ -29,7 +30,8 @@ func deliverToBen(t *testing.T, isCopied bool) *admintest.Boundary {
 	return b
 }
 
-// activateB activates copy b, which gives one result to all mail of request 1.
+// activateB activates copy b and reports result for every delivery in resubmit
+// request 1.
 func activateB(b *admintest.Boundary, result mail.Result) {
 	b.Must(command.KindActivate, command.Activate{Database: "DB1", Copy: "b", From: "a", Activation: 1})
 	finishRequest(b, 1, result)
@@ -69,7 +71,7 @@ func expectNoShortfall(t *testing.T, b *admintest.Boundary) {
 	}
 }
 
-func TestRefusedMailOfAFailoverIsNamedUntilItIsRepeated(t *testing.T) {
+func TestRejectedFailoverMailIsReportedUntilRedelivered(t *testing.T) {
 	b := deliverToBen(t, false)
 	activateB(b, mail.Failed)
 	refusedAt := b.Now
@@ -86,7 +88,7 @@ func TestRefusedMailOfAFailoverIsNamedUntilItIsRepeated(t *testing.T) {
 	expectNoShortfall(t, b)
 }
 
-func TestRefusedMailOfAFailoverIsReportedAfterItsExpiryUntilItIsDismissed(t *testing.T) {
+func TestRejectedFailoverMailIsReportedAfterExpiryUntilDismissed(t *testing.T) {
 	b := deliverToBen(t, false)
 	activateB(b, mail.Failed)
 	v := b.View()
@@ -106,7 +108,7 @@ func TestRefusedMailOfAFailoverIsReportedAfterItsExpiryUntilItIsDismissed(t *tes
 	expectNoShortfall(t, b)
 }
 
-func TestRefusalOfCopiedMailRaisesNoAlarm(t *testing.T) {
+func TestRejectionOfReplicatedMailRaisesNoAlarm(t *testing.T) {
 	b := deliverToBen(t, true)
 	activateB(b, mail.Failed)
 	if n := currentStatus(t, b).Requests.States[tables.RequestFailures.String()]; n != 1 {
@@ -115,7 +117,7 @@ func TestRefusalOfCopiedMailRaisesNoAlarm(t *testing.T) {
 	expectNoShortfall(t, b)
 }
 
-func TestGapOfAFailoverIsNamedWithoutItsSlack(t *testing.T) {
+func TestFailoverGapIsReportedWithoutSlack(t *testing.T) {
 	b := admintest.NewSite(t)
 	copiedAt := b.Now
 	b.Pass(50 * time.Hour)
@@ -124,7 +126,7 @@ func TestGapOfAFailoverIsNamedWithoutItsSlack(t *testing.T) {
 	expectShortfall(t, b, fmt.Sprintf("from %s to %s", copiedAt, heldSince))
 }
 
-func TestUncopiedMailOfARenamedUserIsNamed(t *testing.T) {
+func TestUnreplicatedMailForRenamedUserIsReported(t *testing.T) {
 	for _, isCopied := range []bool{false, true} {
 		b := deliverToBen(t, isCopied)
 		renamed := directory.Mailbox{Address: "benjamin@example.test", Database: "DB1", Aliases: []string{"ben@example.test"}}

@@ -13,53 +13,59 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// A site is a mailbox database whose servers report about their own programs. It usually has two servers, each with Postfix,
-// HAProxy, Dovecot and a member of the boundary. Each Dovecot is one copy of the database. The active server has the users, and
-// both HAProxies lead mail programs to it. The passive server gets a replica of the mailboxes, and takes over in a failover.
+// In this package, a site is a mailbox database whose servers run
+// mailraft-host. (It's unrelated to the "site" setting, which labels a member's
+// location.) A site usually has two servers, each running Postfix, HAProxy, a
+// cluster member, and a Dovecot that holds one copy of the database. Both
+// HAProxies route mail clients to the active server. The passive server keeps a
+// replica of the mailboxes and takes over in a failover.
 //
-// The members alone cannot tell whether users get their mail. So a service on each server tests the programs, and reports each
-// fault as a finding. This file joins these reports with what the members know, and answers two more questions of the status:
-// can users read their mail, and would a failover work? servers.go turns the findings into problems.
+// The members can't tell on their own whether users can get to their mail, so
+// mailraft-host monitors the services on each server and reports each fault as
+// a finding. This file combines those reports with the cluster's state to
+// answer two more status questions: can users read their mail, and would a
+// failover work? servers.go turns the findings into problems.
 
-// syncSilenceMax is how long the service that copies the mailboxes may send no report before the status advises its restart.
-// Its first round can take minutes.
-const syncSilenceMax = 10 * time.Minute
+// maxSyncSilence is how long the replication service can go without reporting
+// before we suggest restarting it. Its first pass can take minutes.
+const maxSyncSilence = 10 * time.Minute
 
-// site is a database with its servers.
+// site is a mailbox database together with its servers.
 type site struct {
 	*api.Database
 	siteRecords
 	servers      []*server
-	isSyncSilent bool // the service that copies its mailboxes has stopped reporting
+	isSyncSilent bool // the replication service has stopped reporting
 }
 
-// server is one server of a site, with what the members know about it.
+// server combines a server's own report with what the cluster knows about it.
 type server struct {
-	*api.Server // its last report, and what the status shows about it
+	*api.Server // the latest report, plus the fields shown in the status
 
-	copy         api.DatabaseCopy // its Dovecot, as the members see it
-	host         string           // on which its remedies are run
+	copy         api.DatabaseCopy // the members' view of this server's Dovecot
+	host         string           // where to run suggested commands
 	revert       tables.Revert
-	isMemberAway bool // the member on this host does not answer, so the server cannot report
+	isMemberDown bool // the member on this host is down or unreachable, so the server can't report
 
-	// causes are the findings that no other finding explains. They replace the reported ones in the status.
+	// causes holds the findings that aren't explained by another fault. The
+	// status shows these instead of the full list.
 	causes []api.Finding
 }
 
-// siteRecords is what the state has about a site.
+// siteRecords holds the data about a site that comes from the replicated state.
 type siteRecords struct {
 	reports      []tables.ServerRecord
-	ratings      map[string]failover.Rating // by the name of a passive copy
-	isFailedOver bool                       // its present activation was automatic
+	ratings      map[string]failover.Rating // failover rating of each passive copy, by name
+	isFailedOver bool                       // the current activation was automatic
 
-	rebootDeadline   mail.Time // until when the failover waits for the reboot of the active server; zero if it does not
-	failbackObstacle string    // why the users cannot return to the designated copy now; empty if they can, or are there
+	rebootDeadline   mail.Time // when failover stops waiting for the active server's reboot, or zero if it isn't waiting
+	failbackObstacle string    // what's blocking failback to the designated copy, or "" if nothing is or none is pending
 }
 
-// findSiteRecords returns the records of all sites, by the names of their databases.
-func findSiteRecords(v *tables.View) map[string]siteRecords {
+// loadSiteRecords returns the records for every site, keyed by database name.
+func loadSiteRecords(v *tables.View) map[string]siteRecords {
 	now := v.Applied().Time
-	found := map[string]siteRecords{}
+	records := map[string]siteRecords{}
 	for d := range v.Databases() {
 		r := siteRecords{reports: v.Servers(d.Name), ratings: map[string]failover.Rating{}, isFailedOver: d.IsFailover}
 		if len(r.reports) == 0 {
@@ -72,82 +78,90 @@ func findSiteRecords(v *tables.View) map[string]siteRecords {
 			}
 		}
 
-		r.rebootDeadline = failover.FindRebootDeadline(v.Tables, d, now)
+		r.rebootDeadline = failover.RebootDeadline(v.Tables, d, now)
 		if d.Failback != nil {
-			server := failover.NameServer(d.Designated())
+			server := failover.DefaultServerName(d.Designated())
 			if m := v.Settings().Member(v.ServerOf(d.Name, d.Designated()).Member); m != nil {
 				server = m.Name
 			}
-			r.failbackObstacle = failover.FindFailbackObstacle(v.Tables, d, server, now)
+			r.failbackObstacle = failover.FailbackObstacle(v.Tables, d, server, now)
 		}
-		found[d.Name] = r
+		records[d.Name] = r
 	}
-	return found
+	return records
 }
 
-// describeSites returns the sites of the boundary.
-func (j *judgement) describeSites() (sites []*site) {
-	for i := range j.Databases {
-		d := &j.Databases[i]
-		records, isSite := j.siteRecords[d.Name]
+// buildSites returns the cluster's sites, with each server's root causes filled in.
+func (e *evaluator) buildSites() (sites []*site) {
+	for i := range e.Databases {
+		d := &e.Databases[i]
+		records, isSite := e.siteRecords[d.Name]
 		if !isSite {
 			continue
 		}
 
 		s := &site{Database: d, siteRecords: records}
-		// The database's Reported is the last report of the replication, which is separate from the reports of the servers.
+		// d.Reported is the time of the replication service's last report,
+		// which is separate from the servers' reports.
 		hasSync := len(d.Copies) > 1 && d.Reported != 0
-		s.isSyncSilent = hasSync && j.now.Sub(d.Reported) > syncSilenceMax
+		s.isSyncSilent = hasSync && e.now.Sub(d.Reported) > maxSyncSilence
 
 		for _, c := range d.Copies {
 			k := slices.IndexFunc(records.reports, func(r tables.ServerRecord) bool { return r.Copy == c.Name })
 			switch {
 			case k >= 0:
-				s.servers = append(s.servers, j.describeServer(d, c, records.reports[k]))
+				s.servers = append(s.servers, e.newServer(d, c, records.reports[k]))
 			case len(d.Copies) == 2:
-				// The second server of a pair should report too, so show it even if it never has.
-				s.servers = append(s.servers, j.describeServer(d, c, tables.ServerRecord{}))
+				// Both servers in a pair are expected to report, so include this
+				// one even though it never has.
+				s.servers = append(s.servers, e.newServer(d, c, tables.ServerRecord{}))
 			}
 		}
 
-		// A fault of one server can explain a finding of the other, so this needs all servers.
+		// A fault on one server can explain a finding on the other, so this has
+		// to wait until all servers have been added.
 		for _, srv := range s.servers {
-			srv.causes = s.listCauses(srv)
+			srv.causes = s.rootCauses(srv)
 		}
 		sites = append(sites, s)
 	}
 	return sites
 }
 
-// describeServer returns the server of a copy. r has its last report, and is empty if the server has never reported.
-func (j *judgement) describeServer(d *api.Database, c api.DatabaseCopy, r tables.ServerRecord) *server {
+// newServer returns the server that hosts copy c. r is its latest report, or
+// the zero value if it has never reported.
+func (e *evaluator) newServer(d *api.Database, c api.DatabaseCopy, r tables.ServerRecord) *server {
 	srv := &server{copy: c, host: serverOf(c), revert: r.Revert}
 	srv.Server = &api.Server{Name: serverOf(c), Database: d.Name, Copy: c.Name, Active: c.Name == d.Active, Reported: r.Reported}
-	if i := slices.IndexFunc(j.Members, func(m api.MemberInfo) bool { return m.ID == r.Member }); i >= 0 {
-		m := &j.Members[i]
+	if i := slices.IndexFunc(e.Members, func(m api.MemberInfo) bool { return m.ID == r.Member }); i >= 0 {
+		m := &e.Members[i]
 		srv.Name, srv.host = m.Name, hostOf(m)
-		srv.isMemberAway = m.State == api.MemberDown || m.UnreachableFor != 0
+		srv.isMemberDown = m.State == api.MemberDown || m.UnreachableFor != 0
 	}
 
-	// An old report proves nothing, so keep only whether the server has a Postfix. A new report needs the member and a leader.
-	canReport := !srv.isMemberAway && j.hasLeader()
-	srv.Silent = !canReport || j.now.Sub(r.Reported) > failover.ServerSilenceMax
+	// Servers report through their local member and the leader. If either is
+	// unavailable or the report is old, we can't trust it, so keep only whether
+	// the server runs Postfix.
+	canReport := !srv.isMemberDown && e.hasLeader()
+	srv.Silent = !canReport || e.now.Sub(r.Reported) > failover.MaxServerSilence
 	if srv.Silent {
 		srv.HasPostfix = r.Report.HasPostfix
 	} else {
 		srv.ServerReport = r.Report
 	}
 
-	// Behind stays nil for the active server, and for a passive server that has not got all mailboxes yet.
+	// Leave Behind nil for the active server, and for a passive server that
+	// isn't seeded yet.
 	if replication := c.Replication; replication != nil && !replication.Unseeded {
 		srv.Behind = &replication.Behind
 	}
 	return srv
 }
 
-// findServer returns the server of a copy, or nil if the copy does not belong to a site.
-func (j *judgement) findServer(d *api.Database, copy string) *server {
-	for _, s := range j.sites {
+// findServer returns the server that hosts the named copy of d, or nil if the
+// copy isn't part of a site.
+func (e *evaluator) findServer(d *api.Database, copy string) *server {
+	for _, s := range e.sites {
 		if s.Name == d.Name {
 			return s.find(func(srv *server) bool { return srv.Copy == copy })
 		}
@@ -155,7 +169,7 @@ func (j *judgement) findServer(d *api.Database, copy string) *server {
 	return nil
 }
 
-// find returns the first server that matches, or nil.
+// find returns the first matching server, or nil.
 func (s *site) find(matches func(*server) bool) *server {
 	if i := slices.IndexFunc(s.servers, matches); i >= 0 {
 		return s.servers[i]
@@ -163,7 +177,7 @@ func (s *site) find(matches func(*server) bool) *server {
 	return nil
 }
 
-// listNames returns the names of the servers that match.
+// listNames returns the names of the matching servers.
 func (s *site) listNames(matches func(*server) bool) (names []string) {
 	for _, srv := range s.servers {
 		if matches(srv) {
@@ -176,49 +190,55 @@ func (s *site) listNames(matches func(*server) bool) (names []string) {
 func (srv *server) isActive() bool  { return srv.Active }
 func (srv *server) isPassive() bool { return !srv.Active }
 
-// isLost reports whether the whole host seems to be down, because both its member and its Dovecot have failed.
-func (srv *server) isLost() bool { return srv.isMemberAway && srv.copy.IsDead() }
+// isHostDown reports whether the whole host appears to be down, because both
+// its member and its Dovecot have failed.
+func (srv *server) isHostDown() bool { return srv.isMemberDown && srv.copy.IsDead() }
 
-// servesNoUser reports whether the server's Dovecot is of no use to any user.
-func (srv *server) servesNoUser() bool { return srv.copy.IsDead() || srv.Users == api.UsersFailed }
+// cannotServeUsers reports whether the server's Dovecot is dead or is failing
+// for all users.
+func (srv *server) cannotServeUsers() bool { return srv.copy.IsDead() || srv.Users == api.UsersFailed }
 
-// mayAcceptMail reports whether the server's Postfix accepts mail, as far as is known.
-func (srv *server) mayAcceptMail() bool { return !srv.isLost() && !srv.refusesMail() }
+// mayAcceptMail reports whether the server's Postfix is accepting mail, as far
+// as we know.
+func (srv *server) mayAcceptMail() bool { return !srv.isHostDown() && !srv.isPostfixFailing() }
 
-func (srv *server) refusesMail() bool {
+func (srv *server) isPostfixFailing() bool {
 	return srv.Has(api.FindingPostfixDown, api.FindingPostfixDefers)
 }
 
-// proxyMayWork reports whether mail programs can use the server's HAProxy, as far as is known.
+// proxyMayWork reports whether mail clients can connect through the server's
+// HAProxy, as far as we know.
 func (srv *server) proxyMayWork() bool {
-	isOfProxy := func(f api.Finding) bool { return faultOfKind(f.Kind).part == proxyPart }
-	return !srv.isLost() && !slices.ContainsFunc(srv.causes, isOfProxy)
+	isProxyFinding := func(f api.Finding) bool { return lookupFault(f.Kind).part == proxyPart }
+	return !srv.isHostDown() && !slices.ContainsFunc(srv.causes, isProxyFinding)
 }
 
-// answerForSites sets the two answers that only sites have. With several sites, the worst answer counts.
-func (j *judgement) answerForSites(a *api.Answers) {
-	for _, s := range j.sites {
-		replaceIfWorse(&a.Readable, j.answerReadable(s))
-		replaceIfWorse(&a.Failover, j.answerFailover(s))
+// answerForSites sets a.Readable and a.Failover, which only apply to sites. If
+// there are multiple sites, the worst answer wins.
+func (e *evaluator) answerForSites(a *api.Answers) {
+	for _, s := range e.sites {
+		replaceIfWorse(&a.Readable, e.answerReadable(s))
+		replaceIfWorse(&a.Failover, e.answerFailover(s))
 	}
 }
 
-// answerReadable says whether the users of a site can read their mail, and on which server.
-func (j *judgement) answerReadable(s *site) api.StatusAnswer {
+// answerReadable answers the question of whether a site's users can read their
+// mail, and on which server.
+func (e *evaluator) answerReadable(s *site) api.StatusAnswer {
 	active := s.find((*server).isActive)
 	if active == nil {
 		return answerUnknown(fmt.Sprintf("Copy %s is active, but its server is not reporting.", s.Active))
 	}
 
 	on := "on " + active.Name
-	proxies := s.listNames((*server).proxyMayWork) // the servers through which mail programs reach the active Dovecot
+	proxies := s.listNames((*server).proxyMayWork) // servers that can route clients to the active Dovecot
 	through := english.WordSeries(proxies, "and")
 
-	// The first case that applies gives the answer.
+	// Order matters, because only the first matching condition is reported.
 	switch {
-	case !j.hasLeader():
+	case !e.hasLeader():
 		return answerUnknown("Without a quorum, the servers cannot report. Users were last " + on + ".")
-	case doesNotAnswer(active.copy):
+	case isUnresponsive(active.copy):
 		return answerNo(active.copy.Health.Since, "Dovecot "+on+" is not responding.")
 	case active.Users == api.UsersFailed:
 		return answerNo(unknownSince, "Dovecot "+on+" cannot serve any users.")
@@ -250,26 +270,28 @@ func (j *judgement) answerReadable(s *site) api.StatusAnswer {
 	return api.StatusAnswer{Value: api.ValueOK, Short: "Yes, " + on, Text: text}
 }
 
-// answerFailover says whether the users of a site would get their mail if the active server were lost now.
-func (j *judgement) answerFailover(s *site) api.StatusAnswer {
+// answerFailover answers the question of whether a site's users would still get
+// their mail if the active server failed now.
+func (e *evaluator) answerFailover(s *site) api.StatusAnswer {
 	passive := s.find((*server).isPassive)
 	if passive == nil {
 		return answerNo(unknownSince, s.Name+" has no second server.")
 	}
 
-	// The first case that applies gives the answer. The rating cannot know about the members, which only the status asks.
+	// Only the first matching condition is reported. The copy's rating doesn't
+	// reflect the members' own reports, so we check the members separately.
 	switch rating := s.ratings[passive.Copy]; {
-	case !j.hasLeader():
+	case !e.hasLeader():
 		return answerNo(unknownSince, "Failover requires a quorum.")
-	case passive.isLost():
+	case passive.isHostDown():
 		return answerNo(unknownSince, passive.Name+" is down.")
 	case passive.copy.IsDead():
-		return answerNo(unknownSince, "Dovecot on "+passive.Name+" "+faultOf(passive.copy)+".")
-	case len(rating) > 0 && rating[0].HitsAll:
+		return answerNo(unknownSince, "Dovecot on "+passive.Name+" "+describeCopyFault(passive.copy)+".")
+	case len(rating) > 0 && rating[0].AffectsAll:
 		return answerNo(unknownSince, rating.Describe(passive.Name))
 	case s.Suspended != nil || passive.copy.Suspended != nil:
 		return answerNo(unknownSince, "Automatic activation is suspended.")
-	case j.Boundary.Tolerance == 0: // the active server would take its member with it
+	case e.Boundary.Tolerance == 0: // losing the active server would also lose its member
 		return answerNo(unknownSince,
 			"Mail would stop if a whole server failed, because the cluster cannot tolerate losing another member.")
 	case passive.Silent:
@@ -288,9 +310,10 @@ func (j *judgement) answerFailover(s *site) api.StatusAnswer {
 	return api.StatusAnswer{Value: api.ValueOK, Short: "Yes, to " + passive.Name, Text: text}
 }
 
-// findComparison returns the newest comparison of the servers' settings and users, or an empty one. Each server compares on its
-// own schedule.
-func (s *site) findComparison() (newest api.Comparison) {
+// latestComparison returns the most recent comparison of the servers' settings
+// and users, or the zero value if there isn't one. Each server runs comparisons
+// on its own schedule.
+func (s *site) latestComparison() (newest api.Comparison) {
 	for _, srv := range s.servers {
 		if srv.Comparison != nil && srv.Comparison.At > newest.At {
 			newest = *srv.Comparison
@@ -299,29 +322,32 @@ func (s *site) findComparison() (newest api.Comparison) {
 	return newest
 }
 
-// failoverNews is how long the headline of a healthy boundary still mentions a failover.
-const failoverNews = 24 * time.Hour
+// recentFailoverPeriod is how long a healthy cluster's headline continues to
+// mention a failover.
+const recentFailoverPeriod = 24 * time.Hour
 
-// describeFailovers returns the sentences with which a headline begins after a failover, or "".
-func (j *judgement) describeFailovers() (text string) {
-	for _, s := range j.sites {
+// describeFailovers returns the prefix for the headline after a failover, or
+// "". An old failover is only mentioned if the cluster has problems.
+func (e *evaluator) describeFailovers() (text string) {
+	for _, s := range e.sites {
 		active := s.find((*server).isActive)
-		isActiveKnown := active != nil && j.hasLeader() // without a leader, the state may be old
+		isActiveKnown := active != nil && e.hasLeader() // the state may be stale without a leader
 		if !s.isFailedOver || !isActiveKnown {
 			continue
 		}
 
-		isRecent := j.now.Sub(s.Since) < failoverNews
-		if isRecent || len(j.problems) > 0 {
+		isRecent := e.now.Sub(s.Since) < recentFailoverPeriod
+		if isRecent || len(e.problems) > 0 {
 			text += "Users are on " + active.Name + " after a failover. "
 		}
 	}
 	return text
 }
 
-// listServers returns the servers of all sites for the status, with the conditions of their parts.
-func (j *judgement) listServers() (all []api.Server) {
-	for _, s := range j.sites {
+// listServers returns every site's servers as they appear in the status, with
+// component conditions set and only root causes as findings.
+func (e *evaluator) listServers() (all []api.Server) {
+	for _, s := range e.sites {
 		for _, srv := range s.servers {
 			srv.setConditions()
 			described := *srv.Server

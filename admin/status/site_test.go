@@ -16,7 +16,7 @@ import (
 
 type siteFault func(*admintest.Boundary)
 
-func find(copy string, kinds ...api.FindingKind) siteFault {
+func reportFindings(copy string, kinds ...api.FindingKind) siteFault {
 	return func(b *admintest.Boundary) { b.ReportServer(copy, admintest.HealthyServer(kinds...)) }
 }
 
@@ -32,7 +32,7 @@ func stopDovecot(copy string) siteFault {
 	return func(b *admintest.Boundary) { b.SetHealth("DB1", copy, false) }
 }
 
-func differ(copy string, count int, first ...string) siteFault {
+func reportDifferences(copy string, count int, first ...string) siteFault {
 	return func(b *admintest.Boundary) {
 		b.Pass(time.Second)
 		r := admintest.HealthyServer()
@@ -54,18 +54,18 @@ func stopSecondMember(b *admintest.Boundary) {
 }
 
 func silenceSecondServer(b *admintest.Boundary) {
-	b.Pass(failover.ServerSilenceMax + time.Second)
+	b.Pass(failover.MaxServerSilence + time.Second)
 	b.ReportReplication(command.DatabaseChange{})
-	find("a")(b)
+	reportFindings("a")(b)
 }
 
 func silenceReplication(b *admintest.Boundary) {
-	b.Pass(syncSilenceMax + time.Second)
-	find("a")(b)
-	find("b")(b)
+	b.Pass(maxSyncSilence + time.Second)
+	reportFindings("a")(b)
+	reportFindings("b")(b)
 }
 
-func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
+func TestEachSiteFaultIsReportedOnce(t *testing.T) {
 	for _, tt := range []struct {
 		name               string
 		faults             []siteFault
@@ -75,46 +75,46 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 		readable, failover string
 	}{
 		{
-			name: "Postfix is stopped", faults: []siteFault{find("a", api.FindingPostfixDown, api.FindingPostfixBacklog)},
+			name: "Postfix is stopped", faults: []siteFault{reportFindings("a", api.FindingPostfixDown, api.FindingPostfixBacklog)},
 			health: "degraded", reason: "m1: Postfix is not responding", remedy: "mx1.test systemctl restart postfix",
 			readable: "Yes, on m1", failover: "Yes, to m2",
 		}, {
-			name: "the second Postfix is stopped", faults: []siteFault{find("b", api.FindingPostfixDown)},
+			name: "the second Postfix is stopped", faults: []siteFault{reportFindings("b", api.FindingPostfixDown)},
 			health: "degraded", reason: "m2: Postfix is not responding", remedy: "mx2.test systemctl restart postfix",
 			readable: "Yes, on m1", failover: "No",
 		}, {
-			name: "the second milter is stopped", faults: []siteFault{find("b", api.FindingPostfixDefers, api.FindingPostfixBacklog)},
+			name: "the second milter is stopped", faults: []siteFault{reportFindings("b", api.FindingPostfixDefers, api.FindingPostfixBacklog)},
 			health: "degraded", reason: "m2: Postfix is not accepting mail", remedy: "mx2.test journalctl",
 			readable: "Yes, on m1", failover: "No",
 		}, {
-			name: "the mail in Postfix gets no copies", faults: []siteFault{find("a", api.FindingSpoolUncopied)},
+			name: "the mail in Postfix gets no copies", faults: []siteFault{reportFindings("a", api.FindingSpoolUncopied)},
 			health: "degraded", reason: "m1: the Postfix queue is not being mirrored", remedy: "mx1.test journalctl",
 			readable: "Yes, on m1", failover: "Yes, to m2",
 		}, {
-			name: "copies of a lost spool are left", faults: []siteFault{find("b", api.FindingSpoolStranded)},
+			name: "copies of a lost spool are left", faults: []siteFault{reportFindings("b", api.FindingSpoolStranded)},
 			health: "degraded", reason: "m2: mail mirrored from the other server", remedy: "mx2.test mailraft host takeover-queue",
 			readable: "Yes, on m1", failover: "Yes, to m2",
 		}, {
-			name: "a repeated takeover was blocked", faults: []siteFault{find("b", api.FindingSpoolCloned)},
+			name: "a repeated takeover was blocked", faults: []siteFault{reportFindings("b", api.FindingSpoolCloned)},
 			health: "degraded", reason: "m2: a clone of the other server", remedy: "mx2.test mailraft host takeover-queue --confirm send-stale",
 			readable: "Yes, on m1", failover: "Yes, to m2",
 		}, {
 			name:   "Postfix passes mailraft by",
-			faults: []siteFault{differ("a", 1, "Postfix virtual_transport"), find("b", api.FindingPostfixBypass)},
+			faults: []siteFault{reportDifferences("a", 1, "Postfix virtual_transport"), reportFindings("b", api.FindingPostfixBypass)},
 			health: "critical", reason: "m2: Postfix is bypassing mailraft", remedy: "mx2.test mailraft host connect",
 			readable: "Yes, on m1", failover: "Yes, but",
 		}, {
-			name: "HAProxy is stopped", faults: []siteFault{find("b", api.FindingProxyDown)},
+			name: "HAProxy is stopped", faults: []siteFault{reportFindings("b", api.FindingProxyDown)},
 			health: "degraded", reason: "m2: HAProxy is not responding", remedy: "mx2.test systemctl restart mailraft-haproxy",
 			readable: "Yes, but only through m1", failover: "No",
 		}, {
 			name:   "the active Dovecot is stopped",
-			faults: []siteFault{stopDovecot("a"), failUsers("a", api.FindingDovecotPort), find("b", api.FindingProxyMisleads), failReplication},
+			faults: []siteFault{stopDovecot("a"), failUsers("a", api.FindingDovecotPort), reportFindings("b", api.FindingProxyMisleads), failReplication},
 			health: "critical", reason: "m1: Dovecot is not responding", remedy: "mx1.test systemctl restart dovecot",
 			readable: "No", failover: "Yes, but",
 		}, {
 			name:   "the passive Dovecot has lost our settings",
-			faults: []siteFault{stopDovecot("b"), failUsers("b", api.FindingDovecotSettings), find("a", api.FindingUncompared), failReplication},
+			faults: []siteFault{stopDovecot("b"), failUsers("b", api.FindingDovecotSettings), reportFindings("a", api.FindingUncompared), failReplication},
 			health: "degraded", reason: "m2: Dovecot is missing mailraft's settings", remedy: "mx2.test mailraft host connect",
 			readable: "Yes, on m1", failover: "No",
 		}, {
@@ -127,11 +127,11 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 			health: "critical", reason: "m1: Dovecot cannot serve any users", remedy: "mx1.test systemctl restart mariadb",
 			readable: "No", failover: "Yes, but",
 		}, {
-			name: "a cache hides the dead user database", faults: []siteFault{find("a", api.FindingUserList), failReplication},
+			name: "a cache hides the dead user database", faults: []siteFault{reportFindings("a", api.FindingUserList), failReplication},
 			health: "critical", reason: "m1: Dovecot cannot list its users", remedy: "mx1.test systemctl restart mariadb",
 			readable: "Yes, but possibly not all", failover: "Yes, but",
 		}, {
-			name: "the passive certificate has expired", faults: []siteFault{find("b", api.FindingCertificateExpired)},
+			name: "the passive certificate has expired", faults: []siteFault{reportFindings("b", api.FindingCertificateExpired)},
 			health: "degraded", reason: "m2: a certificate is not valid", remedy: "mx2.test systemctl reload postfix dovecot",
 			readable: "Yes, on m1", failover: "No",
 		}, {
@@ -139,27 +139,27 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 			health: "critical", reason: "m1: a Dovecot mail disk is missing", remedy: "mx1.test mount -a",
 			readable: "No", failover: "Yes, but",
 		}, {
-			name: "a small passive disk is missing", faults: []siteFault{find("b", api.FindingDiskMissing), failReplication},
+			name: "a small passive disk is missing", faults: []siteFault{reportFindings("b", api.FindingDiskMissing), failReplication},
 			health: "degraded", reason: "m2: a Dovecot mail disk is missing", remedy: "mx2.test mount -a",
 			readable: "Yes, on m1", failover: "No",
 		}, {
-			name: "the passive disk is full", faults: []siteFault{find("b", api.FindingDiskUnusable), failReplication},
+			name: "the passive disk is full", faults: []siteFault{reportFindings("b", api.FindingDiskUnusable), failReplication},
 			health: "degraded", reason: "m2: cannot write to the Dovecot mail disk", remedy: "mx2.test df -h",
 			readable: "Yes, on m1", failover: "No",
 		}, {
-			name: "the servers cannot reach each other", faults: []siteFault{find("a", api.FindingUncompared), find("b", api.FindingUncompared)},
+			name: "the servers cannot reach each other", faults: []siteFault{reportFindings("a", api.FindingUncompared), reportFindings("b", api.FindingUncompared)},
 			health: "degraded", reason: "m1: settings and users cannot be compared", remedy: "mx1.test mailraft host compare",
 			readable: "Yes, on m1", failover: "Yes, but",
 		}, {
-			name: "files differ", faults: []siteFault{find("a", api.FindingFilesDiffer), find("b", api.FindingFilesDiffer)},
+			name: "files differ", faults: []siteFault{reportFindings("a", api.FindingFilesDiffer), reportFindings("b", api.FindingFilesDiffer)},
 			health: "degraded", reason: "m1: configuration files differ", remedy: "mx1.test mailraft host compare",
 			readable: "Yes, on m1", failover: "Yes, to m2",
 		}, {
-			name: "the servers differ", faults: []siteFault{differ("a", 0), differ("b", 3, "user carl@example.org")},
+			name: "the servers differ", faults: []siteFault{reportDifferences("a", 0), reportDifferences("b", 3, "user carl@example.org")},
 			health: "degraded", reason: "servers m1 and m2 differ: user carl@example.org, and 2 more", remedy: " mailraft host compare",
 			readable: "Yes, on m1", failover: "Yes, but",
 		}, {
-			name: "a service is silent", faults: []siteFault{find("b", api.FindingDiskLow), silenceSecondServer},
+			name: "a service is silent", faults: []siteFault{reportFindings("b", api.FindingDiskLow), silenceSecondServer},
 			health: "degraded", reason: "m2: mailraft-host has not reported", remedy: "mx2.test systemctl restart mailraft-host",
 			readable: "Yes, on m1", failover: "Unknown",
 		}, {
@@ -175,7 +175,7 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 			health: "degraded", reason: "2 of 3 voters are up", remedy: "mx2.test systemctl restart mailraft",
 			readable: "Yes, but only through m1", failover: "No",
 		}, {
-			name: "a newer service finds something else", faults: []siteFault{find("a", "novel")},
+			name: "a newer service finds something else", faults: []siteFault{reportFindings("a", "novel")},
 			health: "degraded", reason: "m1: novel: a detail", remedy: "mx1.test journalctl",
 			readable: "Yes, on m1", failover: "Yes, to m2",
 		},
@@ -206,16 +206,16 @@ func TestOneFaultOfASiteIsOneProblem(t *testing.T) {
 	}
 }
 
-func TestEachFindingEndsTheHealthOfASite(t *testing.T) {
+func TestEachFindingMakesSiteUnhealthy(t *testing.T) {
 	for kind := range faults {
 		for _, copy := range []string{"a", "b"} {
 			b := admintest.NewSite(t)
-			find(copy, kind)(b)
+			reportFindings(copy, kind)(b)
 			if st := currentStatus(t, b); len(st.Reasons) != 1 || len(st.Actions) == 0 {
 				t.Errorf("%s on %s: the problems %q have the remedies %v", kind, copy, st.Reasons, st.Actions)
 			}
 
-			find(copy)(b)
+			reportFindings(copy)(b)
 			if st := currentStatus(t, b); st.Health != "healthy" {
 				t.Errorf("%s on %s has left %q", kind, copy, st.Reasons)
 			}
@@ -225,8 +225,8 @@ func TestEachFindingEndsTheHealthOfASite(t *testing.T) {
 
 func TestSiteWithoutPostfixAndHAProxyIsCritical(t *testing.T) {
 	b := admintest.NewSite(t)
-	find("a", api.FindingPostfixDown, api.FindingProxyDown)(b)
-	find("b", api.FindingPostfixDown, api.FindingProxyDown)(b)
+	reportFindings("a", api.FindingPostfixDown, api.FindingProxyDown)(b)
+	reportFindings("b", api.FindingPostfixDown, api.FindingProxyDown)(b)
 
 	st := currentStatus(t, b)
 	if st.Health != "critical" {
@@ -240,19 +240,19 @@ func TestSiteWithoutPostfixAndHAProxyIsCritical(t *testing.T) {
 	}
 }
 
-func TestPartWhoseFaultIsExplainedDoesNotCountAsWorking(t *testing.T) {
+func TestComponentWithSuppressedFindingIsUnknown(t *testing.T) {
 	b := admintest.NewSite(t)
 	stopDovecot("a")(b)
-	find("b", api.FindingProxyDown)(b)
+	reportFindings("b", api.FindingProxyDown)(b)
 	if got := currentStatus(t, b).Servers[1].Proxy; got != unknownCondition {
 		t.Errorf("HAProxy is %v", got)
 	}
 }
 
-func TestNewerComparisonEndsADifference(t *testing.T) {
+func TestNewerComparisonClearsDifference(t *testing.T) {
 	b := admintest.NewSite(t)
-	differ("a", 1, "Postfix mynetworks")(b)
-	differ("b", 0)(b)
+	reportDifferences("a", 1, "Postfix mynetworks")(b)
+	reportDifferences("b", 0)(b)
 	if st := currentStatus(t, b); st.Health != "healthy" {
 		t.Errorf("the problems are %q", st.Reasons)
 	}
@@ -268,7 +268,7 @@ func TestServerThatHasNeverReportedIsAProblem(t *testing.T) {
 		t.Errorf("just after the installation, the problems %q have the remedies %v", st.Reasons, st.Actions)
 	}
 
-	b.Pass(failover.ServerSilenceMax + time.Second)
+	b.Pass(failover.MaxServerSilence + time.Second)
 	if st := currentStatus(t, b); !slices.ContainsFunc(st.Actions, isConnect) {
 		t.Errorf("later, the remedies are %v", st.Actions)
 	}
@@ -284,7 +284,7 @@ func TestSiteWithOneServerIsNotHealthy(t *testing.T) {
 	}
 }
 
-func TestHeadlineSaysWhereUsersAreAfterAFailover(t *testing.T) {
+func TestHeadlineShowsActiveServerAfterFailover(t *testing.T) {
 	b := admintest.NewSite(t)
 	stopDovecot("a")(b)
 	b.Must(command.KindActivate, command.Activate{Database: "DB1", Copy: "b", From: "a", Activation: 1, Auto: true, Term: 1})

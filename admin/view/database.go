@@ -13,11 +13,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file describes mailbox databases for administrators. A database is stored in several copies, of which only
-// the active copy gets mail. After a failover, the mail that the new copy lacks is sent again from the Safety Net,
-// which keeps delivered mail for the hold time. So the description says whether each copy is fit for a failover.
+// This file builds the API's descriptions of mailbox databases. A database has
+// one active copy, which receives its mail, and any number of passive copies.
+// After a failover, mail that the new active copy is missing is resubmitted
+// from the Safety Net, but only if it's still within the hold time. Much of the
+// description is therefore about whether each copy is safe to fail over to.
 
-// Databases returns descriptions of all databases.
+// Databases returns an iterator over the descriptions of all databases.
 func Databases(v *tables.View) iter.Seq[api.Database] {
 	return func(yield func(api.Database) bool) {
 		for d := range v.Databases() {
@@ -28,7 +30,7 @@ func Databases(v *tables.View) iter.Seq[api.Database] {
 	}
 }
 
-// Database describes a database with the health of its copies.
+// Database describes d, including the health and replication status of its copies.
 func Database(v *tables.View, d tables.Database) api.Database {
 	doc := api.Database{
 		Name:        d.Name,
@@ -55,18 +57,18 @@ func Database(v *tables.View, d tables.Database) api.Database {
 		if i := slices.IndexFunc(records, isOfCopy); i >= 0 {
 			r := records[i]
 			described.Health = &api.CopyHealth{
-				Healthy:       r.Healthy,
-				Since:         r.Since,
-				LastHealthy:   r.LastHealthy,
-				Error:         r.Text,
-				StoresNothing: r.StoresNothing,
+				Healthy:     r.Healthy,
+				Since:       r.Since,
+				LastHealthy: r.LastHealthy,
+				Error:       r.Text,
+				Unwritable:  r.Unwritable,
 			}
 		}
 
 		if c.Name != d.Active {
 			described.Replication = describeReplication(v, d, c)
 		}
-		if r := d.ReplicationOf(c.Name); r.Exceptions != nil { // the exceptions show their own times
+		if r := d.ReplicationOf(c.Name); r.Exceptions != nil { // covers the healthy mailboxes; the exceptions have their own times
 			described.DataThrough = r.HealthyThrough
 		}
 
@@ -78,13 +80,15 @@ func Database(v *tables.View, d tables.Database) api.Database {
 	return doc
 }
 
-// explainSlowFailover returns why host-failover-after does not apply to a database with several copies, or "".
+// explainSlowFailover returns the reason why d can't use the faster failover
+// set by host-failover-after. It returns "" if it can, or if that parameter
+// isn't relevant to d.
 func explainSlowFailover(v *tables.View, d tables.Database) string {
 	isInSync := func(c tables.Copy) bool { return failover.WasInSync(d, c, v.Tables.Applied().Time) }
 	switch active := d.ActiveCopy(); {
 	case active == nil || len(d.Copies) == 1:
 		return ""
-	case strings.HasPrefix(active.Addr, "maildir:"): // it has no host that could fail
+	case strings.HasPrefix(active.Addr, "maildir:"): // a Maildir has no host that could fail
 		return ""
 	case failover.FindHostMember(v.Tables, d, *active) == nil:
 		return "no member is known to run on the active copy's host"
@@ -95,21 +99,27 @@ func explainSlowFailover(v *tables.View, d tables.Database) string {
 }
 
 const (
-	// staleShare sets when a copy is stale: after an eighth of the time that a failover can make up for.
-	// With the default parameters that is about six hours, which leaves 41 hours for the repair.
-	staleShare = 8
-	// liveStaleMin is the least limit for a live copy. Such a copy is replicated all the time, and counts as
-	// complete whenever it is healthy, but that time is recorded only once a minute.
-	liveStaleMin = 3 * time.Minute
+	// A copy is stale once it has used up 1/staleDivisor of the lag that a
+	// failover can recover from. With the default parameters, that's about six
+	// hours, leaving 41 hours to fix the problem.
+	staleDivisor = 8
+	// minLiveStaleLag is the lowest staleness threshold for a live
+	// (continuously replicated) copy. A live copy counts as in sync whenever
+	// it's healthy, but that's only recorded once a minute.
+	minLiveStaleLag = 3 * time.Minute
 )
 
-// describeReplication returns how well a passive copy follows the active one. Only times count, and not
-// deliveries, because users also change their mailboxes while no mail arrives.
+// describeReplication returns the replication status of the passive copy c. Lag
+// is measured in time rather than deliveries, because users change their
+// mailboxes even when no mail is arriving.
 //
-//  1. The copy is behind by the time since it was last known to be complete (missing.Through).
-//  2. A failover would send the mail since missing.At, which is earlier by a margin. The Safety Net begins to delete
-//     that mail one hold time later. This is LossFrom.
-//  3. The copy is stale, so that an administrator must act, when it has used up a part of that time: see staleShare.
+//   - Behind is the time since the copy was last known to be in sync
+//     (missing.Through).
+//   - LossFrom is when the Safety Net will start deleting mail that a failover
+//     would need. That's one hold time after missing.At, which precedes
+//     missing.Through by a safety margin.
+//   - Stale is set when the copy is far enough behind that an administrator
+//     needs to act. See staleDivisor.
 func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.Replication {
 	now := v.Tables.Applied().Time
 	hold := v.Params().SafetyNetHoldTime
@@ -117,27 +127,27 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 	r := &api.Replication{Failures: record.Failures, Failed: record.Failed, Unseeded: record.Unseeded, Waiting: record.Waiting}
 	r.StaleSubscriptions = record.StaleSubscriptions
 
-	since := now               // the copy is behind since this time
-	limit := hold / staleShare // it is stale if it is further behind
+	since := now                 // when the copy started falling behind
+	limit := hold / staleDivisor // lag beyond which it's stale
 	missing := failover.MissingSince(v.Tables, d, c.Name, 0, now)
 	if missing.Through != 0 {
 		since = missing.Through
-		margin := c.Lag.Std() + safetynet.Slack(v.Params(), c) // a failover also sends the mail of this time before
-		limit = (hold - margin) / staleShare
+		margin := c.Lag.Std() + safetynet.Slack(v.Params(), c) // a failover resubmits from this much earlier
+		limit = (hold - margin) / staleDivisor
 		b := &v.Settings().Boundary
 		r.LossFrom = max(missing.At, b.Created).Add(hold)
 		if !missing.BeyondSafetyNet {
 			r.LossFrom = max(r.LossFrom, b.Step.PausedUntil)
 		}
-	} else if n := len(record.Progress); n > 0 { // it is not known which mail it has, so count from its last record
+	} else if n := len(record.Progress); n > 0 { // we don't know what it has, so use its last progress record
 		since = record.Progress[n-1].At
 	}
-	if missing.BeyondSafetyNet { // mail is gone already, perhaps because the hold time was shorter
+	if missing.BeyondSafetyNet { // some mail has already expired, perhaps under a shorter hold time
 		r.LossFrom = min(r.LossFrom, now)
 		limit = 0
 	}
 	if c.Live {
-		limit = max(limit, liveStaleMin)
+		limit = max(limit, minLiveStaleLag)
 	}
 
 	r.MayBeEmpty = failover.MayBeEmpty(v.Tables, d, c)
@@ -150,15 +160,18 @@ func describeReplication(v *tables.View, d tables.Database, c tables.Copy) *api.
 	behind := now.Sub(since)
 	r.Behind = mail.Duration(behind.Milliseconds())
 
-	// A large site needs longer for its first copy than a seeded one may be behind. An old report proves no progress.
+	// A large initial sync can outlast the staleness limit, so exempt a copy
+	// that's still seeding. We require a recent report as evidence of progress.
 	isAdvancing := r.Unseeded && r.Seeding.Remaining > 0 && now.Sub(record.Reported) < time.Minute
 	r.Stale = behind > limit && !isAdvancing
 	return r
 }
 
-// ResendsAll reports whether a failover to a copy would send everything in the Safety Net again,
-// although the copy may have it. Maildirs recognize such mail, and copies with IMAP are asked for it.
-func ResendsAll(v *tables.View, d tables.Database, c tables.Copy) bool {
+// ResubmitsAll reports whether failing over to c would resubmit the entire
+// Safety Net, possibly duplicating mail that c already has. It's false for
+// Maildir copies, which detect duplicates, and for copies that can be checked
+// over IMAP.
+func ResubmitsAll(v *tables.View, d tables.Database, c tables.Copy) bool {
 	skipsDuplicates := c.IMAP != "" || strings.HasPrefix(c.Addr, "maildir:")
 	if c.Name == d.Active || c.Live || skipsDuplicates {
 		return false

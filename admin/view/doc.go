@@ -1,6 +1,11 @@
-// Package view makes documents of the API from the replicated state, whose rows are made for storage and not
-// for people. The handlers of the API and the status share it, so that they describe an object in the same way.
+// Package view converts rows of the replicated state, which are designed for
+// storage, into the admin API's response types. The API handlers and the status
+// report both use it, so they describe objects consistently.
 //
-// It describes messages, resubmit requests, databases and members, and finds the
-// messages that a filter selects. It only reads, and knows no HTTP.
+// [Message], [Request], [Database], [Members] and [BoundaryEvents] each
+// describe one kind of object, and are the best place to start. [Names]
+// translates member IDs into names, and [Selection] finds the messages that
+// match a filter.
+//
+// The package never modifies the state and doesn't handle HTTP.
 package view

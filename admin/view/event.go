@@ -15,8 +15,10 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// BoundaryEvents describes the events of one log entry for the audit trail that administrators read. The state
-// stores only the facts of an event, and the sentence about it is made here.
+// BoundaryEvents converts the cluster events recorded for one log entry into
+// audit trail entries. The state only stores structured fields, so the
+// human-readable text is generated here. If the row omitted some events, a
+// final entry says how many.
 func BoundaryEvents(row tables.BoundaryEvents) (list []api.BoundaryEvent) {
 	add := func(e tables.BoundaryEvent, text string) {
 		x := api.BoundaryEvent{
@@ -51,7 +53,7 @@ func BoundaryEvents(row tables.BoundaryEvents) (list []api.BoundaryEvent) {
 	return list
 }
 
-// nameTexts describe the events whose sentence needs only the name of the object.
+// nameTexts holds format strings for events whose only argument is the object's name.
 var nameTexts = map[tables.BoundaryEventKind]string{
 	tables.BoundaryLeader:        "Member %s became the leader",
 	tables.BoundaryMemberJoined:  "Member %s joined",
@@ -66,15 +68,16 @@ var nameTexts = map[tables.BoundaryEventKind]string{
 	tables.BoundaryRecovered:     "The cluster was recovered from member %s after the others were lost",
 }
 
-// describeEvent returns a sentence about an event. It does not repeat the administrator, the reason and
-// the values.
+// describeEvent returns a one-line summary of e. The administrator, reason, and
+// old and new values have their own API fields, so it generally leaves them
+// out.
 func describeEvent(e tables.BoundaryEvent) string {
 	if text, ok := nameTexts[e.Kind]; ok {
 		return fmt.Sprintf(text, e.Name)
 	}
 
 	switch e.Kind {
-	case "": // changes by administrators have no kind
+	case "": // administrative change
 		return describeChange(e)
 	case tables.BoundaryOutage:
 		length := time.Duration(e.Count) * time.Second
@@ -96,17 +99,17 @@ func describeEvent(e tables.BoundaryEvent) string {
 	case tables.BoundaryRollback:
 		return "A majority of the members restarted with outdated data, so mail may be missing"
 	}
-	return string(e.Kind) // a newer version has stored the event
+	return string(e.Kind) // recorded by a newer version
 }
 
-// rotationTexts describe the steps in which the certificate authority is replaced.
+// rotationTexts describes each step of a certificate authority rotation.
 var rotationTexts = map[ops.Op]string{
 	ops.Rotate: "Members started trusting a new CA",
 	ops.Use:    "The new CA started signing certificates",
 	ops.Finish: "Members no longer trust the old CA",
 }
 
-// changeTexts describe what an administrator has done to an object.
+// changeTexts gives the verb phrase for each administrative operation.
 var changeTexts = map[ops.Op]string{
 	ops.Add:           "was added",
 	ops.Set:           "was changed",
@@ -130,7 +133,8 @@ var changeTexts = map[ops.Op]string{
 	ops.FinishUpgrade: "finished upgrading and can no longer be downgraded",
 }
 
-// describeChange returns a sentence such as "Domain example.org was added".
+// describeChange summarizes an administrative change, as in "Domain example.org
+// was added".
 func describeChange(e tables.BoundaryEvent) string {
 	noun := strings.ReplaceAll(string(e.Object), "-", " ")
 	canFailOver := e.Object == ops.Database || e.Object == ops.Copy

@@ -10,41 +10,44 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Members describes all members for administrators, in the order of their names. The replicated state alone is
-// too slow to show a failure, and knows nothing about disks or connections. So Members combines the state with
-// the reports that the members have just sent about themselves.
+// Members describes all members, sorted by name. It combines the replicated
+// state with the members' latest reports, because the state is slow to reflect
+// failures and has no information about disks or connections.
 //
-// A member is shown as down if the state says so, or if it has been unreachable for awayMin and does not report that it
-// accepts mail. A retired member was removed or replaced, but messages still refer to it. A draining member hands its
+// A member is shown as down if the state says so, or if it has been unreachable
+// for downThreshold and doesn't report that it's accepting mail. The list
+// includes retired members, which have been removed or replaced but are still
+// referenced by messages, and draining members, which are handing their
 // messages over to the others.
 func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 	self := reports.Own()
-	leader, leaderReplied := reports.OfLeader()
+	leader, leaderReplied := reports.Leader()
 	progress := leader.LeaderView.Progress
 	unreachable := self.Unreachable
-	if leaderReplied { // prefer the leader's view, so that all members give the same answer
+	if leaderReplied { // prefer the leader's view, so that all members agree
 		unreachable = leader.Unreachable
 	}
 
 	b, _ := v.Boundary()
-	now := v.Tables.Applied().Time.Add(self.StateAge.Std()) // without a leader, the state stands still
+	now := v.Tables.Applied().Time.Add(self.StateAge.Std()) // the state's clock stops when there's no leader
 	list := []api.MemberInfo{}
 
-	// A gap is the time whose delivered mail was lost with a disk. It is shown at the member that has replaced the disk.
+	// When a disk is lost, it leaves a gap in the Safety Net. Report the gap on
+	// the member that replaced the lost one.
 	gaps := map[mail.MemberID]*api.Gap{}
-	for f := range v.Gaps() {
+	for f := range v.RecentlyLostMembers() {
 		gap := describeGap(f)
 		gaps[f.Successor] = &gap
 	}
 
 	for m := range v.Members() {
-		away := unreachable[m.ID]
-		works := reports.ByMember[m.ID].AcceptsMail()
-		if away.Std() < awayMin || works {
-			away = 0
+		unreachableFor := unreachable[m.ID]
+		acceptsMail := reports.ByMember[m.ID].AcceptsMail()
+		if unreachableFor.Std() < downThreshold || acceptsMail {
+			unreachableFor = 0
 		}
 		if self.Leader == 0 {
-			m.Up = true // the state may be old, so only the connections count
+			m.Up = true // the state may be stale, so rely on connectivity alone
 		}
 
 		info := api.MemberInfo{
@@ -56,9 +59,9 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 			Address:           m.Addr,
 			SMTP:              m.SMTP,
 			Host:              m.Host,
-			State:             stateOfMember(m, away != 0),
-			UnreachableFor:    away,
-			Reach:             findReach(m.ID, reports, b.Voters),
+			State:             memberState(m, unreachableFor != 0),
+			UnreachableFor:    unreachableFor,
+			Reach:             reachability(m.ID, reports, b.Voters),
 			Role:              api.RoleNonVoter,
 			Since:             m.Since,
 			Joined:            m.Joined,
@@ -71,8 +74,8 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 			Gap:               gaps[m.ID],
 		}
 
-		if away != 0 {
-			info.Since = now.Add(-away.Std())
+		if unreachableFor != 0 {
+			info.Since = now.Add(-unreachableFor.Std())
 		}
 		switch {
 		case m.ID == self.Leader:
@@ -97,7 +100,7 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 			info.Refusal = r.Refusal
 			info.Shortages = r.Shortages
 			info.VerifyWarnings = r.VerifyWarnings
-			info.DiskFree, info.DiskTotal = max(r.DiskFree, 0), max(r.DiskTotal, 0) // api.DiskUnknown becomes 0
+			info.DiskFree, info.DiskTotal = max(r.DiskFree, 0), max(r.DiskTotal, 0) // map api.DiskUnknown to 0
 			info.Sessions = r.Sessions
 		}
 
@@ -108,8 +111,11 @@ func Members(v *tables.View, reports api.Reports) []api.MemberInfo {
 	return list
 }
 
-// findReach joins what all members that have replied know about one member.
-func findReach(id mail.MemberID, reports api.Reports, voters []mail.MemberID) api.MemberReach {
+// reachability combines all the reports to determine whether anyone can reach a
+// member. It returns ReachHeard if the member reported or any reporter is
+// connected to it. Failing that, it returns ReachUnheard if a majority of
+// voters reported, or "" if there are too few reports to tell.
+func reachability(id mail.MemberID, reports api.Reports, voters []mail.MemberID) api.MemberReach {
 	var replies int
 	for from, r := range reports.ByMember {
 		if from == id || slices.Contains(r.Connected, id) {
@@ -126,17 +132,19 @@ func findReach(id mail.MemberID, reports api.Reports, voters []mail.MemberID) ap
 	return ""
 }
 
-// awayMin is how long a member may be disconnected before it counts as down. Connections that fail
-// while both members run are opened again within this time.
-const awayMin = 5 * time.Second
+// downThreshold is how long a member can be unreachable before it's shown as
+// down. It allows time for two running members to reconnect after a dropped
+// connection.
+const downThreshold = 5 * time.Second
 
-// stateOfMember returns whether a member can serve now. In the replicated state, a member is down only
-// when others take over its messages, which may be hours later.
-func stateOfMember(m tables.Member, away bool) api.MemberState {
+// memberState returns m's state for the API, treating an unreachable member as
+// down. m.Up isn't enough, because it's only cleared when other members take
+// over m's messages, which may be hours later.
+func memberState(m tables.Member, unreachable bool) api.MemberState {
 	switch {
 	case m.Retired != 0:
 		return api.MemberRetired
-	case !m.Up || away:
+	case !m.Up || unreachable:
 		return api.MemberDown
 	case m.Draining && m.Drained != 0:
 		return api.MemberDrained
@@ -146,9 +154,10 @@ func stateOfMember(m tables.Member, away bool) api.MemberState {
 	return api.MemberUp
 }
 
-// Gaps returns the times whose delivered mail a member has lost with its disk.
+// Gaps returns the periods for which delivered mail is missing from a member's
+// Primary Safety Net because its disk was lost.
 func Gaps(v *tables.View) (list []api.Gap) {
-	for f := range v.Gaps() {
+	for f := range v.RecentlyLostMembers() {
 		list = append(list, describeGap(f))
 	}
 	return list

@@ -8,11 +8,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file describes a stored message for administrators. Lists get the short form from Message, and only a
-// single message, or a client that asks for them, gets the recipients and the history from Detail.
+// This file builds the API's descriptions of stored messages. Message returns
+// the summary used in lists. Detail adds the recipients and history, which are
+// only included for a single message or on request.
 
-// FindMessage returns a message, or an error with the possible reasons why it is missing.
-func FindMessage(v *tables.View, id mail.ID) (*tables.Message, error) {
+// LookupMessage returns the message with the given ID. If there is none, it
+// returns a not-found error that suggests possible reasons.
+func LookupMessage(v *tables.View, id mail.ID) (*tables.Message, error) {
 	m, ok := v.Message(id)
 	if !ok {
 		return nil, api.NotFoundf(
@@ -22,10 +24,14 @@ func FindMessage(v *tables.View, id mail.ID) (*tables.Message, error) {
 	return m, nil
 }
 
-// StateOf returns the state of a message, such as api.StateReady. The first case that applies counts. A message is
-// active while it has pending recipients. After that it is in the Safety Net, which keeps it for the hold time, so that
-// it can be sent again. Message.Suspension has nothing to do with that time: it stops the delivery of an active message,
-// because the message is suspended, is in quarantine, or has caused internal errors (poison).
+// StateOf returns m's state as shown in the API, such as api.StateReady. If
+// several states apply, the first case below wins.
+//
+// A message is active while it has pending recipients. It then moves to the
+// Safety Net, where it can be resubmitted until the hold time expires.
+// m.Suspension is unrelated to the hold time. It stops delivery of an active
+// message that has been suspended, quarantined, or marked as poison for causing
+// internal errors.
 func StateOf(m *tables.Message, now mail.Time) api.State {
 	switch {
 	case !m.Active():
@@ -50,7 +56,7 @@ func StateOf(m *tables.Message, now mail.Time) api.State {
 	return api.StateDeferred
 }
 
-// Message describes a message, without its details.
+// Message returns a summary of m. It leaves the Detail field nil.
 func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 	doc := api.Message{
 		ID:              m.ID,
@@ -97,7 +103,7 @@ func Message(m *tables.Message, n Names, now mail.Time) api.Message {
 	return doc
 }
 
-// Detail describes the recipients, the history and all other details of a message.
+// Detail returns m's recipients, history and other details that Message omits.
 func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 	detail := &api.MessageDetail{
 		Content:     m.Content.ID,
@@ -124,11 +130,11 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 		detail.Poison = m.Suspension
 	}
 
-	sentAgain := map[string]api.State{} // by address
+	resubmitted := map[string]api.State{} // state of the latest resubmission, by recipient address
 	for x := range v.Resubmissions(m.ID) {
 		detail.Resubmitted = append(detail.Resubmitted, x.ID)
 		for i := range x.Recipients {
-			sentAgain[x.Recipients[i].Address] = api.State(x.Recipients[i].State.String())
+			resubmitted[x.Recipients[i].Address] = api.State(x.Recipients[i].State.String())
 		}
 	}
 
@@ -148,18 +154,20 @@ func Detail(v *tables.View, m *tables.Message, n Names) *api.MessageDetail {
 			Remote:        r.Remote,
 			Copy:          r.Copy,
 			Activation:    r.Activation,
-			Notify:        m.Asked(r).Notify.String(),
-			ORCPT:         m.Asked(r).Original,
+			Notify:        m.RequestedDSN(r).Notify.String(),
+			ORCPT:         m.RequestedDSN(r).Original,
 			To:            describeRedirect(m, r),
-			SentAgain:     sentAgain[r.Address],
+			SentAgain:     resubmitted[r.Address],
 		})
 	}
 
 	return detail
 }
 
-// expiryOf returns the earliest time at which a message leaves the queue undelivered, or leaves the Safety Net. An outage
-// or an open resubmit request can delay that. It returns zero for a suspended message, which does not expire.
+// expiryOf returns the earliest time at which m will expire from the queue or,
+// if it's finished, from the Safety Net. An outage or an open resubmit request
+// can postpone this. It returns zero for a suspended message, which never
+// expires.
 func expiryOf(v *tables.View, m *tables.Message) mail.Time {
 	switch {
 	case !m.Active():
@@ -170,17 +178,17 @@ func expiryOf(v *tables.View, m *tables.Message) mail.Time {
 	return v.Settings().BounceTime(m, mail.EveryQueue)
 }
 
-// describeRedirect returns the address and destination that replace a recipient. It is empty if
-// the recipient was not redirected.
+// describeRedirect returns the address and destination that r was redirected
+// to, or "" if it wasn't redirected.
 func describeRedirect(m *tables.Message, r *tables.Recipient) string {
 	if r.RedirectedTo < 1 || r.RedirectedTo > len(m.Recipients) {
 		return ""
 	}
-	to := &m.Recipients[r.RedirectedTo-1] // RedirectedTo counts from 1, so that 0 means not redirected
+	to := &m.Recipients[r.RedirectedTo-1] // 1-based, so that 0 can mean not redirected
 	return to.Address + " in " + string(to.Destination())
 }
 
-// Events returns the history of a message.
+// Events returns m's tracking history.
 func Events(m *tables.Message, n Names) []api.Event {
 	list := make([]api.Event, 0, len(m.Events))
 	for _, e := range m.Events {

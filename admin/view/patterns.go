@@ -11,14 +11,17 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// patterns are the texts of a filter in the form in which a Selection compares them. A nil pattern matches everything.
+// patterns holds the compiled text conditions of an api.Filter, for use by a
+// Selection. A nil regexp matches everything.
 type patterns struct {
 	address, sender, recipient, user, reason *regexp.Regexp
 
-	addressWords map[string]*regexp.Regexp // by the word, which may also be a Message-ID
-	parts        []string                  // in lower case; each must occur in an address, the subject or the forwarded ID
+	addressWords map[string]*regexp.Regexp // keyed by search word, which can also match as a Message-ID
+	// terms are lowercase substrings that must each appear in an address, the
+	// subject or the forwarded ID.
+	terms        []string
 	subjectWords []string
-	subjectParts []string // those of the parts that must occur in the subject
+	subjectParts []string // required subject substrings, for scripts without word spacing
 }
 
 func compilePatterns(f api.Filter) (p patterns, err error) {
@@ -40,7 +43,7 @@ func compilePatterns(f api.Filter) (p patterns, err error) {
 		user:         compile(f.User, api.CompileAddress),
 		reason:       compile(f.Reason, api.CompilePattern),
 		addressWords: map[string]*regexp.Regexp{},
-		parts:        api.UnspacedParts(f.Subject),
+		terms:        api.UnspacedParts(f.Subject),
 		subjectWords: api.SubjectWords(f.Subject),
 		subjectParts: api.UnspacedParts(f.Subject),
 	}
@@ -49,19 +52,20 @@ func compilePatterns(f api.Filter) (p patterns, err error) {
 		if api.IsAddress(word) {
 			p.addressWords[word] = compile(word, api.CompileAddress)
 		} else {
-			p.parts = append(p.parts, strings.Fields(strings.ToLower(strings.ReplaceAll(word, "*", " ")))...)
+			p.terms = append(p.terms, strings.Fields(strings.ToLower(strings.ReplaceAll(word, "*", " ")))...)
 		}
 	}
 	return p, err
 }
 
-// matchTexts reports whether a message has the addresses and words, except for those of a single recipient.
+// matchTexts reports whether m satisfies the message-level text conditions. The
+// recipient and reason patterns are checked separately, by MatchRecipient.
 func (p *patterns) matchTexts(m *tables.Message, addressesOf func(*tables.Message) []string) bool {
 	switch {
 	case p.sender != nil && !p.sender.MatchString(m.Envelope.ReversePath),
 		p.user != nil && (m.Trace.User == "" || !p.user.MatchString(m.Trace.User)),
 		p.address != nil && !slices.ContainsFunc(addressesOf(m), p.address.MatchString),
-		len(p.parts) > 0 && !p.HasParts([]byte(m.Fields.Subject+" "+m.Trace.Forwarded.ID+" "+strings.Join(addressesOf(m), " "))):
+		len(p.terms) > 0 && !p.ContainsTerms([]byte(m.Fields.Subject+" "+m.Trace.Forwarded.ID+" "+strings.Join(addressesOf(m), " "))):
 		return false
 	}
 	for word, pattern := range p.addressWords {
@@ -69,20 +73,22 @@ func (p *patterns) matchTexts(m *tables.Message, addressesOf func(*tables.Messag
 			return false
 		}
 	}
-	lacksWord := func(word string) bool { return !slices.Contains(api.SubjectWords(m.Fields.Subject), word) }
-	lacksPart := func(part string) bool { return !strings.Contains(m.Fields.Subject, part) }
-	return !slices.ContainsFunc(p.subjectWords, lacksWord) && !slices.ContainsFunc(p.subjectParts, lacksPart)
+	missingWord := func(word string) bool { return !slices.Contains(api.SubjectWords(m.Fields.Subject), word) }
+	missingPart := func(part string) bool { return !strings.Contains(m.Fields.Subject, part) }
+	return !slices.ContainsFunc(p.subjectWords, missingWord) && !slices.ContainsFunc(p.subjectParts, missingPart)
 }
 
-// HasParts reports whether a text contains all parts of words that the filter asks for. Case does not matter.
-func (p *patterns) HasParts(text []byte) bool {
-	if len(p.parts) > 0 {
+// ContainsTerms reports whether text contains all of the filter's free-text
+// search terms, ignoring case.
+func (p *patterns) ContainsTerms(text []byte) bool {
+	if len(p.terms) > 0 {
 		text = bytes.ToLower(text)
 	}
-	return !slices.ContainsFunc(p.parts, func(part string) bool { return !bytes.Contains(text, []byte(part)) })
+	return !slices.ContainsFunc(p.terms, func(part string) bool { return !bytes.Contains(text, []byte(part)) })
 }
 
-// addressesOf returns the sender, and the recipients before and after aliases were resolved.
+// addressesOf returns m's sender and recipient addresses, both before and after
+// alias resolution, along with the base addresses of any subaddresses.
 func (s *Selection) addressesOf(m *tables.Message) []string {
 	addresses := append([]string{m.Envelope.ReversePath}, m.Envelope.Recipients...)
 	for i := range m.Recipients {
@@ -92,15 +98,17 @@ func (s *Selection) addressesOf(m *tables.Message) []string {
 	return addresses
 }
 
-// namesRecipient reports whether the filter's recipient pattern selects r.
-func (s *Selection) namesRecipient(r *tables.Recipient) bool {
+// matchRecipientAddress reports whether r matches the filter's recipient
+// pattern, which must not be nil.
+func (s *Selection) matchRecipientAddress(r *tables.Recipient) bool {
 	if s.recipient.MatchString(r.Address) || s.recipient.MatchString(r.Original) {
 		return true
 	}
 	return s.Subaddresses && slices.ContainsFunc(baseAddresses(s.view, r), s.recipient.MatchString)
 }
 
-// baseAddresses returns the addresses that r is a subaddress of.
+// baseAddresses returns the addresses that r is a subaddress of, such as
+// anna@example.org for anna+shop@example.org.
 func baseAddresses(v *tables.View, r *tables.Recipient) []string {
 	address, original := v.BaseAddresses(r)
 	return slices.DeleteFunc(slices.Compact([]string{address, original}), func(s string) bool { return s == "" })

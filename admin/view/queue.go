@@ -12,12 +12,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file has the names by which waiting mail is grouped for administrators: the name of its queue, which is
-// its destination, and the cause of its delay.
+// This file derives the names under which queued mail is grouped: by queue
+// (that is, by destination) and by the cause of the delay.
 
-// QueueName expands the name that an administrator has typed to the full name of a queue, such as "db/DB1". A
-// database stands for the queue of its new mail, and a next hop for the queue of the mail that is relayed to it.
-// The empty name stands for all queues.
+// QueueName resolves a name typed by an administrator to a full queue key, such
+// as "db/DB1". A database name means that database's queue for new mail, a next
+// hop means its relay queue, and the empty string means all queues. It returns
+// an error if the name is malformed or the database doesn't exist.
 func QueueName(v *tables.View, name string) (mail.QueueKey, error) {
 	key := mail.QueueKey(name)
 	switch {
@@ -37,9 +38,10 @@ func QueueName(v *tables.View, name string) (mail.QueueKey, error) {
 	return key.Kind().Key(d.Name), nil
 }
 
-// FlowQueue returns the name under which the diagram of the mail flow shows a queue. All domains that are found
-// by MX records share one name, because there may be thousands. FlowQueue returns false for a queue that leads
-// to no server, such as the queue of notices.
+// FlowQueue returns the name under which a queue appears in the mail flow
+// diagram. MX-routed domains all share one name, because there may be thousands
+// of them. ok is false for a queue that has no destination server, such as
+// mail.FailQueue.
 func FlowQueue(queue mail.QueueKey) (name mail.QueueKey, ok bool) {
 	const byMX = directory.MX + ":"
 	if strings.HasPrefix(queue.NextHop(), byMX) {
@@ -49,15 +51,16 @@ func FlowQueue(queue mail.QueueKey) (name mail.QueueKey, ok bool) {
 }
 
 var (
-	// mailAddress matches addresses in replies of mail servers.
+	// mailAddress matches email addresses in server replies.
 	mailAddress  = regexp.MustCompile(`[^\s"<>\\]+@[^\s"<>\\]+`)
-	localAddress = regexp.MustCompile(`\S+->`) // in errors of connections: "read tcp LOCAL->REMOTE"
+	localAddress = regexp.MustCompile(`\S+->`) // as in the network error "read tcp LOCAL->REMOTE"
 	statusCode   = regexp.MustCompile(`^[245]\.\d{1,3}\.\d{1,3}$`)
 	hostName     = regexp.MustCompile(`^([\w-]+\.)+[a-zA-Z][\w-]*$`)
 )
 
-// Cause reduces a reply to its cause, so that messages that fail for the same reason can be counted together. It
-// removes mail addresses, times, numbers and IDs. The code of the reply and the names of hosts remain.
+// Cause normalizes a server reply so that messages failing for the same reason
+// can be grouped together. It replaces email addresses, times, numbers and IDs
+// with an ellipsis, but keeps status codes and hostnames.
 func Cause(reply string) string {
 	const omitted = "…"
 	reply = mailAddress.ReplaceAllString(reply, omitted)
@@ -71,10 +74,11 @@ func Cause(reply string) string {
 	return strings.Join(slices.Compact(words), " ")
 }
 
-// isVariable reports whether a word is probably a time, a number or an ID. These contain digits, as do
-// status codes, hosts, and short names such as IPv4 or TLS1.2.
+// isVariable reports whether word looks like a time, number or ID. It assumes
+// that any word with a digit is one, except for status codes, URLs, hosts and
+// short names such as IPv4 or TLS1.2.
 func isVariable(word string) bool {
-	const nameMax = 7 // characters
+	const maxName = 7 // longest word that counts as a short name
 	if !strings.ContainsAny(word, "0123456789") || statusCode.MatchString(word) || strings.Contains(word, "://") {
 		return false
 	}
@@ -83,5 +87,5 @@ func isVariable(word string) bool {
 	_, addressErr := netip.ParseAddr(strings.Trim(word, "[]"))
 	isHost := portErr == nil || addressErr == nil || hostName.MatchString(host)
 	beginsWithDigit := word[0] >= '0' && word[0] <= '9'
-	return !isHost && (len(word) > nameMax || beginsWithDigit)
+	return !isHost && (len(word) > maxName || beginsWithDigit)
 }

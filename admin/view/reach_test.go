@@ -7,7 +7,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-func TestMemberIsUnheardOnlyIfNoMemberOfAQuorumReachesIt(t *testing.T) {
+func TestMemberIsUnheardOnlyIfWholeQuorumCannotReachIt(t *testing.T) {
 	const self, other, witness mail.MemberID = 1, 2, 3
 	type byMember = map[mail.MemberID]api.MemberReport
 	cases := map[string]struct {
@@ -20,7 +20,7 @@ func TestMemberIsUnheardOnlyIfNoMemberOfAQuorumReachesIt(t *testing.T) {
 		"one link is cut": {reports: byMember{self: {}, witness: {Connected: []mail.MemberID{other}}}, want: api.ReachHeard},
 	}
 	for name, c := range cases {
-		if got := findReach(other, api.Reports{Self: self, ByMember: c.reports}, []mail.MemberID{self, other, witness}); got != c.want {
+		if got := reachability(other, api.Reports{Self: self, ByMember: c.reports}, []mail.MemberID{self, other, witness}); got != c.want {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
 	}

@@ -10,12 +10,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Request describes a resubmit request for administrators, with its progress and an estimate of the remaining
-// time. Such a request searches the Safety Net for delivered mail, and sends that mail again. Its children, the
-// shadow requests, send the mail that must come from the second member that keeps it.
+// Request describes a resubmit request, including its progress and estimated
+// time remaining.
 //
-// The Safety Net is the store of delivered mail. Two members keep each message in it: the primary server, which has
-// delivered the message, and the shadow server, which stands in if the primary server cannot send it.
+// A resubmit request searches the Safety Net for delivered mail and delivers it
+// again. Each message there is kept by two members: the primary server that
+// delivered it, and a shadow server. If the primary can't resubmit a message, a
+// child request called a shadow request gets it from the shadow server.
 func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Request {
 	doc := api.Request{
 		ID:            r.Name(),
@@ -25,7 +26,7 @@ func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Reque
 		ResubmitTo:    r.ResubmitTo,
 		CorrelationID: r.Correlation,
 		Activation:    r.Activation,
-		Again:         r.Again,
+		Again:         r.AllowDuplicates,
 		Rate:          r.Rate,
 		Reason:        r.Reason,
 		By:            r.By,
@@ -53,9 +54,10 @@ func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Reque
 		})
 	}
 
-	// An activation often has nothing to send, but an administrator expects some mail.
-	isOfAdministrator := r.Activation == 0 && r.Parent == 0
-	if isOfAdministrator && r.State == tables.RequestCompleted && !hasMatched(v, r) {
+	// Flag an administrator's request that matched nothing. That's normal after
+	// an activation, but an administrator was expecting some mail.
+	isManual := r.Activation == 0 && r.Parent == 0
+	if isManual && r.State == tables.RequestCompleted && !hasMatched(v, r) {
 		doc.NoMatch = true
 		doc.StateReason = "the Safety Net had no matching mail " + doc.Verb() + " in that time range"
 	}
@@ -67,7 +69,7 @@ func Request(v *tables.View, r tables.Request, n Names, now mail.Time) api.Reque
 	return doc
 }
 
-// hasMatched reports whether a request or one of its shadow requests has matched a delivery.
+// hasMatched reports whether r or any of its shadow requests matched a delivery.
 func hasMatched(v *tables.View, r tables.Request) bool {
 	return r.Counts.Matched > 0 || slices.ContainsFunc(r.Children, func(id uint64) bool {
 		child, _ := v.Request(id)
@@ -75,8 +77,9 @@ func hasMatched(v *tables.View, r tables.Request) bool {
 	})
 }
 
-// FindRequest returns the resubmit request with an ID, which is a number.
-func FindRequest(v *tables.View, id string) (tables.Request, error) {
+// LookupRequest returns the resubmit request with the given decimal ID. It
+// returns a not-found error if the ID is invalid or unknown.
+func LookupRequest(v *tables.View, id string) (tables.Request, error) {
 	n, err := strconv.ParseUint(id, 10, 64)
 	r, ok := v.Request(n)
 	if err != nil || !ok {
@@ -85,7 +88,8 @@ func FindRequest(v *tables.View, id string) (tables.Request, error) {
 	return r, nil
 }
 
-// RequestID returns the ID of a resubmit request as text. For 0, which stands for no request, it is empty.
+// RequestID formats a resubmit request's ID. It returns "" for 0, which means
+// no request.
 func RequestID(number uint64) string {
 	if number == 0 {
 		return ""
@@ -93,7 +97,7 @@ func RequestID(number uint64) string {
 	return strconv.FormatUint(number, 10)
 }
 
-// Plan describes the expected results of a resubmit request, for a dry run.
+// Plan describes the result of a resubmit request's dry run.
 func Plan(v *tables.View, p safetynet.Plan, as api.AsOf) *api.Plan {
 	n := NamesOf(v)
 	root := Request(v, p.Request, n, as.Time)
@@ -103,14 +107,14 @@ func Plan(v *tables.View, p safetynet.Plan, as api.AsOf) *api.Plan {
 		RequestCounts: root.RequestCounts,
 		Waiting:       root.Waiting,
 		Rate:          p.Rate,
-		Duration:      mail.Duration(p.Time().Milliseconds()),
+		Duration:      mail.Duration(p.Duration().Milliseconds()),
 		Partial:       !p.Request.Scanned,
 	}
 
 	plan.Total.Add(&root)
 	for _, s := range p.Shadows {
 		shadow := Request(v, s, n, as.Time)
-		shadow.ID = "" // it is created only when the request starts
+		shadow.ID = "" // not assigned until the request really starts
 		plan.Shadows = append(plan.Shadows, shadow)
 		plan.Total.Add(&shadow)
 	}
@@ -172,9 +176,9 @@ func requestCounts(r tables.Request, n Names) api.RequestCounts {
 	return c
 }
 
-// requestProgress returns the share of a request that is done, from 0 to 1: the progress of
-// the search, multiplied by the share of recipients with a result. Shadow requests are
-// included.
+// requestProgress estimates how much of r is done, from 0 to 1. The estimate is
+// the scan's progress multiplied by the fraction of recipients that have a
+// final result, including those of shadow requests.
 func requestProgress(v *tables.View, r tables.Request) float64 {
 	wasAborted := r.State == tables.RequestCancelled || r.State == tables.RequestFailed
 	if !r.Open() && !wasAborted {
@@ -183,7 +187,7 @@ func requestProgress(v *tables.View, r tables.Request) float64 {
 
 	root := r
 	if r.Parent != 0 {
-		root, _ = v.Request(r.Parent) // a shadow request has no search of its own
+		root, _ = v.Request(r.Parent) // a shadow request relies on its parent's scan
 	}
 	share := scanProgress(v, root)
 
@@ -207,14 +211,15 @@ func requestProgress(v *tables.View, r tables.Request) float64 {
 	return share
 }
 
-// progressRowsMax limits the deliveries that are counted each time when a request is
-// described.
-const progressRowsMax = 5000
+// maxProgressRows limits how many deliveries scanProgress counts, since it runs
+// every time a request is described.
+const maxProgressRows = 5000
 
-// scanProgress returns how much of the matching deliveries the search has passed, from 0 to
-// 1. If there are too many to count, it compares the delivery times instead.
+// scanProgress returns the fraction of the deliveries in r's time range that
+// have been scanned. If there are too many to count, it estimates from the
+// scan's position in the time range instead.
 func scanProgress(v *tables.View, r tables.Request) float64 {
-	behind, ahead, ok := safetynet.ScanProgress(v.Tables, &r, progressRowsMax)
+	behind, ahead, ok := safetynet.ScanProgress(v.Tables, &r, maxProgressRows)
 	if ok && behind+ahead > 0 {
 		return float64(behind) / float64(behind+ahead)
 	}

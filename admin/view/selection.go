@@ -11,34 +11,40 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Selection finds the messages that an administrator's filter selects, in one snapshot of the replicated state.
-// Lists and changes both use it, so that a change affects the messages that a list with the same filter shows.
-// The state can have millions of delivered messages, so a Selection reads the smallest index that fits the filter.
+// Selection finds the messages that match a filter in one snapshot of the
+// replicated state. It's used both for listing messages and for changing them,
+// so a change affects the same messages that the corresponding list shows. The
+// state can hold millions of delivered messages, so Selection scans the
+// smallest index that covers the filter.
 //
-// A message is active while it has pending recipients. Then it is finished, and is in the Safety Net. A message is
-// selected if it meets all these conditions:
+// A message matches if all of the following are true:
 //
-//  1. It meets the conditions for the whole message, such as sender and size.
-//  2. It has one of the wanted states. Without states it must be active, unless Filter.IncludesFinished.
-//  3. One and the same recipient meets all conditions for recipients. The reason of a quarantine can stand in for
-//     that recipient's reply.
+//   - It meets the message-level conditions, such as sender and size.
+//   - It's in one of the requested states. If none are given, it must be active
+//     (have pending recipients) unless the filter's IncludesFinished method
+//     returns true.
+//   - A single recipient meets all of the recipient-level conditions. The
+//     reason condition can match either that recipient's last reply or the
+//     message's quarantine reason.
 type Selection struct {
 	api.Filter
 	Names    Names
 	view     *tables.View
 	now      mail.Time
-	requests []uint64 // the resubmit request of the filter, and its parts that other members serve
+	requests []uint64 // IDs of the filter's resubmit request and its shadow requests
 
-	// Subaddresses makes the recipient anna@ also select anna+shop@. It's on by
-	// default, and turned off for changes that could harm mail nobody named.
+	// Subaddresses makes the recipient filter anna@ also match anna+shop@. It
+	// defaults to true. Callers turn it off for changes that could harm mail
+	// the administrator didn't name.
 	Subaddresses bool
 
-	isTracking bool // the messages are tracking records, whose times the caller compares
+	isTracking bool // matching tracking records; see NewTrackingSelection
 	patterns
 }
 
-// NewSelection returns a selection. If the filter names an object that does not exist, such as a
-// message or a database, it returns an error.
+// NewSelection returns a Selection of the messages in v that match f. It
+// returns an error if f has an invalid pattern or time range, or refers to an
+// object that doesn't exist, such as a message or database.
 func NewSelection(v *tables.View, f api.Filter) (s *Selection, err error) {
 	s = &Selection{Filter: f, Names: NamesOf(v), view: v, now: v.Tables.Applied().Time, Subaddresses: true}
 	if s.patterns, err = compilePatterns(f); err != nil {
@@ -56,12 +62,12 @@ func NewSelection(v *tables.View, f api.Filter) (s *Selection, err error) {
 	}
 
 	for _, id := range f.IDs {
-		if _, err := FindMessage(v, id); err != nil {
+		if _, err := LookupMessage(v, id); err != nil {
 			return nil, err
 		}
 	}
 	if f.Request != 0 {
-		r, err := FindRequest(v, RequestID(f.Request))
+		r, err := LookupRequest(v, RequestID(f.Request))
 		if err != nil {
 			return nil, err
 		}
@@ -71,9 +77,13 @@ func NewSelection(v *tables.View, f api.Filter) (s *Selection, err error) {
 	return s, nil
 }
 
-// SelectRecords returns a selection for tracking records. It selects finished messages too. The caller must compare
-// the IDs, because a record outlives its message, and Newer and Older, because a rejection has several times.
-func SelectRecords(v *tables.View, f api.Filter) (*Selection, error) {
+// NewTrackingSelection is like NewSelection, but is for matching tracking
+// records and includes finished messages by default.
+//
+// The caller must check f.IDs, because a record outlives its message. It must
+// also check f.Newer and f.Older, because a rejection record can have several
+// timestamps.
+func NewTrackingSelection(v *tables.View, f api.Filter) (*Selection, error) {
 	f.IDs = nil
 	s, err := NewSelection(v, f)
 	if err == nil {
@@ -82,8 +92,9 @@ func SelectRecords(v *tables.View, f api.Filter) (*Selection, error) {
 	return s, err
 }
 
-// checkNames returns an error if the filter names an unknown queue, database or member. Otherwise a
-// misspelled name would select nothing, which looks as if there was no mail.
+// checkNames returns an error if the filter refers to an unknown queue,
+// database or member. Otherwise a typo would look like an empty result. It also
+// resolves s.Queues to full queue keys.
 func (s *Selection) checkNames() (err error) {
 	queues := make([]mail.QueueKey, len(s.Queues))
 	for i, name := range s.Queues {
@@ -94,7 +105,7 @@ func (s *Selection) checkNames() (err error) {
 	s.Queues = queues
 
 	if s.Database != "" {
-		if _, existed := s.view.LastActivation(s.Database); !existed { // the Safety Net may have the mail of a removed one
+		if _, existed := s.view.LastActivation(s.Database); !existed { // allow removed databases, whose mail may still be in the Safety Net
 			return api.NotFoundf("database %q not found; for other queues, use the \"queue\" filter", s.Database)
 		}
 	}
@@ -106,8 +117,8 @@ func (s *Selection) checkNames() (err error) {
 	return nil
 }
 
-// Messages returns the selected messages. They are in the order of their IDs, unless the filter
-// has IDs or a Message-ID.
+// Messages returns an iterator over the matching messages. They're sorted by ID
+// unless the filter specifies IDs or a Message-ID.
 func (s *Selection) Messages() iter.Seq[*tables.Message] {
 	return func(yield func(*tables.Message) bool) {
 		for m := range s.candidates() {
@@ -118,7 +129,8 @@ func (s *Selection) Messages() iter.Seq[*tables.Message] {
 	}
 }
 
-// candidates returns the messages in the smallest index that contains all selected ones.
+// candidates returns a superset of the matching messages, using the smallest
+// suitable index.
 func (s *Selection) candidates() iter.Seq[*tables.Message] {
 	switch {
 	case len(s.IDs) > 0:
@@ -133,19 +145,20 @@ func (s *Selection) candidates() iter.Seq[*tables.Message] {
 		return s.view.ByMessageID(s.MessageID)
 	case s.ActiveOnly():
 		return activeByID(s.view)
-	case s.Request != 0: // its messages were created before it ended
+	case s.Request != 0: // only scan messages created during the request's lifetime
 		r, _ := s.view.Request(s.Request)
-		first := mail.NewID(max(r.Created, s.Newer.Of(s.now)), 0, 0)
-		return stopAfter(s.view.Messages(first), r.Done())
+		first := mail.NewID(max(r.Created, s.Newer.Resolve(s.now)), 0, 0)
+		return stopAfter(s.view.Messages(first), r.CompletedAt())
 	default:
-		// The ID contains the time when the message was accepted. Parts of a message to a large
-		// group get their IDs later, so only the start of the walk can be limited, not its end.
-		return s.view.Messages(mail.NewID(s.Newer.Of(s.now), 0, 0))
+		// IDs sort by creation time, so Newer tells us where to start. We can't
+		// stop at Older, because a message to a large group is split into parts
+		// that get their IDs after it was accepted.
+		return s.view.Messages(mail.NewID(s.Newer.Resolve(s.now), 0, 0))
 	}
 }
 
-// stopAfter ends a walk in the order of IDs at the first message that was created after the time last. If
-// last is 0, it does not end the walk early.
+// stopAfter truncates messages, which must be sorted by ID, before the first
+// one created after last. A zero last means no limit.
 func stopAfter(messages iter.Seq[*tables.Message], last mail.Time) iter.Seq[*tables.Message] {
 	return func(yield func(*tables.Message) bool) {
 		for m := range messages {
@@ -157,8 +170,8 @@ func stopAfter(messages iter.Seq[*tables.Message], last mail.Time) iter.Seq[*tab
 	}
 }
 
-// activeByID returns the unfinished messages in the order of their IDs. Their index has a sorted part for each primary
-// server, so activeByID merges these parts.
+// activeByID returns the unfinished messages in ID order. The index is sorted
+// separately for each primary server, so this is a k-way merge.
 func activeByID(v *tables.View) iter.Seq[*tables.Message] {
 	return func(yield func(*tables.Message) bool) {
 		type head struct {
@@ -195,7 +208,7 @@ func activeByID(v *tables.View) iter.Seq[*tables.Message] {
 	}
 }
 
-// Match reports whether a message is selected.
+// Match reports whether m matches the filter.
 func (s *Selection) Match(m *tables.Message) bool {
 	address := strings.TrimPrefix(m.Trace.ClientAddress(), "IPv6:")
 	switch {
@@ -203,8 +216,8 @@ func (s *Selection) Match(m *tables.Message) bool {
 		s.Client != "" && s.Client != m.Trace.Client.Name && !strings.EqualFold(s.Client, address),
 		s.MessageID != "" && !hasMessageID(m, s.MessageID),
 		!s.isTracking && !s.isWithin(m.Accepted, s.Newer, s.Older),
-		m.Content.Size < s.SizeMin,
-		s.SizeMax != 0 && m.Content.Size > s.SizeMax,
+		m.Content.Size < s.MinSize,
+		s.MaxSize != 0 && m.Content.Size > s.MaxSize,
 		s.Request != 0 && !slices.Contains(s.requests, m.Request),
 		s.Member != "" && !s.Names.Matches(m.Primary, s.Member) && !s.Names.Matches(m.Shadow, s.Member):
 		return false
@@ -212,9 +225,10 @@ func (s *Selection) Match(m *tables.Message) bool {
 	return s.matchState(m) && (s.matchAnyRecipient(m) || s.matchQuarantine(m))
 }
 
-// isWithin reports whether a time is at start or later, and before end. Both limits are optional.
+// isWithin reports whether at is in the interval [start, end). A zero start or
+// end leaves that side unbounded.
 func (s *Selection) isWithin(at mail.Time, start, end api.Moment) bool {
-	return at >= start.Of(s.now) && (end.IsZero() || at < end.Of(s.now))
+	return at >= start.Resolve(s.now) && (end.IsZero() || at < end.Resolve(s.now))
 }
 
 func (s *Selection) matchState(m *tables.Message) bool {
@@ -243,36 +257,39 @@ func (s *Selection) matchState(m *tables.Message) bool {
 	})
 }
 
-// hasRecipientFilter reports whether the filter has conditions for a single recipient.
+// hasRecipientFilter reports whether the filter has any recipient-level conditions.
 func (s *Selection) hasRecipientFilter() bool {
 	return s.recipient != nil || s.Database != "" || len(s.Queues) > 0 || s.reason != nil || s.SelectsDeliveries()
 }
 
-// matchAnyRecipient reports whether one recipient meets all conditions for recipients.
+// matchAnyRecipient reports whether some recipient of m meets all of the
+// recipient-level conditions, or there are no such conditions.
 func (s *Selection) matchAnyRecipient(m *tables.Message) bool {
 	isSelected := func(r tables.Recipient) bool { return s.MatchRecipient(&r) }
-	// An address of the envelope has no recipient of its own if another address leads to the same mailbox.
-	isNamed := func(address string) bool {
+	// When tracking, try the envelope addresses too. If two of them resolve to
+	// the same mailbox, only one has an entry in m.Recipients.
+	matchAddr := func(address string) bool {
 		return s.isTracking && (s.recipient == nil || s.recipient.MatchString(address)) && isSelected(tables.Recipient{Address: address})
 	}
-	return !s.hasRecipientFilter() || slices.ContainsFunc(m.Recipients, isSelected) || slices.ContainsFunc(m.Envelope.Recipients, isNamed)
+	return !s.hasRecipientFilter() || slices.ContainsFunc(m.Recipients, isSelected) || slices.ContainsFunc(m.Envelope.Recipients, matchAddr)
 }
 
-// MatchRecipient reports whether a recipient of a selected message is selected.
+// MatchRecipient reports whether r meets all of the recipient-level conditions.
 func (s *Selection) MatchRecipient(r *tables.Recipient) bool {
 	switch {
-	case s.recipient != nil && !s.namesRecipient(r),
+	case s.recipient != nil && !s.matchRecipientAddress(r),
 		s.Database != "" && !strings.EqualFold(r.Database, s.Database),
 		len(s.Queues) > 0 && (r.State == tables.Redirected || !slices.Contains(s.Queues, r.Destination())),
-		s.SelectsDeliveries() && (!r.Held() || !s.isWithin(r.Done, s.Start, s.End)), // Held: in the Safety Net
+		s.SelectsDeliveries() && (!r.InSafetyNet() || !s.isWithin(r.Done, s.Start, s.End)),
 		s.reason != nil && (r.Reply == nil || !s.reason.MatchString(r.Reply.String())):
 		return false
 	}
 	return true
 }
 
-// matchQuarantine reports whether the reason in the filter matches that of a quarantine, which
-// applies to all recipients of a message.
+// matchQuarantine reports whether m's quarantine reason matches the filter's
+// reason, and some recipient meets the remaining conditions. A quarantine
+// applies to all of a message's recipients.
 func (s *Selection) matchQuarantine(m *tables.Message) bool {
 	if s.reason == nil || m.Quarantine() == "" || !s.reason.MatchString("quarantine: "+m.Quarantine()) {
 		return false
@@ -286,20 +303,21 @@ func (s *Selection) withoutReason() *Selection {
 	return &c
 }
 
-// Within returns the selection to use for the recipients of a selected message. If the message was
-// selected by the reason of its quarantine, the recipients need not match this reason.
-func (s *Selection) Within(m *tables.Message) *Selection {
+// ForRecipientsOf returns the Selection to use when calling MatchRecipient on
+// the recipients of the matching message m. If m matched on its quarantine
+// reason, the result omits the reason condition.
+func (s *Selection) ForRecipientsOf(m *tables.Message) *Selection {
 	if s.matchQuarantine(m) {
 		return s.withoutReason()
 	}
 	return s
 }
 
-// HasOtherRecipients reports whether a selected message has pending recipients that the filter
-// does not select.
+// HasOtherRecipients reports whether the matching message m has pending
+// recipients that the filter doesn't select, or may get some later.
 func (s *Selection) HasOtherRecipients(m *tables.Message) bool {
-	s = s.Within(m)
+	s = s.ForRecipientsOf(m)
 	isOther := func(r tables.Recipient) bool { return r.State == tables.Pending && !s.MatchRecipient(&r) }
-	mayGetMore := m.Status == tables.StatusExpanding // the members of a group are still being added
+	mayGetMore := m.Status == tables.StatusExpanding // a group is still being expanded
 	return s.hasRecipientFilter() && (mayGetMore || slices.ContainsFunc(m.Recipients, isOther))
 }

@@ -9,7 +9,8 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// An operation on messages for one database must notice recipients in other databases.
+// An operation on one database's messages must detect their recipients in other
+// databases.
 func TestSelectionFindsOtherPendingRecipients(t *testing.T) {
 	message := func(rs ...tables.Recipient) *tables.Message { return &tables.Message{Recipients: rs} }
 	one, other := tables.Recipient{Address: "a@x.test", Database: "DB1", State: tables.Pending}, tables.Recipient{Address: "b@x.test", Database: "DB3", State: tables.Pending}
@@ -35,7 +36,7 @@ func TestSelectionFindsOtherPendingRecipients(t *testing.T) {
 	}
 }
 
-func TestSelectionIgnoresQuotesOfAddresses(t *testing.T) {
+func TestSelectionIgnoresAddressQuoting(t *testing.T) {
 	for _, c := range []struct {
 		filter, address string
 		want            bool
@@ -58,7 +59,7 @@ func TestSelectionIgnoresQuotesOfAddresses(t *testing.T) {
 	}
 }
 
-func TestAFilterHasFewWildcards(t *testing.T) {
+func TestFilterLimitsWildcards(t *testing.T) {
 	for _, q := range []url.Values{{"words": {strings.Repeat("*a@x.test ", 9)}}, {"sender": {strings.Repeat("*a", 9)}}} {
 		if _, err := api.ParseFilter(q); err == nil {
 			t.Errorf("%v is accepted", q)

@@ -16,25 +16,28 @@ import (
 	"mailraft/internal/files"
 )
 
-// Names of the files in the directory of an identity.
+// Names of the files in a credentials directory.
 const (
 	FileKey  = "key.pem"
 	FileCert = "cert.pem"
 	FileCA   = "ca.pem"
 
-	filePendingKey = "pending-key.pem" // of a host that has asked to join, until it has its certificate
+	filePendingKey = "pending-key.pem" // holds the new key while a join is in progress
 )
 
-// Credentials are the key, the certificate and the trusted CAs of a member or a client of
-// the API, with which it connects to the cluster port. They are stored in a directory. A renewed
-// certificate or a new CA is used from the next handshake on, without a restart.
+// Credentials manages the private key, certificate and trusted CAs that a
+// member or API client uses to connect to the cluster port. They're stored as
+// PEM files in a directory. Updates take effect from the next TLS handshake,
+// without a restart.
 type Credentials struct {
 	dir     string
 	current atomic.Pointer[port.Credentials]
 }
 
-// Join gets a certificate for a new key from the member at addr, and stores the credentials in dir.
-// It sets r.CSR. The old credentials in dir stay if the member refuses.
+// Join generates a key, obtains a certificate for it from the member at addr,
+// and stores the credentials in dir. It fills in r.CSR and r.Token. If the
+// request fails, any existing credentials in dir are left intact, and the next
+// call reuses the same key.
 func Join(ctx context.Context, dir, addr string, token pki.Token, r Request) (Response, error) {
 	pending := filepath.Join(dir, filePendingKey)
 	key, csr, err := pendingRequest(pending)
@@ -43,7 +46,7 @@ func Join(ctx context.Context, dir, addr string, token pki.Token, r Request) (Re
 	}
 
 	r.CSR = csr
-	response, err := Ask(ctx, addr, token, r)
+	response, err := Exchange(ctx, addr, token, r)
 	if err != nil {
 		return response, err
 	}
@@ -61,16 +64,20 @@ func Join(ctx context.Context, dir, addr string, token pki.Token, r Request) (Re
 	return response, os.Remove(pending)
 }
 
-// ResumeJoin makes the next Join use the key of one that has succeeded, if there was any. It is for a caller that was
-// interrupted before it had stored the answer.
+// ResumeJoin makes the next Join reuse the key from a previous successful Join,
+// if there was one. Call it if the process may have been interrupted before
+// saving that Join's response.
 func ResumeJoin(dir string) {
-	_ = os.Link(filepath.Join(dir, FileKey), filepath.Join(dir, filePendingKey)) // fails unless only the first key exists
+	// This fails harmlessly if there's no key or one is already pending.
+	_ = os.Link(filepath.Join(dir, FileKey), filepath.Join(dir, filePendingKey))
 }
 
-// pendingRequest returns the key with which this host asks to join, and a certificate request for it. The key is saved
-// at path first. If the answer gets lost, the boundary accepts the used token again only with the same key.
+// pendingRequest loads the key at path, creating it if necessary, and returns
+// it along with a certificate signing request. The key has to be saved before
+// we use it: if the response is lost, the cluster will only accept the spent
+// token again with the same key.
 func pendingRequest(path string) (key, csr []byte, err error) {
-	key, _ = os.ReadFile(path) // ParseKey fails if the file is missing
+	key, _ = os.ReadFile(path) // a missing file makes ParseKey fail below
 	if signer, err := pki.ParseKey(key); err == nil {
 		csr, err = pki.RequestFor(signer)
 		return key, csr, err
@@ -81,16 +88,17 @@ func pendingRequest(path string) (key, csr []byte, err error) {
 	return key, csr, files.WriteFile(path, key)
 }
 
-// Open reads the credentials in a directory.
+// Open loads the credentials stored in dir.
 func Open(dir string) (*Credentials, error) {
 	c := &Credentials{dir: dir}
 	return c, c.reload()
 }
 
-// Current returns the credentials as the cluster port needs them.
+// Current returns the most recently loaded credentials. It's safe to call
+// concurrently with updates.
 func (c *Credentials) Current() port.Credentials { return *c.current.Load() }
 
-// Replace stores a renewed certificate with its CAs.
+// Replace saves a renewed certificate and its CAs, and starts using them.
 func (c *Credentials) Replace(r Renewal) error {
 	if err := writeRenewal(c.dir, r); err != nil {
 		return err
@@ -98,7 +106,8 @@ func (c *Credentials) Replace(r Renewal) error {
 	return c.reload()
 }
 
-// SetCertificate stores a new certificate for the same key.
+// SetCertificate saves a new DER-encoded certificate for the existing key, and
+// starts using it.
 func (c *Credentials) SetCertificate(der []byte) error {
 	if err := writeCertificates(c.dir, FileCert, der); err != nil {
 		return err
@@ -106,7 +115,8 @@ func (c *Credentials) SetCertificate(der []byte) error {
 	return c.reload()
 }
 
-// SetCAs stores the certificates of the trusted CAs.
+// SetCAs saves the DER-encoded certificates of the trusted CAs, replacing the
+// current set, and starts using them.
 func (c *Credentials) SetCAs(ders [][]byte) error {
 	if err := writeCertificates(c.dir, FileCA, ders...); err != nil {
 		return err
@@ -114,7 +124,8 @@ func (c *Credentials) SetCAs(ders [][]byte) error {
 	return c.reload()
 }
 
-// writeRenewal writes the CAs first, so that the old certificate is still valid after a crash in between.
+// writeRenewal saves r in dir. It writes the CAs first, so that a crash between
+// the two writes leaves the old, still valid certificate in place.
 func writeRenewal(dir string, r Renewal) error {
 	if err := writeCertificates(dir, FileCA, r.CAs...); err != nil {
 		return err
@@ -138,7 +149,7 @@ func (c *Credentials) reload() error {
 	return err
 }
 
-// Read returns the credentials in a directory.
+// Read loads the credentials stored in dir. Use Open if you also need to update them.
 func Read(dir string) (port.Credentials, error) {
 	cert, err := tls.LoadX509KeyPair(filepath.Join(dir, FileCert), filepath.Join(dir, FileKey))
 	if err != nil {
@@ -150,7 +161,8 @@ func Read(dir string) (port.Credentials, error) {
 	}
 
 	creds := port.Credentials{Cert: cert, CA: x509.NewCertPool()}
-	// The file has two certificates while the CA is replaced. CADER is the one that signed cert.
+	// During a CA rotation the file contains two certificates. Set CADER to the
+	// one that signed ours.
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		ca, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {
@@ -169,9 +181,9 @@ func Read(dir string) (port.Credentials, error) {
 	return creds, nil
 }
 
-// CheckOwner returns an error if the key in a directory belongs to another user, or if other users
-// have access to it. A renewal must not run then: it writes files that only this user can read,
-// which would lock the other users out.
+// CheckOwner returns an error if the key in dir is owned by or accessible to
+// another user. Don't renew the certificate in that case, because the new files
+// would be readable only by the current user, locking the others out.
 func CheckOwner(dir string) error {
 	path := filepath.Join(dir, FileKey)
 	info, err := os.Stat(path)

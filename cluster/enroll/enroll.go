@@ -1,9 +1,14 @@
-// Package enroll gets a host its certificate for a boundary, and stores it on disk. Members and clients of the API join
-// with a token from an operator.
+// Package enroll obtains a host's certificate for a cluster and stores it on
+// disk. Both members and API clients enroll this way, using a join token issued
+// by an administrator.
 //
-// The token contains the pin of the boundary's CA, which is the hash of its key. The new host
-// verifies the other side by the pin before it sends the token. The host's key never leaves the
-// host. Another package decides whether a token is valid.
+// The token includes a pin (the hash of the cluster CA's public key), which the
+// joining host uses to authenticate the cluster before revealing the token. The
+// host's private key never leaves the host.
+//
+// Start with [Join], which performs the exchange and saves the result. [Serve]
+// is the cluster's side, although validating the token is left to its caller.
+// [Credentials] loads and updates the saved files.
 package enroll
 
 import (
@@ -23,39 +28,42 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// Time limits an enrolment.
-const Time = 30 * time.Second
+// Timeout is the time limit for an enrollment.
+const Timeout = 30 * time.Second
 
-// sizeMax limits a request and an answer in bytes. Each is sent as CBOR, after its length
-// in four bytes.
-const sizeMax = 64 << 10
+// maxSize is the maximum size of a request or response, in bytes. Each is
+// encoded as CBOR with a 4-byte big-endian length prefix.
+const maxSize = 64 << 10
 
-// Request is sent by a host that wants to join.
+// Request is sent by a host that wants to join the cluster.
 type Request struct {
 	Token  string        `cbor:"1,keyasint"`
-	Member tables.Member `cbor:"2,keyasint"`           // describes a new member
-	CSR    []byte        `cbor:"3,keyasint"`           // certificate request in DER
-	Client string        `cbor:"6,keyasint,omitempty"` // the name of a client of the API; Member is not used then
-	Format uint64        `cbor:"7,keyasint,omitempty"` // newest format of log entries that a new member knows
+	Member tables.Member `cbor:"2,keyasint"`           // describes the new member
+	CSR    []byte        `cbor:"3,keyasint"`           // DER-encoded certificate signing request
+	Client string        `cbor:"6,keyasint,omitempty"` // name of an API client; if set, Member is ignored
+	Format uint64        `cbor:"7,keyasint,omitempty"` // newest log entry format the new member supports
 }
 
-// Response is the answer to a Request.
+// Response is the cluster's response to a Request. If the request was rejected,
+// Error gives the reason. Certificates are DER-encoded.
 type Response struct {
 	Error    string `cbor:"1,keyasint,omitempty"`
 	Boundary string `cbor:"2,keyasint"`
 	Cert     []byte `cbor:"3,keyasint"`
 	CA       []byte `cbor:"4,keyasint"`
-	Secret   []byte `cbor:"5,keyasint"` // only for members; it decrypts the CA key
-	// OtherCA is also trusted while the CA is replaced.
+	Secret   []byte `cbor:"5,keyasint"` // decrypts the CA key; only sent to members
+	// OtherCA is a second CA to trust during a CA rotation.
 	OtherCA []byte `cbor:"7,keyasint,omitempty"`
-	Index   uint64 `cbor:"8,keyasint,omitempty"` // log index of the state that names these CAs
+	Index   uint64 `cbor:"8,keyasint,omitempty"` // log index of the state that these CAs were read from
 	Witness bool   `cbor:"9,keyasint,omitempty"` // the new member is a witness
 }
 
-// Ask joins with the help of the member at addr. It sends the token only after the member
-// has proved that it has the CA of the token.
-func Ask(ctx context.Context, addr string, token pki.Token, r Request) (response Response, err error) {
-	ctx, cancel := context.WithTimeout(ctx, Time)
+// Exchange sends a join request to the member at addr and returns its response,
+// without storing anything. The token is sent only after the member has
+// presented a certificate from the pinned CA. A rejection is returned as an
+// error.
+func Exchange(ctx context.Context, addr string, token pki.Token, r Request) (response Response, err error) {
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
 
 	conn, err := port.DialJoin(ctx, addr, token.Pin())
@@ -83,14 +91,15 @@ func Ask(ctx context.Context, addr string, token pki.Token, r Request) (response
 	return response, nil
 }
 
-// Serve answers the request of a host that joins.
+// Serve reads one join request from conn, passes it to f and writes the
+// response. It doesn't close conn.
 func Serve(conn net.Conn, f func(Request) Response) {
-	_ = conn.SetDeadline(time.Now().Add(Time))
+	_ = conn.SetDeadline(time.Now().Add(Timeout))
 	var r Request
 	if err := readMessage(conn, &r); err != nil {
 		return
 	}
-	_ = writeMessage(conn, f(r)) // if it fails, the host asks again
+	_ = writeMessage(conn, f(r)) // the host will retry if this fails
 }
 
 func writeMessage(w io.Writer, v any) error {
@@ -108,8 +117,8 @@ func readMessage(r io.Reader, v any) error {
 		return err
 	}
 	size := binary.BigEndian.Uint32(n[:])
-	if size > sizeMax {
-		return fmt.Errorf("message too large: %d bytes, limit is %d", size, sizeMax)
+	if size > maxSize {
+		return fmt.Errorf("message too large: %d bytes, limit is %d", size, maxSize)
 	}
 	b := make([]byte, size)
 	if _, err := io.ReadFull(r, b); err != nil {

@@ -23,7 +23,7 @@ func TestJoinAtAnSMTPPortNamesTheRightPort(t *testing.T) {
 		}
 	}()
 
-	_, err = Ask(t.Context(), l.Addr().String(), pki.Token{}, Request{})
+	_, err = Exchange(t.Context(), l.Addr().String(), pki.Token{}, Request{})
 	if err == nil || !strings.Contains(err.Error(), "not a cluster port") {
 		t.Errorf("got %v", err)
 	}

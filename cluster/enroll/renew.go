@@ -8,22 +8,22 @@ import (
 	"mailraft/cluster/port"
 )
 
-// Certificates expire, and the certificate authority (CA) of the cluster can be replaced. This file
-// has the messages with which a host that has already joined gets a new certificate and the
-// current CAs.
+// An enrolled host needs a new certificate before its current one expires, and
+// when the cluster's certificate authority (CA) is rotated. This file defines
+// the messages for renewing it.
 
-// RenewRequest requests a new certificate for the same key.
+// RenewRequest asks for a new certificate for an existing key.
 type RenewRequest struct {
-	CSR []byte `json:"csr"` // DER
+	CSR []byte `json:"csr"` // DER-encoded certificate signing request
 }
 
-// Renewal is a new certificate with the trusted CAs.
+// Renewal contains a new certificate and the CAs to trust.
 type Renewal struct {
-	Cert []byte   `json:"cert"` // DER
-	CAs  [][]byte `json:"cas"`  // DER
+	Cert []byte   `json:"cert"` // DER-encoded
+	CAs  [][]byte `json:"cas"`  // DER-encoded
 }
 
-// NewRenewRequest returns a request for the key in creds.
+// NewRenewRequest creates a renewal request for the private key in creds.
 func NewRenewRequest(creds port.Credentials) (RenewRequest, error) {
 	key, ok := creds.Cert.PrivateKey.(crypto.Signer)
 	if !ok {

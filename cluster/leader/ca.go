@@ -7,10 +7,14 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// useNewCA takes the middle step when an operator replaces the certificate authority (CA). First
-// all members learn to trust the new CA. Only then may the new CA sign, because a
-// member that does not trust it would refuse the new certificates. The last step, to stop trusting
-// the old CA, is left to the operator, because its certificates are refused from then on.
+// useNewCA performs the second of the three steps in rotating the certificate
+// authority (CA):
+//
+//  1. Every member starts trusting the new CA.
+//  2. The new CA starts signing. This has to wait for step 1, or some members
+//     would reject the new certificates.
+//  3. The old CA is dropped. That invalidates its certificates, so it's left to
+//     the administrator.
 func (d *duties) useNewCA(ctx context.Context) error {
 	v := d.state.View()
 	defer v.Close()
@@ -18,12 +22,13 @@ func (d *duties) useNewCA(ctx context.Context) error {
 	if b.Rotation == nil || b.Rotation.NewCASigns {
 		return nil
 	}
-	// Wait while a member does not trust the new CA yet. The pin is the hash that identifies this CA.
-	if _, untrusted := v.BehindCA(ops.Use, b.Rotation.Pin); untrusted {
+	// Wait until every member trusts the new CA, which is identified by its pin
+	// (key hash).
+	if _, untrusted := v.MemberBehindCA(ops.Use, b.Rotation.Pin); untrusted {
 		return nil
 	}
 	a, err := d.propose(ctx, command.KindCA, command.CAChange{Op: ops.Use, Pin: b.Rotation.Pin})
-	if err == nil && a.Refused == nil {
+	if err == nil && a.Rejected == nil {
 		d.log.Info("all members trust the new CA, now using it for signing", "pin", b.Rotation.Pin)
 	}
 	return err

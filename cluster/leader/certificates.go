@@ -14,10 +14,12 @@ import (
 
 const (
 	lapseScanInterval = time.Hour
-	lapseGrace        = 30 * 24 * time.Hour // after the end of a certificate
+	lapseGrace        = 30 * 24 * time.Hour // how long to keep a client after its certificate expires
 )
 
-// removeLapsed removes API clients whose certificates expired long ago, so that they can join again under the same name.
+// removeLapsed removes API clients whose certificates expired long ago, freeing
+// their names so that they can enroll again. It scans at most once per
+// lapseScanInterval.
 func (d *duties) removeLapsed(ctx context.Context) error {
 	boot := d.node.Boot()
 	now, ok := d.node.Time()
@@ -45,7 +47,8 @@ func (d *duties) removeLapsed(ctx context.Context) error {
 	return nil
 }
 
-// hasLapsed reports whether the last certificate of a peer expired more than lapseGrace ago.
+// hasLapsed reports whether the peer's latest certificate expired more than
+// lapseGrace ago.
 func hasLapsed(peer tables.Peer, now mail.Time) bool {
-	return now.Sub(max(peer.Joined, peer.Renewed)) > pki.ClientLife+lapseGrace
+	return now.Sub(max(peer.Joined, peer.Renewed)) > pki.ClientLifetime+lapseGrace
 }

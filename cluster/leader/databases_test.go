@@ -11,7 +11,8 @@ import (
 	"mailraft/store/state"
 )
 
-// newFailingPair returns a boundary in which DB1 has failed over from copy a to copy b, and b has died as well.
+// newFailingPair returns a cluster in which DB1 has failed over from copy a to
+// copy b, and b has since died too.
 func newFailingPair(t *testing.T) *admintest.Boundary {
 	b := admintest.New(t)
 	second := tables.Copy{Name: "b", Addr: "lmtp://b.example.test:24"}
@@ -23,7 +24,7 @@ func newFailingPair(t *testing.T) *admintest.Boundary {
 	return b
 }
 
-// backwardCounter counts the rows that are read from the newest to the oldest, as events are.
+// backwardCounter counts the rows read by reverse scans, which is how events are read.
 type backwardCounter struct {
 	state.Reader
 	rows *int
@@ -50,7 +51,7 @@ func countScannedRows(b *admintest.Boundary) (rows int) {
 	return rows
 }
 
-func TestCostOfADeadCopyDoesNotGrowWithTheEvents(t *testing.T) {
+func TestDeadCopyCostDoesNotGrowWithEventCount(t *testing.T) {
 	b := newFailingPair(t)
 	before := countScannedRows(b)
 	for range 10 { // each change is an event

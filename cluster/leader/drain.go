@@ -11,86 +11,91 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// This file frees members of their work, so that they can be stopped without a risk for mail. It
-// concerns members that an operator drains, and retired members (removed or replaced). The leader
-// moves their messages to other members in passes (see fsm/queue/drain.go), and does not stay the leader
-// if it is such a member itself.
+// This file moves work off members so that they can be stopped without putting
+// mail at risk. It applies to members that an administrator is draining
+// (emptying while they run, typically for maintenance) and to retired members,
+// which have been removed or replaced.
 //
-// To drain a member means to empty it while it runs, for example before maintenance. A lease is a member's permission
-// to deliver mail for a few seconds. A takeover gives the undelivered messages of a member that is down to others.
+// The leader reassigns their messages by making repeated passes over all
+// messages (see fsm/queue/drain.go). If the leader is such a member itself, it
+// also gives up leadership.
 
 const (
-	passRows  = 500             // messages looked at in one entry
-	passPause = 2 * time.Second // least time between two passes
+	passRows        = 500             // messages examined per log entry
+	minPassInterval = 2 * time.Second // minimum time between passes
 )
 
-// pass describes the last pass over all messages on behalf of one member.
+// pass tracks the current or most recent pass over all messages for one member.
 type pass struct {
-	took  time.Duration // without the time between its entries
-	ended time.Duration // boot time of the last entry; 0 if there was none in this term
-	index uint64        // log index at the end of the last round; isAhead waits until the members reach it
+	took  time.Duration // time spent working, excluding the gaps between rounds
+	ended time.Duration // boot time of the latest entry; 0 if none in this term
+	index uint64        // log index at the end of the latest round; see isAhead
 }
 
-// mustWait reports whether it is too early for another pass. The pause is ten
-// times as long as the last pass, so that passes use at most a tenth of the time.
+// mustWait reports whether it's too soon to start another pass. We wait ten
+// times as long as the last pass took, so that passes use at most a tenth of
+// the time.
 func (p pass) mustWait(now time.Duration) bool {
-	return p.ended != 0 && now-p.ended < max(passPause, 10*p.took)
+	return p.ended != 0 && now-p.ended < max(minPassInterval, 10*p.took)
 }
 
-// isAhead reports whether the pass must wait until a running member has applied its entries. A lease counts only once the
-// entries before it are applied, so a slower member would otherwise accept no mail until the pass ends. The wait is
-// limited, because a member whose disk hangs must not stop a drain.
+// isAhead reports whether the pass should wait for a running member to apply
+// its entries. A delivery lease only takes effect once the entries before it
+// are applied, so a slower member would otherwise be unable to accept mail
+// until the pass finished. The wait is capped so that a member with a hung disk
+// can't block a drain.
 func (p pass) isAhead(beats cluster.Heartbeats, now time.Duration) bool {
 	for _, beat := range beats {
-		if beat.Applied < p.index && now-beat.At < cluster.LeaseMax {
-			return now-p.ended < cluster.LeaseMax
+		if beat.Applied < p.index && now-beat.At < cluster.MaxLease {
+			return now-p.ended < cluster.MaxLease
 		}
 	}
 	return false
 }
 
-// endRetired declares removed and replaced members down as soon as their last
-// lease has ended. The boundary does not wait for their return.
-func (d *duties) endRetired(ctx context.Context) error {
+// declareRetiredDown declares removed and replaced members down as soon as
+// their last delivery lease expires. They aren't coming back, so there's no
+// reason to wait for the usual timeout.
+func (d *duties) declareRetiredDown(ctx context.Context) error {
 	for _, m := range d.members() {
 		retiredButUp := m.Retired != 0 && m.Up
 		if !retiredButUp || !d.node.BlockLeases(m.ID) {
 			continue
 		}
-		// AllowLeases is not called afterwards: the member must never get a lease again.
+		// We never call AllowLeases, since a retired member must not get another lease.
 		a, err := d.propose(ctx, command.KindMemberDown, command.MemberChange{Member: m.ID, Term: d.term})
 		if err != nil {
 			return err
 		}
-		if a.Refused == nil {
+		if a.Rejected == nil {
 			d.log.Info("former member is down, taking over its messages", "member", m.Name, "id", m.ID)
 		}
 	}
 	return nil
 }
 
-// emptyMembers moves the messages of drained and retired members to other
-// members. Each round does a part of a pass over all messages. Passes are
-// repeated until one finds nothing to move.
+// emptyMembers moves messages off draining and retired members. Each call
+// continues a pass over all messages, and passes are repeated until one finds
+// nothing to move. It handles a member if either:
 //
-// A member gets passes in two cases:
-//
-//  1. It is being drained. If it goes down meanwhile, the passes wait until its takeover is done.
-//  2. It is retired, and its takeover has reached the last phase (PhaseHolders), in which other members replace it in
-//     the Safety Net.
+//   - The member is being drained. If it goes down during the drain, we wait
+//     for the takeover of its undelivered messages to finish first.
+//   - The member is retired and its takeover has reached the final phase,
+//     PhaseHolders, in which other members replace it in the Safety Net.
 func (d *duties) emptyMembers(ctx context.Context) error {
 	for _, m := range d.members() {
 		drainUnfinished := m.Draining && m.Drained == 0 && m.Retired == 0
-		takeoverRuns := !m.Up && m.Phase != tables.PhaseDone
-		draining := drainUnfinished && !takeoverRuns
+		inTakeover := !m.Up && m.Phase != tables.PhaseDone
+		draining := drainUnfinished && !inTakeover
 		if !draining && m.Phase != tables.PhaseHolders {
 			continue
 		}
 
 		now := d.node.Boot()
 		p := d.passes[m.ID]
-		if m.DrainCursor == nil { // the next entry begins a new pass
-			// Remaining counts the messages that still referred to the member in the last pass.
+		if m.DrainCursor == nil { // the next entry would start a new pass
+			// Remaining is the number of messages that still referred to the
+			// member in the last pass.
 			if m.Remaining > 0 && p.mustWait(now) {
 				continue
 			}
@@ -110,9 +115,11 @@ func (d *duties) emptyMembers(ctx context.Context) error {
 	return nil
 }
 
-// yield makes another member the leader while this one is drained or removed, so that it can be
-// stopped at any moment. A witness yields too, because it may be small and far away. If no other member can lead, this one continues.
-func (d *duties) yield(context.Context) error {
+// yieldLeadership transfers leadership away from this member if it's draining
+// or retired, so that it can be stopped at any time. A witness also yields,
+// because it may be a small or distant machine. If no other member can take
+// over, this one remains the leader.
+func (d *duties) yieldLeadership(context.Context) error {
 	mustYield := slices.ContainsFunc(d.members(), func(m tables.Member) bool {
 		return m.ID == d.node.ID() && (m.Draining || m.Witness || m.Retired != 0)
 	})

@@ -19,8 +19,8 @@ func TestPassWaitsForASlowMember(t *testing.T) {
 		{"it has applied the entries", cluster.Heartbeat{Member: 2, Applied: index, At: now}, 0, false},
 		{"it lacks only other entries", cluster.Heartbeat{Member: 2, Applied: index, Lag: 5000, At: now}, 0, false},
 		{"it lacks one of the entries", cluster.Heartbeat{Member: 2, Applied: index - 1, At: now - time.Second}, time.Second, true},
-		{"it is silent", cluster.Heartbeat{Member: 2, At: now - cluster.LeaseMax}, 0, false},
-		{"it does not advance", cluster.Heartbeat{Member: 2, At: now}, cluster.LeaseMax, false},
+		{"it is silent", cluster.Heartbeat{Member: 2, At: now - cluster.MaxLease}, 0, false},
+		{"it does not advance", cluster.Heartbeat{Member: 2, At: now}, cluster.MaxLease, false},
 	} {
 		if got := (pass{index: index, ended: now - c.waited}).isAhead(byMember(current, c.report), now); got != c.want {
 			t.Errorf("%s: got %v, want %v", c.name, got, c.want)
@@ -28,7 +28,7 @@ func TestPassWaitsForASlowMember(t *testing.T) {
 	}
 }
 
-func TestPauseBetweenPasses(t *testing.T) {
+func TestDelayBetweenPasses(t *testing.T) {
 	const now = 1000 * time.Hour // a host that was started long ago
 	for _, c := range []struct {
 		name string
@@ -36,8 +36,8 @@ func TestPauseBetweenPasses(t *testing.T) {
 		want bool
 	}{
 		{"first pass of the term", pass{}, false},
-		{"short pass that has just ended", pass{took: time.Millisecond, ended: now - passPause/2}, true},
-		{"short pass that ended a while ago", pass{took: time.Millisecond, ended: now - passPause}, false},
+		{"short pass that has just ended", pass{took: time.Millisecond, ended: now - minPassInterval/2}, true},
+		{"short pass that ended a while ago", pass{took: time.Millisecond, ended: now - minPassInterval}, false},
 		{"long pass that ended a while ago", pass{took: time.Minute, ended: now - 9*time.Minute}, true},
 		{"long pass that ended ten times its duration ago", pass{took: time.Minute, ended: now - 10*time.Minute}, false},
 	} {

@@ -10,15 +10,16 @@ import (
 	"mailraft/internal/mail"
 )
 
-// formatDelay is for how long an upgrade can be undone, unless an operator finishes it earlier.
+// formatDelay is how long an upgrade can still be rolled back, unless an
+// administrator finishes it sooner.
 const formatDelay = 7 * 24 * time.Hour
 
-// useNewFormat completes an upgrade that is done one member at a time. Every member must be able to
-// apply every log entry, so a newer format of entries is enabled only when every member has
-// reported recently that it knows the format. That includes members that are down, because they
-// may return with the old version.
+// useNewFormat completes a rolling upgrade by enabling a newer log entry
+// format. Every member must be able to apply every entry, so all of them must
+// have recently reported support for the format. That includes members that are
+// down, since they could come back running the old version.
 func (d *duties) useNewFormat(ctx context.Context) error {
-	// Find the newest format that all members know.
+	// Find the newest format that every member supports.
 	now := d.node.Boot()
 	beats := d.node.Heartbeats()
 	format := d.node.Format()
@@ -27,7 +28,7 @@ func (d *duties) useNewFormat(ctx context.Context) error {
 			continue
 		}
 		beat, hasReported := beats[m.ID]
-		if !hasReported || now-beat.At > cluster.LeaseMax { // no recent heartbeat, so the member's version is unknown
+		if !hasReported || now-beat.At > cluster.MaxLease { // without a recent heartbeat, we don't know its version
 			return nil
 		}
 		format = min(format, beat.Format)
@@ -36,9 +37,9 @@ func (d *duties) useNewFormat(ctx context.Context) error {
 	v := d.state.View()
 	b, _ := v.Boundary()
 	v.Close()
-	commonTime, hasTime := d.node.Time()
-	step, isNeeded := nextFormatStep(&b, format, commonTime)
-	if notFounded := b.Boundary == ""; notFounded || !hasTime || !isNeeded {
+	clusterTime, hasTime := d.node.Time()
+	step, isNeeded := nextFormatStep(&b, format, clusterTime)
+	if uninitialized := b.Boundary == ""; uninitialized || !hasTime || !isNeeded {
 		return nil
 	}
 
@@ -49,14 +50,15 @@ func (d *duties) useNewFormat(ctx context.Context) error {
 	return err
 }
 
-// nextFormatStep returns the command that schedules, cancels or begins the use of a newer format, and whether
-// it is needed now. known is the newest format that all members know.
-func nextFormatStep(b *tables.Boundary, known uint64, now mail.Time) (step command.UseFormat, isNeeded bool) {
+// nextFormatStep returns the command that schedules, cancels or performs the
+// switch to a newer format, and reports whether to propose it now. supported is
+// the newest format that every member supports.
+func nextFormatStep(b *tables.Boundary, supported uint64, now mail.Time) (step command.UseFormat, isNeeded bool) {
 	switch {
-	case b.Uses(known): // if a newer format is scheduled, a member has gone back to the old version
-		return command.UseFormat{Format: known}, b.NextFormat != 0
-	case known != b.NextFormat:
-		return command.UseFormat{Format: known, At: now.Add(formatDelay)}, true
+	case b.Uses(supported): // if a switch is scheduled, a member has been downgraded, so cancel it
+		return command.UseFormat{Format: supported}, b.NextFormat != 0
+	case supported != b.NextFormat:
+		return command.UseFormat{Format: supported, At: now.Add(formatDelay)}, true
 	}
-	return command.UseFormat{Format: known}, now >= b.NextFormatAt
+	return command.UseFormat{Format: supported}, now >= b.NextFormatAt
 }

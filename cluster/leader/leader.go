@@ -1,13 +1,19 @@
-// Package leader is a control loop. It has the background work that only the Raft leader does, and that needs the replicated
-// state. The state machine changes only through log entries, so some member must notice that work is due and propose the
-// entry. Up to five times a second, the leader lets time pass, declares silent members down and has their messages taken
-// over, changes the voters, moves messages away from drained members, and deletes expired mail. Package resubmit manages
-// mailbox databases and resubmit requests, through a Term.
+// Package leader implements the control loop that runs on the Raft leader.
 //
-// The package only reads the state and proposes log entries. It stores nothing
-// that the next leader would need.
+// The replicated state only changes when a log entry is applied, so some member
+// has to notice when work is due and propose the entry. Up to five times a
+// second, the leader checks whether it needs to advance the time, declare a
+// silent member down and reassign its messages, change the voters, empty a
+// drained member or delete expired mail.
 //
-// Times of the type Duration are boot times: the time since this host was started, which cannot jump.
+// The main type is [Term], which represents one term as leader. Start reading
+// at [Term.RunDuties] and runRound, which lists every task. Term also
+// implements the interfaces that package resubmit uses to manage mailbox
+// databases and resubmit requests.
+//
+// The package only reads the state and proposes entries, and keeps nothing that
+// the next leader would need. Timestamps of type time.Duration are boot times,
+// measured from when the host started (see cluster.Clock), so they can't jump.
 package leader
 
 import (
@@ -27,76 +33,84 @@ import (
 )
 
 const (
-	roundInterval = 200 * time.Millisecond // between two rounds of duties
-	idleInterval  = time.Second            // between two rounds in an idle boundary, unless the state changes
-	proposalTime  = 10 * time.Second       // limit for one proposal
-	freshTime     = 2 * time.Second        // a heartbeat older than this is not used for decisions
+	roundInterval   = 200 * time.Millisecond // time between rounds
+	idleInterval    = time.Second            // time between rounds while idle, unless the state changes
+	proposalTimeout = 10 * time.Second       // for a single proposal
+	maxHeartbeatAge = 2 * time.Second        // older heartbeats are too stale to act on
 
-	// roundTime limits each kind of bulk work in a round, so that a silent member
-	// is noticed in time even if a million messages expire at once.
-	roundTime = time.Second
+	// roundBudget limits the time spent on each kind of bulk work per round, so
+	// that we still notice a silent member promptly if a million messages
+	// expire together.
+	roundBudget = time.Second
 )
 
-// State gives views of the replicated state.
+// State provides read access to the replicated state.
 type State interface {
 	View() *tables.View
-	// Changed returns a channel that is closed when more entries are applied.
+	// Changed returns a channel that is closed the next time entries are applied.
 	Changed() <-chan struct{}
-	// LastWork returns the index of the last entry that an idle boundary would not have.
+	// LastWork returns the index of the last applied entry, ignoring routine
+	// entries such as ticks that are proposed even in an idle cluster.
 	LastWork() uint64
 }
 
-// Term is one term in which this member leads. It reads the replicated state, and proposes log entries.
+// Term represents one Raft term in which this member is the leader. It reads
+// the replicated state and proposes log entries.
 type Term struct {
-	Detector Detector // must be set before State is called
+	Detector Detector // must be set before calling State
 
 	node   *cluster.Node
 	state  State
-	member string // name of the leader, recorded with its changes
+	member string // the leader's name, recorded as the author of its changes
 	term   uint64
-	began  time.Duration // the term began at this time since the boot of the host
+	began  time.Duration // boot time at the start of the term
 }
 
-// NewTerm returns the Term of a leader. In a later term its commands are refused.
+// NewTerm returns a Term for the leader n, whose member name is member. Its
+// proposals fail once the given term is over.
 func NewTerm(n *cluster.Node, s State, member string, term uint64) *Term {
 	return &Term{node: n, state: s, member: member, term: term, began: n.Boot()}
 }
 
-// submit proposes an entry in this term only, and returns the decoded answer, which may be a refusal.
-func (t *Term) submit(ctx context.Context, k command.Kind, body any) (command.Answer, error) {
+// submit proposes a command in this term only and returns the decoded result.
+// If the state machine rejects the command, that's reported in the result
+// rather than as an error.
+func (t *Term) submit(ctx context.Context, k command.Kind, body any) (command.Result, error) {
 	entry, err := command.Encode(k, body)
 	if err != nil {
-		return command.Answer{}, err
+		return command.Result{}, err
 	}
-	answer, err := t.node.ProposeTerm(ctx, t.term, entry)
+	result, err := t.node.ProposeTerm(ctx, t.term, entry)
 	if err != nil {
-		return command.Answer{}, err
+		return command.Result{}, err
 	}
-	return command.DecodeAnswer(answer)
+	return command.DecodeResult(result)
 }
 
-// duties is the work of one member while it leads. Its fields are caches and
-// cursors of the current term; a new leader starts without them.
+// duties holds the control loop's state. It consists only of caches, timers and
+// cursors, which a new leader starts without.
 type duties struct {
 	*Term
 	log hclog.Logger
 
-	lastTick      time.Duration                   // boot time of the last tick; 0 before the first
-	lastWork      uint64                          // the result of State.LastWork in the last round
-	busyUntil     time.Duration                   // boot time before which the boundary does not count as idle
-	protectAfter  time.Duration                   // boot time before which protect proposes nothing
-	nextRiskCheck mail.ID                         // findRisk continues with this message
-	lastLapseScan time.Duration                   // boot time at which removeLapsed last ran; 0 before the first time
-	lastExpanded  mail.ID                         // the next round continues with the group after this one
-	joinedAt      map[mail.MemberID]uint64        // per non-voter: the last log index when this term first saw it
-	undecided     []mail.MemberID                 // members whose MemberDown has an unknown result
-	downSince     map[mail.MemberID]time.Duration // when this term declared the member down
-	passes        map[mail.MemberID]pass          // over all messages, to empty a drained or retired member
-	drainedAt     map[departure]uint64            // the last log index when this term first saw the departure
-	pauseUntil    time.Duration                   // boot time before which no change of the members is tried
+	lastTick             time.Duration                   // boot time of the last tick; 0 before the first
+	lastWork             uint64                          // State.LastWork as of the previous round
+	busyUntil            time.Duration                   // boot time when the cluster will count as idle
+	protectAfter         time.Duration                   // boot time when protect may next run
+	nextRiskCheck        mail.ID                         // message at which scanForRisk resumes
+	lastLapseScan        time.Duration                   // boot time of removeLapsed's last scan; 0 before the first
+	lastExpanded         mail.ID                         // expandGroups resumes after this message
+	joinedAt             map[mail.MemberID]uint64        // last log index when this term first saw each non-voter
+	undecided            []mail.MemberID                 // members whose MemberDown proposal has an unknown outcome
+	downSince            map[mail.MemberID]time.Duration // boot time when this term declared each member down
+	passes               map[mail.MemberID]pass          // progress in emptying draining and retired members
+	drainedAt            map[departure]uint64            // last log index when this term first saw each departure
+	nextMembershipChange time.Duration                   // boot time when membership changes may be retried
 }
 
-// RunDuties does the duties of the leader until ctx ends, which is when the member stops leading.
+// RunDuties runs the leader's control loop until ctx is done. The caller must
+// cancel ctx when the member loses leadership. Failed tasks are retried in the
+// next round.
 func (t *Term) RunDuties(ctx context.Context, log hclog.Logger) {
 	d := &duties{
 		Term:      t,
@@ -113,7 +127,7 @@ func (t *Term) RunDuties(ctx context.Context, log hclog.Logger) {
 			d.log.Debug("leader task failed, will retry", "error", err)
 		}
 
-		if d.node.Boot() >= d.busyUntil { // an idle boundary needs fewer rounds, until an entry brings new work
+		if d.node.Boot() >= d.busyUntil { // slow down while idle, but wake up for new entries
 			select {
 			case <-changed:
 			case <-time.After(idleInterval):
@@ -124,13 +138,16 @@ func (t *Term) RunDuties(ctx context.Context, log hclog.Logger) {
 	}
 }
 
-// runRound does all duties once. The first group changes the owners of messages: an
-// error there ends the round, because later duties rely on the result. The
-// second group is independent, so that a member that cannot join delays no mail.
+// runRound runs each of the leader's tasks once.
+//
+// The first group changes who owns messages. Later tasks rely on those changes,
+// so an error ends the round. The tasks in the second group are independent and
+// all run regardless of errors, so that a member that can't join, for example,
+// doesn't delay mail.
 func (d *duties) runRound(ctx context.Context) error {
 	for _, duty := range []func(context.Context) error{
 		d.declareDown,
-		d.endRetired,
+		d.declareRetiredDown,
 		d.takeOver,
 		d.readmit,
 		d.tick,
@@ -150,7 +167,7 @@ func (d *duties) runRound(ctx context.Context) error {
 		d.expandGroups,
 		d.expire,
 		d.removeLapsed,
-		d.yield,
+		d.yieldLeadership,
 	} {
 		if ctx.Err() == nil {
 			errs = errors.Join(errs, duty(ctx))
@@ -159,9 +176,9 @@ func (d *duties) runRound(ctx context.Context) error {
 	return errs
 }
 
-// propose is like submit, but waits for proposalTime at most.
-func (d *duties) propose(ctx context.Context, k command.Kind, body any) (command.Answer, error) {
-	ctx, cancel := context.WithTimeout(ctx, proposalTime)
+// propose is like submit, but times out after proposalTimeout.
+func (d *duties) propose(ctx context.Context, k command.Kind, body any) (command.Result, error) {
+	ctx, cancel := context.WithTimeout(ctx, proposalTimeout)
 	defer cancel()
 	a, err := d.submit(ctx, k, body)
 	if err != nil {
@@ -170,10 +187,10 @@ func (d *duties) propose(ctx context.Context, k command.Kind, body any) (command
 	return a, nil
 }
 
-// proposeForRound repeats an entry until it has no more work to do or the time
-// of this round is used up.
+// proposeForRound proposes a command repeatedly until it has no work left or
+// roundBudget is used up.
 func (d *duties) proposeForRound(ctx context.Context, k command.Kind, body any) error {
-	end := d.node.Boot() + roundTime
+	end := d.node.Boot() + roundBudget
 	for {
 		a, err := d.propose(ctx, k, body)
 		if err != nil || !a.More || d.node.Boot() >= end {
@@ -182,8 +199,8 @@ func (d *duties) proposeForRound(ctx context.Context, k command.Kind, body any) 
 	}
 }
 
-// proposeAll repeats an entry until it has no more work to do. It returns the
-// number of messages that were changed.
+// proposeAll proposes a command repeatedly until it has no work left, and
+// returns the total number of messages changed.
 func (d *duties) proposeAll(ctx context.Context, k command.Kind, body any) (n int, err error) {
 	for {
 		a, err := d.propose(ctx, k, body)

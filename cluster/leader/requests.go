@@ -11,22 +11,25 @@ import (
 	"mailraft/resubmit"
 )
 
-// A resubmit request sends delivered mail again, for example after a mailbox database has lost
-// its newest mail in a failover. Package resubmit decides how fast each request advances. The
-// methods here implement resubmit.Requests for it, with the replicated state and the log.
+// A resubmit request redelivers mail from the Safety Net, for example after a
+// mailbox database loses its most recent mail in a failover. Package resubmit
+// paces these requests, and this file gives it access to the replicated state
+// and the log by implementing resubmit.Requests on Term.
 //
-// A request is suspended by an operator, or by back pressure: a member is short of disk space or memory, or the queue
-// is long.
+// A request can be suspended by an administrator, or automatically by back
+// pressure when a member is low on disk space or memory or the queue is long.
 
-// Open returns the requests that have not ended, and the parameter that limits their rate. A
-// request can have parts of its own (shadow requests), whose counts are added to their parent's.
-func (t *Term) Open() (list []resubmit.Request, rate int, changed <-chan struct{}) {
-	changed = t.state.Changed() // before the view is opened, so that no new request is missed
+// ListOpen implements resubmit.Requests. It returns the unfinished resubmit
+// requests, their combined rate limit in messages per second, and a channel
+// that is closed when the state changes. Shadow requests aren't listed
+// separately, but are included in their parent's counts.
+func (t *Term) ListOpen() (list []resubmit.Request, rate int, changed <-chan struct{}) {
+	changed = t.state.Changed() // get this before the view so we can't miss a new request
 	v := t.state.View()
 	defer v.Close()
 	now, _ := t.node.Time()
 
-	sums := map[uint64]tables.RequestCounts{} // by request, including its shadow requests
+	sums := map[uint64]tables.RequestCounts{} // by request ID, including shadow requests
 	for r := range v.OpenRequests() {
 		id := cmp.Or(r.Parent, r.ID)
 		c := sums[id]
@@ -40,14 +43,14 @@ func (t *Term) Open() (list []resubmit.Request, rate int, changed <-chan struct{
 			continue
 		}
 		list = append(list, resubmit.Request{
-			ID:            r.ID,
-			Activation:    r.Activation != 0,
-			OwnMail:       r.OwnMail,
-			Rate:          r.Rate,
-			Suspended:     r.State == tables.RequestSuspended,
-			BackPressure:  r.ByBackPressure,
-			Ready:         safetynet.CanAdvance(v.Tables, &r, now),
-			RetriesQueued: r.RetryCursor != nil,
+			ID:             r.ID,
+			ForActivation:  r.Activation != 0,
+			OwnMail:        r.OwnMail,
+			Rate:           r.Rate,
+			Suspended:      r.State == tables.RequestSuspended,
+			ByBackPressure: r.ByBackPressure,
+			Ready:          safetynet.CanAdvance(v.Tables, &r, now),
+			RetriesQueued:  r.RetryCursor != nil,
 		})
 	}
 
@@ -60,13 +63,15 @@ func (t *Term) Open() (list []resubmit.Request, rate int, changed <-chan struct{
 	return list, v.Params().ResubmitRate, changed
 }
 
-// Advance lets a request handle its next messages, and looks at no more than rows deliveries.
-func (t *Term) Advance(ctx context.Context, id uint64, rows int) (resubmit.Piece, error) {
-	a, err := t.apply(ctx, command.KindAdvance, command.Advance{Request: id, Rows: rows, Silent: t.node.Silent()})
-	return resubmit.Piece{Messages: a.Count, More: a.More}, err
+// Advance implements resubmit.Requests. It processes a request's next batch,
+// examining at most rows deliveries.
+func (t *Term) Advance(ctx context.Context, id uint64, rows int) (resubmit.Batch, error) {
+	a, err := t.apply(ctx, command.KindAdvance, command.Advance{Request: id, Rows: rows, Unresponsive: t.node.Silent()})
+	return resubmit.Batch{Messages: a.Count, More: a.More}, err
 }
 
-// Suspend suspends a request because of back pressure if on is true, and resumes it otherwise.
+// Suspend implements resubmit.Requests. It suspends a request because of back
+// pressure if on is true, and resumes it otherwise.
 func (t *Term) Suspend(ctx context.Context, id uint64, on bool, reason string) error {
 	op := ops.Resume
 	if on {

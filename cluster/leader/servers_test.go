@@ -14,8 +14,9 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// reportUsers lets the servers of the copies a and b report in turn, five seconds apart. Each letter is one report:
-// s for served, f for failed, u for untried, and - for none.
+// reportUsers has the servers for copies a and b report in turn, five seconds
+// apart. Each character is one report: s for served, f for failed, u for
+// untried, or - for no report.
 func reportUsers(b *admintest.Boundary, ofA, ofB string) {
 	results := map[byte]api.UserService{'s': api.UsersServed, 'f': api.UsersFailed, 'u': api.UsersUntried}
 	report := func(copy string, letter byte) {
@@ -30,25 +31,27 @@ func reportUsers(b *admintest.Boundary, ofA, ofB string) {
 	}
 }
 
-// findServing returns the copy to which the leader would move DB1 because the active one serves no user.
-func findServing(b *admintest.Boundary) string {
+// servingCopy returns the copy that the leader would fail DB1 over to because
+// the active copy can't serve users.
+func servingCopy(b *admintest.Boundary) string {
 	v := b.View()
 	defer v.Close()
 	d, _ := v.Database("DB1")
-	return databaseOf(v, d, b.Now).Serving
+	return databaseOf(v, d, b.Now).ServingCopy
 }
 
-// failOver proposes an automatic activation of a copy of DB1, and returns the refusal or nil.
+// failOver proposes an automatic activation of one of DB1's copies. It returns
+// the rejection, or nil on success.
 func failOver(b *admintest.Boundary, copy string) *mail.Reply {
 	v := b.View()
 	d, _ := v.Database("DB1")
 	v.Close()
 	c := command.Activate{Database: d.Name, Copy: copy, From: d.Active, Activation: d.Activation, Auto: true, Term: 1}
 	answer, _ := b.Propose(context.Background(), command.KindActivate, c) // it fails only without a quorum
-	return answer.Refused
+	return answer.Rejected
 }
 
-func TestCopyThatServesNoUserIsLeftOnlyWithProof(t *testing.T) {
+func TestUserServiceFailoverRequiresProof(t *testing.T) {
 	for _, tt := range []struct {
 		name, ofA, ofB string
 		isLeft         bool
@@ -68,7 +71,7 @@ func TestCopyThatServesNoUserIsLeftOnlyWithProof(t *testing.T) {
 			b := admintest.NewSite(t)
 			reportUsers(b, tt.ofA, tt.ofB)
 
-			if got := findServing(b); (got == "b") != tt.isLeft {
+			if got := servingCopy(b); (got == "b") != tt.isLeft {
 				t.Errorf("the leader would activate %q", got)
 			}
 			if refusal := failOver(b, "b"); (refusal == nil) != tt.isLeft {
@@ -82,7 +85,7 @@ func TestFindingsCauseNoFailover(t *testing.T) {
 	b := admintest.NewSite(t)
 	for range 10 {
 		b.Pass(10 * time.Second)
-		b.ReportServer("a", admintest.HealthyServer(api.FindingCertificateExpired, api.FindingProxyDown, api.FindingRehearsal))
+		b.ReportServer("a", admintest.HealthyServer(api.FindingCertificateExpired, api.FindingProxyDown, api.FindingSelfTest))
 		b.ReportServer("b", admintest.HealthyServer())
 	}
 	if failOver(b, "b") == nil {
@@ -90,7 +93,7 @@ func TestFindingsCauseNoFailover(t *testing.T) {
 	}
 }
 
-func TestPlannedSwitchCausesNoFailover(t *testing.T) {
+func TestSwitchoverCausesNoFailover(t *testing.T) {
 	b := admintest.NewSite(t)
 	b.Must(command.KindDatabase, command.DatabaseChange{Op: ops.Switchover, Name: "DB1", Wait: mail.DurationOf(2 * time.Minute)})
 	reportUsers(b, "ffffff", "ssssss")
@@ -99,7 +102,7 @@ func TestPlannedSwitchCausesNoFailover(t *testing.T) {
 	}
 }
 
-func TestCopyThatServesNoUserIsLeftOnceAnHour(t *testing.T) {
+func TestUserServiceFailoverIsLimitedToOnceAnHour(t *testing.T) {
 	b := admintest.NewSite(t)
 	reportUsers(b, "ffff", "ssss")
 	if refusal := failOver(b, "b"); refusal != nil {

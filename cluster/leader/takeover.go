@@ -11,36 +11,41 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file keeps mail moving when a member fails. It has three steps: declareDown records that the
-// member is down, takeOver gives its messages to other members, and readmit lets it work again when
-// it is back. A member delivers only while it has a lease from the leader. So the leader declares
-// it down only after its last lease has ended, and no message is delivered by two members at once.
+// This file keeps mail moving when a member fails. There are three steps:
+// declareDown marks the member as down, takeOver reassigns its messages, and
+// readmit returns it to service once it's back.
+//
+// A member can only deliver mail while it holds a lease from the leader. We
+// wait for its last lease to expire before declaring it down, so that two
+// members never deliver the same message concurrently.
 
-// takeoverRows limits the messages in one entry. New mail waits while an entry
-// is applied, which takes some milliseconds at this size.
+// takeoverRows is the maximum number of messages reassigned per log entry. New
+// mail is held up while an entry is applied, which takes a few milliseconds at
+// this size.
 const takeoverRows = 250
 
-// declareDown proposes MemberDown for members that have had no lease for too long. It blocks a
-// member's leases until the result is known. If the result is unknown, the leases stay blocked and
-// the next round proposes the entry again, because the first entry may still be committed.
+// declareDown proposes MemberDown for each member that has gone too long
+// without a lease. The member's leases are blocked until we know the outcome.
+// If a proposal's outcome is unknown, it could still be committed, so the block
+// stays in place and the next round proposes it again.
 func (d *duties) declareDown(ctx context.Context) error {
 	v := d.state.View()
-	span := v.Params().ShadowResubmitTimeSpan // how long a member may be without a lease
+	span := v.Params().ShadowResubmitTimeSpan // how long a member can go without a lease
 	v.Close()
 
 	for _, id := range append(slices.Clone(d.undecided), d.node.Overdue(span)...) {
 		if !d.node.BlockLeases(id) {
-			d.node.AllowLeases(id) // a lease is still valid
+			d.node.AllowLeases(id) // it still has a valid lease
 			continue
 		}
 
 		a, err := d.propose(ctx, command.KindMemberDown, command.MemberChange{Member: id, Term: d.term})
 		if err != nil {
 			if slices.Contains(d.undecided, id) {
-				return err // an earlier entry may still be committed
+				return err // an earlier attempt could still be committed
 			}
 			if noQuorum, ok := errors.AsType[*cluster.NoQuorumError](err); ok && !noQuorum.Unknown {
-				d.node.AllowLeases(id) // certainly not committed
+				d.node.AllowLeases(id) // definitely not committed
 			} else {
 				d.undecided = append(d.undecided, id)
 			}
@@ -49,8 +54,8 @@ func (d *duties) declareDown(ctx context.Context) error {
 
 		d.undecided = slices.DeleteFunc(d.undecided, func(u mail.MemberID) bool { return u == id })
 		d.node.AllowLeases(id)
-		if a.Refused != nil {
-			continue // a newer term has begun, or the member was removed
+		if a.Rejected != nil {
+			continue // a new term has started, or the member was removed
 		}
 		d.downSince[id] = d.node.Boot()
 		d.log.Warn("member is down, taking over its messages", "member", id)
@@ -58,12 +63,14 @@ func (d *duties) declareDown(ctx context.Context) error {
 	return nil
 }
 
-// takeOver moves the messages of members that are down to other members. It
-// also completes takeovers that an earlier leader began.
+// takeOver reassigns the undelivered messages of members that are down,
+// including any takeovers that an earlier leader left unfinished.
 //
-// A takeover has phases. In PhasePrimaries, the messages that the member had to deliver get another owner. In
-// PhaseShadows, the messages for which it was the shadow server get another one. The last phase, PhaseHolders, is only
-// for members that were removed or replaced (retired), and emptyMembers does it.
+// It covers the first two phases of a takeover. PhasePrimaries finds a new
+// owner for the messages that the member was due to deliver, and PhaseShadows
+// finds a new shadow server for those it was shadowing. The final phase,
+// PhaseHolders, only applies to removed or replaced members and is handled by
+// emptyMembers.
 func (d *duties) takeOver(ctx context.Context) error {
 	for _, m := range d.members() {
 		if m.Up || !m.Phase.MovesActive() {
@@ -78,9 +85,9 @@ func (d *duties) takeOver(ctx context.Context) error {
 	return nil
 }
 
-// readmit proposes MemberUp for members that have reported since they were
-// declared down, are caught up, and whose takeover is complete.
-// A member reports by a heartbeat, which it sends with each request for a lease.
+// readmit proposes MemberUp for each down member that is ready to return. Its
+// takeover must be complete, it must have caught up with the log, and it must
+// have sent a recent heartbeat since being declared down.
 func (d *duties) readmit(ctx context.Context) error {
 	now := d.node.Boot()
 	for _, m := range d.members() {
@@ -89,8 +96,8 @@ func (d *duties) readmit(ctx context.Context) error {
 		}
 
 		beat := d.node.Heartbeats()[m.ID]
-		caughtUp := !beat.Stalled && beat.Lag <= cluster.LagMax
-		isBack := now-beat.At <= freshTime && beat.At > d.downSince[m.ID] // At is 0 if the member has not reported
+		caughtUp := !beat.Stalled && beat.Lag <= cluster.MaxLag
+		isBack := now-beat.At <= maxHeartbeatAge && beat.At > d.downSince[m.ID] // At is 0 if there's no heartbeat
 		if !caughtUp || !isBack {
 			continue
 		}
@@ -99,7 +106,7 @@ func (d *duties) readmit(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if a.Refused == nil {
+		if a.Rejected == nil {
 			d.log.Info("member is up", "member", m.Name)
 		}
 	}

@@ -13,34 +13,38 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file has the leader's routine work on messages. The state machine has no clock and does
-// nothing by itself, so the leader proposes an entry whenever such work is due. Each entry handles
-// a limited number of messages, because new mail waits while an entry is applied.
+// This file contains the leader's routine maintenance tasks. The state machine
+// has no clock and never acts on its own, so the leader proposes an entry
+// whenever work is due. Each entry handles a limited number of messages,
+// because new mail is held up while it's applied.
 
 const (
-	tickInterval      = time.Second            // how often time passes
-	idleTickInterval  = 20 * time.Second       // how often it passes in an idle boundary, because each entry costs a sync
-	settleTime        = 15 * time.Second       // from the last work until a boundary is idle
-	slowTick          = 500 * time.Millisecond // a tick that takes longer may show a slow disk
-	expireRows        = 150                    // messages in one entry; each deletes about eight keys
-	protectRows       = 250                    // messages in one entry
-	protectShare      = 5                      // protect takes at most one in so many seconds
-	riskCheckRows     = 1000                   // messages that one call of findRisk reads
-	groupsPerRound    = 100
-	unshadowedProtect = 10 * tickInterval // interval of protect when shadow redundancy is disabled
+	tickInterval              = time.Second            // time between ticks
+	idleTickInterval          = 20 * time.Second       // longer while idle, since every entry costs a disk sync
+	idleAfter                 = 15 * time.Second       // time without work before the cluster counts as idle
+	slowTick                  = 500 * time.Millisecond // a slower tick may indicate a slow disk
+	expireRows                = 150                    // messages per entry; each deletes about eight keys
+	protectRows               = 250                    // messages per entry
+	protectShare              = 5                      // protect may use 1/protectShare of the time
+	riskCheckRows             = 1000                   // messages read per call to scanForRisk
+	groupsPerRound            = 100
+	unshadowedProtectInterval = 10 * tickInterval // used when shadow redundancy is disabled
 )
 
-// tick lets time pass in the log. It also records up to which log index each
-// member has all content, because only such a member may take over a message.
+// tick proposes a Tick entry, if one is due, to advance the state machine's
+// time. Ticks are less frequent while the cluster is idle, meaning that no mail
+// is queued and nothing has happened for idleAfter.
 //
-// The members report these numbers in their heartbeats (see cluster.Heartbeat). The entry lists only members for
-// which a number has grown. Commit and Starts are recorded to recognize a member that returns with an older disk.
-//
-// The leader ticks less often while the boundary is idle: no mail is queued, and nothing has happened for settleTime.
+// A tick also carries the progress that members have reported in their
+// heartbeats (see cluster.Heartbeat), for those whose numbers have increased.
+// The state needs to know the index up to which each member has all its
+// content, because a member can only take over a message that it has. Commit
+// and Starts are recorded to detect a member that comes back with an older disk
+// image.
 func (d *duties) tick(ctx context.Context) error {
 	now, lastWork := d.node.Boot(), d.state.LastWork()
 	if lastWork != d.lastWork {
-		d.lastWork, d.busyUntil = lastWork, now+settleTime
+		d.lastWork, d.busyUntil = lastWork, now+idleAfter
 	}
 	if d.lastTick != 0 && now-d.lastTick < tickInterval {
 		return nil
@@ -49,19 +53,21 @@ func (d *duties) tick(ctx context.Context) error {
 	v := d.state.View()
 	settings, hasMail := v.Settings(), v.CountActive(1) > 0
 	v.Close()
-	tick := command.Tick{Clocks: d.judgeClocks()}
-	// Retries and the wait after a jump of the clocks go by the time in the log, so it must pass in small steps.
+	tick := command.Tick{Clocks: d.clockStatus()}
+	// Retries and the wait after a clock jump are driven by the log's time, so
+	// they need frequent ticks.
 	isBusy := hasMail || tick.Clocks.AreAhead() || settings.Boundary.FollowJumpAt != 0
 
 	beats := d.node.Heartbeats()
-	for _, was := range settings.Members {
-		beat := beats[was.ID] // if the member has not reported, no number has grown
-		hasMoreContent := beat.Complete > was.Complete || beat.Active > was.CompleteActive
-		hasRestarted := beat.Starts > was.Starts
-		// Each tick raises the numbers that the members report next. That alone is no reason for another tick.
-		isCatchingUp := hasMoreContent && was.Complete < lastWork
+	for _, recorded := range settings.Members {
+		beat := beats[recorded.ID] // zero if the member hasn't reported, so nothing has increased
+		hasMoreContent := beat.Complete > recorded.Complete || beat.Active > recorded.CompleteActive
+		hasRestarted := beat.Starts > recorded.Starts
+		// Ticks themselves increase the indexes that members report, so only
+		// count progress toward real work. Otherwise we'd never go idle.
+		isCatchingUp := hasMoreContent && recorded.Complete < lastWork
 		isBusy = isBusy || hasRestarted || isCatchingUp
-		if hasMoreContent || hasRestarted || beat.Commit > was.Commit {
+		if hasMoreContent || hasRestarted || beat.Commit > recorded.Commit {
 			tick.Complete = append(tick.Complete, command.Complete{
 				Member: beat.Member,
 				Index:  beat.Complete,
@@ -73,7 +79,7 @@ func (d *duties) tick(ctx context.Context) error {
 	}
 
 	if isBusy {
-		d.busyUntil = now + settleTime
+		d.busyUntil = now + idleAfter
 	}
 	if now >= d.busyUntil && now-d.lastTick < idleTickInterval {
 		return nil
@@ -81,15 +87,16 @@ func (d *duties) tick(ctx context.Context) error {
 
 	d.lastTick = now
 	_, err := d.propose(ctx, command.KindTick, tick)
-	// The followers need a series of slow entries before they replace a leader with a slow disk.
+	// Keep ticking frequently if our disk may be slow. Followers need to see a
+	// series of slow entries before they'll replace us.
 	if end := d.node.Boot(); err != nil || end-now > slowTick {
-		d.busyUntil = end + settleTime
+		d.busyUntil = end + idleAfter
 	}
 	return err
 }
 
-// judgeClocks returns what a tick says about the clocks of the members.
-func (d *duties) judgeClocks() command.Clocks {
+// clockStatus returns the status of the members' clocks, for inclusion in a tick.
+func (d *duties) clockStatus() command.Clocks {
 	switch jumped, known := d.node.ClocksJumped(); {
 	case jumped && d.node.StartedAhead():
 		return command.ClocksStartedAhead
@@ -101,22 +108,25 @@ func (d *duties) judgeClocks() command.Clocks {
 	return command.ClocksUnknown
 }
 
-// protect finds members for messages that lack a primary server that is up, a shadow server, or enough holders. If no
-// member can be chosen now, the next call tries again.
+// protect assigns members to messages that are missing a running primary
+// server, a shadow server or enough holders. Messages for which no member is
+// available are retried on a later call.
 //
-// While one member of a shard of two is down, no call can help, and the list may have a whole backlog of mail. So
-// protect pauses after its work, and takes at most a fifth of the time in which members apply entries.
+// Those retries can be futile and cover a large backlog, for example while one
+// member of a two-member shard is down. protect therefore throttles itself to a
+// fifth of the time that members have for applying entries.
 //
-// The only member of a boundary cannot find a shadow server, so it proposes nothing unless a message lacks more than that.
+// A single-member cluster can never find a shadow server, so in that case
+// protect only proposes an entry if a message is missing something else.
 func (d *duties) protect(ctx context.Context) error {
 	now := d.node.Boot()
 	v := d.state.View()
 	isDue := now >= d.protectAfter && v.NeedsProtection()
 	isAlone := tables.Count(v.Settings().Members, func(m tables.Member) bool { return m.Retired == 0 }) == 1
-	mayHelp := isDue && (!isAlone || d.findRisk(v))
+	mayHelp := isDue && (!isAlone || d.scanForRisk(v))
 	interval := tickInterval
 	if !v.Params().ShadowRedundancyEnabled {
-		interval = unshadowedProtect // no shadow servers are wanted, so only a missing primary can be helped
+		interval = unshadowedProtectInterval // without shadows, only a missing primary needs fixing
 	}
 	v.Close()
 
@@ -128,14 +138,15 @@ func (d *duties) protect(ctx context.Context) error {
 		err = d.proposeForRound(ctx, command.KindProtect, command.Limit{Rows: protectRows})
 	}
 
-	took := min(d.node.Boot()-now, roundTime)
+	took := min(d.node.Boot()-now, roundBudget)
 	d.protectAfter = now + max(interval, protectShare*took)
 	return err
 }
 
-// findRisk reports whether one of the next unprotected messages lacks a primary server or holders, as after the other
-// members were lost or removed. A long queue takes several calls.
-func (d *duties) findRisk(v *tables.View) bool {
+// scanForRisk examines the next batch of unprotected messages and reports
+// whether any is missing a primary server or holders, as happens after the
+// other members are lost or removed. A long queue takes several calls to scan.
+func (d *duties) scanForRisk(v *tables.View) bool {
 	rows := 0
 	for m := range v.Unprotected(d.nextRiskCheck) {
 		rows++
@@ -148,8 +159,9 @@ func (d *duties) findRisk(v *tables.View) bool {
 	return false
 }
 
-// expandGroups adds the next recipients to messages that are addressed to groups too large for
-// one entry. The messages take turns, so that one large group does not delay other messages.
+// expandGroups adds more recipients to messages addressed to groups that are
+// too large to expand in one entry. It works through the messages round-robin,
+// so that one large group doesn't delay the others.
 func (d *duties) expandGroups(ctx context.Context) error {
 	v := d.state.View()
 	var ids []mail.ID
@@ -161,9 +173,9 @@ func (d *duties) expandGroups(ctx context.Context) error {
 	}
 	v.Close()
 
-	end := d.node.Boot() + roundTime
-	hasNextTurn := func(id mail.ID) bool { return bytes.Compare(id[:], d.lastExpanded[:]) > 0 }
-	next := max(0, slices.IndexFunc(ids, hasNextTurn)) // after the last message, the first follows
+	end := d.node.Boot() + roundBudget
+	afterCursor := func(id mail.ID) bool { return bytes.Compare(id[:], d.lastExpanded[:]) > 0 }
+	next := max(0, slices.IndexFunc(ids, afterCursor)) // wrap around after the last message
 	for _, id := range slices.Concat(ids[next:], ids[:next]) {
 		if err := d.proposeForRound(ctx, command.KindExpand, command.Expand{ID: id}); err != nil {
 			return err
@@ -176,8 +188,9 @@ func (d *duties) expandGroups(ctx context.Context) error {
 	return nil
 }
 
-// expire deletes messages whose time in the Safety Net is over. The Safety Net keeps delivered
-// mail for a while, so that it can be sent again.
+// expire deletes delivered messages that have reached the end of their hold
+// time in the Safety Net, where they're kept in case they need to be
+// resubmitted.
 func (d *duties) expire(ctx context.Context) error {
 	now, ok := d.node.Time()
 	if !ok {

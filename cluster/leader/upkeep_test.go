@@ -7,8 +7,9 @@ import (
 	"mailraft/fsm/command"
 )
 
-// Protect is of use without a second member if a message lacks more than a shadow server.
-func TestFindRisk(t *testing.T) {
+// A missing shadow server alone isn't a risk, but having too few holders is.
+// Protect can help such a message even when there is no second member.
+func TestScanForRisk(t *testing.T) {
 	b := admintest.New(t)
 	b.Must(command.KindConfigure, command.Configure{Set: map[string]string{"shadow-redundancy-enabled": "false"}})
 	var d duties
@@ -18,7 +19,7 @@ func TestFindRisk(t *testing.T) {
 		if !v.NeedsProtection() {
 			t.Fatal("no message is unprotected")
 		}
-		return d.findRisk(v)
+		return d.scanForRisk(v)
 	}
 	b.Accept(1, "ann@client.test", 1000, "bob@example.test")
 	if findRisk() {

@@ -14,42 +14,45 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file adds members to Raft and removes them, without losing mail. The content of a message is not
-// in the log, so Raft does not see to it that the remaining members have it. Therefore a new member votes
-// only when it has the undelivered mail of its shard, and a member leaves only when other members
-// have all that it stores.
+// This file adds members to the Raft configuration and removes them without
+// losing mail. Message content isn't stored in the log, so Raft alone doesn't
+// guarantee that the remaining members have it. A new member therefore becomes
+// a voter only once it has its shard's undelivered mail, and a member leaves
+// only once the others have everything it stores.
 
 const (
-	changePause = 30 * time.Second // before another change, if one was refused
-	errorPause  = 5 * time.Second  // before another change, if Raft reported an error
+	rejectedChangeDelay = 30 * time.Second // after the state machine rejects a membership change
+	failedChangeDelay   = 5 * time.Second  // after a membership change fails in Raft
 )
 
-// departure identifies the removal of a member that is drained or down. If its drain begins anew, or it comes
-// back in between, that is another departure.
+// departure identifies one attempt to remove a member that is drained or down.
+// If the drain is restarted or the member comes back up, that's a new
+// departure.
 type departure struct {
 	member  mail.MemberID
 	drained mail.Time
-	since   mail.Time // of the last change of Up
+	since   mail.Time // when Up last changed
 }
 
-// reconcileVoters changes Raft's configuration step by step until it agrees with
-// the members in the state. A new member becomes a non-voter, then a voter when
-// it has caught up. A removed member leaves the configuration. Only one change
-// is made at a time, after the one before was applied here.
+// reconcileVoters brings the Raft configuration one step closer to the member
+// list in the replicated state. New members are added as non-voters and
+// promoted once they've caught up, and removed members are dropped. It makes
+// one change at a time, and only after the previous change has been applied
+// locally.
 func (d *duties) reconcileVoters(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, proposalTime)
+	ctx, cancel := context.WithTimeout(ctx, proposalTimeout)
 	defer cancel()
 
 	v := d.state.View()
 	b, _ := v.Boundary()
 	v.Close()
-	config := d.node.Configuration() // read after the state, so that it is not older
+	config := d.node.Configuration() // read after the state, so it's at least as recent
 	switch {
 	case b.ConfigIndex == 0:
-		return nil // no configuration is applied yet
+		return nil // no configuration has been applied yet
 	case !slices.Equal(config.Servers, raft.DecodeConfiguration(b.Config).Servers):
-		return nil // the last change is not applied here yet
-	case d.node.Boot() < d.pauseUntil:
+		return nil // the previous change hasn't been applied yet
+	case d.node.Boot() < d.nextMembershipChange:
 		return nil
 	}
 
@@ -59,7 +62,8 @@ func (d *duties) reconcileVoters(ctx context.Context) error {
 	}
 	members := d.members()
 
-	// Removals come first, so that a replaced member leaves before its successor joins.
+	// Handle removals first, so that a replaced member leaves before its
+	// replacement joins.
 	for _, m := range members {
 		if _, ok := servers[raft.ServerID(m.ID.String())]; ok && mustLeave(m) && d.canLeave(m) {
 			return d.removeServer(ctx, b, m)
@@ -70,8 +74,8 @@ func (d *duties) reconcileVoters(ctx context.Context) error {
 		s, configured := servers[raft.ServerID(m.ID.String())]
 		changed, err := d.reconcileMember(ctx, b, m, s, configured)
 		if err != nil && ctx.Err() == nil && !errors.Is(err, cluster.ErrNotLeader) {
-			// Other members and duties continue.
-			d.pauseUntil = d.node.Boot() + errorPause
+			// Don't let this member hold up the other members or tasks.
+			d.nextMembershipChange = d.node.Boot() + failedChangeDelay
 			d.log.Warn("cannot change Raft membership, will retry", "member", m.Name, "address", m.Addr, "error", err)
 			continue
 		}
@@ -82,18 +86,19 @@ func (d *duties) reconcileVoters(ctx context.Context) error {
 	return nil
 }
 
-// mustLeave reports whether a member does not belong into Raft's configuration.
+// mustLeave reports whether a member should be dropped from the Raft configuration.
 func mustLeave(m tables.Member) bool {
 	return m.Retired != 0 || m.Leaving && m.Drained != 0
 }
 
-// reconcileMember makes the next change that a member needs. It returns false
-// if no change is needed.
+// reconcileMember makes the next membership change that m needs, and reports
+// whether it attempted one. If configured is true, s is m's entry in the Raft
+// configuration.
 func (d *duties) reconcileMember(
 	ctx context.Context, b tables.Boundary, m tables.Member, s raft.Server, configured bool,
 ) (changed bool, err error) {
 	hasLeftRaft := !configured && m.Drained != 0
-	isTakenOver := !m.Up && m.Phase == tables.PhaseDone // other members deliver its messages, but its disk may return
+	isTakenOver := !m.Up && m.Phase == tables.PhaseDone // others now deliver its messages, but its disk may come back
 	switch {
 	case m.Leaving && (hasLeftRaft || isTakenOver && d.canLeave(m)):
 		err = d.proposeChange(ctx, command.KindMemberRemove, command.MemberRemove{Member: m.ID, Now: true})
@@ -121,20 +126,21 @@ func (d *duties) reconcileMember(
 	return true, err
 }
 
-// proposeChange proposes a change of the members. If the state machine refuses
-// it, no change is tried for a while.
+// proposeChange proposes a membership change. If the state machine rejects it,
+// further changes are delayed by rejectedChangeDelay.
 func (d *duties) proposeChange(ctx context.Context, k command.Kind, body any) error {
 	a, err := d.propose(ctx, k, body)
-	if err == nil && a.Refused != nil {
-		d.pauseUntil = d.node.Boot() + changePause
-		d.log.Warn("membership change rejected, will retry", "reason", a.Refused.String())
+	if err == nil && a.Rejected != nil {
+		d.nextMembershipChange = d.node.Boot() + rejectedChangeDelay
+		d.log.Warn("membership change rejected, will retry", "reason", a.Rejected.String())
 	}
 	return err
 }
 
-// canVote reports whether a non-voter has caught up enough to vote. It must have the state, and
-// the content of all undelivered mail, up to the log index at which this term first saw it. It
-// copies the content of delivered mail later, as a voter.
+// canVote reports whether a non-voter has caught up enough to be promoted. It
+// needs the state and the content of all undelivered mail, up to the log index
+// at which this term first saw it. Delivered mail can be copied after it
+// becomes a voter.
 func (d *duties) canVote(id mail.MemberID) bool {
 	beat, hasReported := d.node.Heartbeats()[id]
 	if !hasReported {
@@ -143,17 +149,22 @@ func (d *duties) canVote(id mail.MemberID) bool {
 	if _, ok := d.joinedAt[id]; !ok {
 		d.joinedAt[id] = beat.Applied + beat.Lag
 	}
-	return !beat.Stalled && d.node.Boot()-beat.At <= freshTime && beat.Active >= d.joinedAt[id]
+	return !beat.Stalled && d.node.Boot()-beat.At <= maxHeartbeatAge && beat.Active >= d.joinedAt[id]
 }
 
-// canLeave reports whether the boundary can do without the disk of a member that must leave. A retired member
-// is shut out already, so waiting would not help. Any other voter may have stood in for any shard, so each shard
-// must have its content without this member, up to the log index at which this term first saw the departure.
+// canLeave reports whether the cluster can do without a departing member's
+// disk.
+//
+// A non-voter can always leave, as can a retired member, which is already
+// locked out so that waiting wouldn't help. Any other voter may have acted as a
+// stand-in for any shard. Every shard must therefore have its content on the
+// remaining members, up to the log index at which this term first saw the
+// departure.
 func (d *duties) canLeave(leaving tables.Member) bool {
 	v := d.state.View()
 	defer v.Close()
 	after := *v.Settings()
-	if leaving.Retired != 0 || !after.Voter(leaving.ID) {
+	if leaving.Retired != 0 || !after.IsVoter(leaving.ID) {
 		return true
 	}
 	key := departure{member: leaving.ID, drained: leaving.Drained, since: leaving.Since}
@@ -164,11 +175,18 @@ func (d *duties) canLeave(leaving tables.Member) bool {
 	return isMailSafe(&after, &leaving, d.node.Heartbeats(), d.drainedAt[key])
 }
 
-// isMailSafe reports whether enough voters of each shard have all its content up to a log index. The settings
-// have the voters that remain. If a shard keeps fewer voters than new mail needs holders, an operator has consented,
-// and all of them must be complete. If all members of the leaving member's shard are being drained, the shard is being
-// removed: its members leave together, when it has no more mail. Until then one of them is not drained. That may be
-// the leaving member itself if it is down, or a retired member whose messages no other member has taken over.
+// isMailSafe reports whether, in every shard, enough voters have all the
+// content up to index. The voters in s must already exclude the leaving member.
+//
+// Normally, "enough" is the number of holders that new mail requires. If a
+// shard is left with fewer voters than that, an administrator has confirmed the
+// removal, and we require all of them.
+//
+// If every voter in the leaving member's shard is draining, the shard itself is
+// being removed. Its members then leave together, once all of them have been
+// emptied. Until the shard has no mail left, at least one of them won't be.
+// That could be the leaving member itself, if it's down, or a retired member
+// whose messages nobody has taken over.
 func isMailSafe(s *tables.Settings, leaving *tables.Member, beats cluster.Heartbeats, index uint64) bool {
 	isComplete := func(m tables.Member) bool {
 		beat, hasReported := beats[m.ID]
@@ -176,7 +194,7 @@ func isMailSafe(s *tables.Settings, leaving *tables.Member, beats cluster.Heartb
 	}
 	for _, shard := range s.Shards() {
 		voters := slices.DeleteFunc(slices.Clone(s.Members), func(m tables.Member) bool {
-			return !m.InShard(shard) || !s.Voter(m.ID) || m.Retired != 0
+			return !m.InShard(shard) || !s.IsVoter(m.ID) || m.Retired != 0
 		})
 		isSafe := tables.Count(voters, isComplete) >= min(s.HoldersNeeded(shard), len(voters))
 		if leaving.InShard(shard) && tables.Count(voters, func(m tables.Member) bool { return m.Draining }) == len(voters) {
@@ -189,8 +207,9 @@ func isMailSafe(s *tables.Settings, leaving *tables.Member, beats cluster.Heartb
 	return true
 }
 
-// removeServer removes a member from Raft's configuration. If the member leads, yield makes another member the
-// leader first.
+// removeServer removes a member from the Raft configuration. It does nothing if
+// the member is the leader, since yieldLeadership will hand over to another
+// member first.
 func (d *duties) removeServer(ctx context.Context, b tables.Boundary, m tables.Member) error {
 	if m.ID == d.node.ID() {
 		return nil

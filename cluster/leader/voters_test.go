@@ -10,7 +10,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// withVoters returns the settings of a boundary in which all these members vote.
+// withVoters returns cluster settings in which all the given members are voters.
 func withVoters(members ...tables.Member) *tables.Settings {
 	s := &tables.Settings{Members: members}
 	for _, m := range members {
@@ -19,7 +19,8 @@ func withVoters(members ...tables.Member) *tables.Settings {
 	return s
 }
 
-// Content that only the Safety Net needs counts too, because the leaving member may have one of its two copies.
+// Content that is only needed for the Safety Net counts too, because the
+// departing member may hold one of its two copies.
 func TestMemberLeavesOnlyWhenItsMailIsSafe(t *testing.T) {
 	const index = 100
 	complete := func(ids ...mail.MemberID) (beats []cluster.Heartbeat) {
@@ -61,7 +62,8 @@ func TestMemberLeavesOnlyWhenItsMailIsSafe(t *testing.T) {
 	}
 }
 
-// The partner counts as drained because it has given all mail to this member, so both would leave with the mail.
+// The other member only counts as drained because it handed all its mail to
+// this one. If both left, the mail would be lost.
 func TestLastMemberOfADrainedShardDoesNotLeaveWhileItIsDown(t *testing.T) {
 	s := withVoters(tables.Member{ID: 1, Up: true, Draining: true, Leaving: true, Drained: 1})
 	last := tables.Member{ID: 2, Draining: true, Leaving: true, Remaining: 5}
@@ -71,7 +73,7 @@ func TestLastMemberOfADrainedShardDoesNotLeaveWhileItIsDown(t *testing.T) {
 	}
 }
 
-func TestOnlyRunningMembersWithoutTheWitnessJudgeCopies(t *testing.T) {
+func TestObserversExcludeDownMembersAndWitnesses(t *testing.T) {
 	const now = time.Hour
 	m1, m2 := tables.Member{ID: 1, Up: true}, tables.Member{ID: 2, Up: true}
 	witness := tables.Member{ID: 3, Up: true, Witness: true}
@@ -95,7 +97,7 @@ func TestOnlyRunningMembersWithoutTheWitnessJudgeCopies(t *testing.T) {
 	} {
 		s := withVoters(c.first, m2, witness)
 		s.Params.FailoverAfter = 30 * time.Second
-		if got := findJudges(s, byMember(c.beats...), now-c.termAge, now); !slices.Equal(got, c.want) {
+		if got := selectObservers(s, byMember(c.beats...), now-c.termAge, now); !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %v, want %v", c.name, got, c.want)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// BenchmarkCall measures many concurrent callers on one TCP connection.
+// BenchmarkCall measures concurrent calls over a single TCP connection.
 func BenchmarkCall(b *testing.B) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -12,43 +12,45 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// clientConn is the calling side of one connection to another member. It sends many requests at
-// once, and matches the answers to them by the number of the call. If the connection ends, it tells
-// each caller whether the request may have reached the peer (ErrUnknownOutcome) or certainly has
-// not (ErrUnreachable), because only then is it always safe to send the request again.
+// clientConn is the client side of a connection to another member. It
+// multiplexes concurrent calls and matches responses to requests by call ID.
+//
+// When the connection closes, each pending call fails with ErrUnreachable if
+// its request was never written, or with ErrUnknownOutcome if it may have
+// reached the peer. Only the former is always safe to retry.
 type clientConn struct {
 	*frameConn
-	slots *semaphore.Weighted // limit the pending calls and their bytes to what the peer accepts; see slotsMax
-	onEnd func()              // called when the connection has ended, before its calls fail
+	slots   *semaphore.Weighted // flow control for pending calls; see maxSlots
+	onClose func()              // called after the connection closes, before pending calls fail
 
 	callMu  sync.Mutex
 	lastID  uint64
 	pending map[uint64]*pendingCall
 }
 
-// pendingCall is a request that waits for its answer.
+// pendingCall is a request that is waiting for a response.
 type pendingCall struct {
-	slots  int64         // held until the call is answered
-	write  uint64        // number of the write to the connection that carries the request
-	done   chan struct{} // closed when answer or err is set
-	answer frame
-	err    error
+	slots int64         // held until the response arrives
+	write uint64        // sequence number of the write carrying the request; see wasWritten
+	done  chan struct{} // closed once resp or err is set
+	resp  frame
+	err   error
 }
 
-func newClientConn(ctx context.Context, conn net.Conn, onEnd func()) *clientConn {
+func newClientConn(ctx context.Context, conn net.Conn, onClose func()) *clientConn {
 	return &clientConn{
 		frameConn: newFrameConn(ctx, conn),
-		slots:     semaphore.NewWeighted(slotsMax),
-		onEnd:     onEnd,
+		slots:     semaphore.NewWeighted(maxSlots),
+		onClose:   onClose,
 		pending:   map[uint64]*pendingCall{},
 	}
 }
 
-// run serves the connection until it ends. Then it fails all pending calls, and returns
-// the reason.
+// run dispatches responses until the connection closes. It then fails all
+// pending calls and returns the error that closed the connection.
 func (c *clientConn) run() error {
-	err := c.frameConn.run(callingSide, c.handle)
-	c.onEnd()
+	err := c.frameConn.run(clientSide, c.handle)
+	c.onClose()
 	c.callMu.Lock()
 	defer c.callMu.Unlock()
 	for id, p := range c.pending {
@@ -68,7 +70,7 @@ func (c *clientConn) handle(f frame) error {
 	switch f.kind {
 	case framePong:
 		return nil
-	case frameAnswer, frameReply, frameFailure:
+	case frameResponse, frameReply, frameFailure:
 	default:
 		return fmt.Errorf("%w: expected a response, got type %d", errFrame, f.kind)
 	}
@@ -80,14 +82,17 @@ func (c *clientConn) handle(f frame) error {
 	}
 	delete(c.pending, f.call)
 	c.slots.Release(p.slots)
-	p.answer = f
+	p.resp = f
 	close(p.done)
 	return nil
 }
 
-// call sends a request and waits for the answer. If ctx ends first, the call keeps its
-// slots until the answer arrives, because the other side still counts it.
-// Slots are the peer's budget for pending calls: each call takes one, and a large request takes more.
+// call sends a request and waits for the response. It first blocks until enough
+// flow control slots are free (see maxSlots).
+//
+// If ctx is done while the call is pending, call asks the peer to cancel it and
+// returns ErrUnknownOutcome. The slots remain held until the response arrives,
+// because the peer is still counting them against our limit.
 func (c *clientConn) call(ctx context.Context, kind byte, body []byte) ([]byte, error) {
 	p := &pendingCall{slots: int64(slotsFor(len(body))), done: make(chan struct{})}
 	if err := c.acquireSlots(ctx, p.slots); err != nil {
@@ -110,13 +115,14 @@ func (c *clientConn) call(ctx context.Context, kind byte, body []byte) ([]byte, 
 	switch {
 	case p.err != nil:
 		return nil, p.err
-	case p.answer.kind == frameAnswer:
-		return p.answer.body, nil
+	case p.resp.kind == frameResponse:
+		return p.resp.body, nil
 	}
-	return nil, decodeError(p.answer)
+	return nil, decodeError(p.resp)
 }
 
-// acquireSlots waits until n slots are free, ctx ends or the connection ends.
+// acquireSlots reserves n slots, waiting if necessary. It fails if ctx is done
+// or the connection closes first.
 func (c *clientConn) acquireSlots(ctx context.Context, n int64) error {
 	if c.slots.TryAcquire(n) {
 		return nil
@@ -130,8 +136,9 @@ func (c *clientConn) acquireSlots(ctx context.Context, n int64) error {
 	return nil
 }
 
-// sendRequest queues the request and registers the call. It holds callMu meanwhile, so that the answer
-// cannot be handled before the call is registered, and so that run fails every call that was registered.
+// sendRequest queues a request and adds p to c.pending. Holding callMu across
+// both steps ensures that the response can't be handled before p is registered,
+// and that run can't miss p when the connection closes.
 func (c *clientConn) sendRequest(ctx context.Context, p *pendingCall, kind byte, body []byte) (id uint64, err error) {
 	c.callMu.Lock()
 	defer c.callMu.Unlock()
@@ -139,7 +146,7 @@ func (c *clientConn) sendRequest(ctx context.Context, p *pendingCall, kind byte,
 		return 0, err
 	}
 	c.lastID++
-	var head [requestHeadSize]byte
+	var head [requestHeaderSize]byte
 	binary.BigEndian.PutUint32(head[:], remainingTime(ctx))
 	head[4] = kind
 	if p.write, err = c.send(neverWait, frameRequest, c.lastID, head[:], body); err != nil {
@@ -149,9 +156,9 @@ func (c *clientConn) sendRequest(ctx context.Context, p *pendingCall, kind byte,
 	return c.lastID, nil
 }
 
-// remainingTime returns the time until the deadline in milliseconds, or 0 if there is
-// none. A request contains this instead of the deadline, because the clocks of two
-// members may differ.
+// remainingTime returns the number of milliseconds until ctx's deadline (at
+// least 1), or 0 if it has none. We send a timeout rather than a deadline
+// because members' clocks may differ.
 func remainingTime(ctx context.Context) uint32 {
 	deadline, ok := ctx.Deadline()
 	if !ok {

@@ -15,18 +15,20 @@ import (
 
 const (
 	dialTimeout = 5 * time.Second
-	pauseMin    = 50 * time.Millisecond // after a failed connection
-	pauseMax    = 2 * time.Second
+	minBackoff  = 50 * time.Millisecond // initial delay before redialing after a failure
+	maxBackoff  = 2 * time.Second
 )
 
 var errClosed = errors.New("link client closed")
 
-// Dialer connects to the member at an address.
+// A Dialer opens a connection to the member at addr.
 type Dialer func(ctx context.Context, addr string) (net.Conn, error)
 
-// Client sends requests to other members. It keeps one connection per address, which all calls
-// share, and dials it when the first call needs it. After a failed dial it pauses, so that calls
-// to a member that is down fail at once instead of each waiting for a dial of its own.
+// Client sends requests to other members. It dials on demand and shares one
+// connection per address among all calls. It is safe for concurrent use.
+//
+// After a failed dial, the Client backs off. Calls to a member that is down
+// then fail immediately instead of each waiting for a dial.
 type Client struct {
 	dial   Dialer
 	logger hclog.Logger
@@ -38,24 +40,24 @@ type Client struct {
 	peers map[string]*peer
 }
 
-// peer is the state of one address: connected, dialling, pausing after a failure, or none
-// of these. Client.mu guards it.
+// peer is the connection state for one address, which is either idle, dialing,
+// connected or backing off. All fields are guarded by Client.mu.
 type peer struct {
-	conn    *clientConn   // nil if not connected
-	dialled chan struct{} // closed when the dial has ended; nil if there is none
-	err     error         // the last connection has ended with this error
-	pausing bool          // calls fail with err, without a dial
-	pause   time.Duration // length of the last pause; it doubles with each failure
+	conn       *clientConn   // nil if not connected
+	dialDone   chan struct{} // closed when the current dial finishes; nil if not dialing
+	err        error         // why the last dial or connection failed
+	backingOff bool          // if set, calls fail with err instead of dialing
+	backoff    time.Duration // most recent delay; doubles with each consecutive failure
 }
 
-// NewClient returns a Client.
+// NewClient returns a Client that opens its connections with dial.
 func NewClient(dial Dialer, logger hclog.Logger) *Client {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	return &Client{dial: dial, logger: logger, ctx: ctx, cancel: cancel, peers: map[string]*peer{}}
 }
 
-// Close closes all connections, so that pending calls fail, and waits for all goroutines
-// of the Client.
+// Close closes all connections, failing any pending calls, and waits for the
+// Client's goroutines to exit.
 func (c *Client) Close() {
 	c.mu.Lock()
 	c.cancel(errClosed)
@@ -63,28 +65,32 @@ func (c *Client) Close() {
 	c.work.Wait()
 }
 
-// Call sends a request to the member at addr and returns its answer. ErrUnreachable and
-// ErrUnknownOutcome describe what a failure means.
+// Call sends a request to the member at addr and returns the response.
 //
-// After a failed connection, calls fail immediately during a pause of 50 ms, which
-// doubles up to 2 s. So the caller can try another member.
+// If the remote handler fails, the error is a *mail.Reply or an [Error]. If no
+// response arrives, the error wraps [ErrUnreachable], [ErrUnknownOutcome] or
+// [ErrTooLarge].
+//
+// After a failed connection attempt, calls to addr fail immediately so that the
+// caller can try another member. This backoff starts at 50ms and doubles up to
+// 2s.
 func (c *Client) Call(ctx context.Context, addr string, kind byte, body []byte) ([]byte, error) {
-	if len(body) > bodyMax {
+	if len(body) > maxBody {
 		return nil, fmt.Errorf("call %s: %w: %d bytes", addr, ErrTooLarge, len(body))
 	}
 	conn, err := c.connect(ctx, addr)
 	if err != nil {
 		return nil, fmt.Errorf("call %s: %w: %w", addr, ErrUnreachable, err)
 	}
-	answer, err := conn.call(ctx, kind, body)
+	resp, err := conn.call(ctx, kind, body)
 	if errors.Is(err, ErrUnreachable) || errors.Is(err, ErrUnknownOutcome) {
 		return nil, fmt.Errorf("call %s: %w", addr, err)
 	}
-	return answer, err
+	return resp, err
 }
 
-// connect returns the connection to addr, and dials if there is none. All callers share
-// one dial. It continues when the ctx of the first caller ends.
+// connect returns the connection to addr, dialing if necessary. Concurrent
+// callers share a single dial, which continues even if ctx is canceled.
 func (c *Client) connect(ctx context.Context, addr string) (*clientConn, error) {
 	c.mu.Lock()
 	p := c.peers[addr]
@@ -99,19 +105,19 @@ func (c *Client) connect(ctx context.Context, addr string) (*clientConn, error) 
 	case p.conn != nil:
 		defer c.mu.Unlock()
 		return p.conn, nil
-	case p.pausing:
+	case p.backingOff:
 		defer c.mu.Unlock()
 		return nil, p.err
-	case p.dialled == nil:
-		dialled := make(chan struct{})
-		p.dialled = dialled
-		c.work.Go(func() { c.servePeer(addr, p, dialled) })
+	case p.dialDone == nil:
+		dialDone := make(chan struct{})
+		p.dialDone = dialDone
+		c.work.Go(func() { c.servePeer(addr, p, dialDone) })
 	}
-	dialled := p.dialled
+	dialDone := p.dialDone
 	c.mu.Unlock()
 
 	select {
-	case <-dialled:
+	case <-dialDone:
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
@@ -123,49 +129,54 @@ func (c *Client) connect(ctx context.Context, addr string) (*clientConn, error) 
 	return p.conn, nil
 }
 
-// servePeer dials once, and returns when the connection has ended. After a failure, it
-// returns only after the pause. It closes dialled when the dial has ended.
-func (c *Client) servePeer(addr string, p *peer, dialled chan struct{}) {
+// servePeer makes one connection attempt and, if it succeeds, serves the
+// connection until it closes. If it fails, servePeer waits out the backoff
+// before returning. It closes dialDone as soon as the outcome of the dial is
+// known.
+func (c *Client) servePeer(addr string, p *peer, dialDone chan struct{}) {
 	ctx, cancel := context.WithTimeout(c.ctx, dialTimeout)
 	raw, err := c.dial(ctx, addr)
 	cancel()
 	if err != nil {
-		c.pauseAfter(err, addr, p, dialled)
+		c.backOff(err, addr, p, dialDone)
 		return
 	}
-	// The connection is removed before its calls fail. Otherwise, a caller that retries
-	// immediately could get it again.
-	conn := newClientConn(c.ctx, raw, func() { c.updatePeer(p, dialled, func() { p.conn = nil }) })
-	// The error is for callers that wake up only after this connection has ended.
-	c.updatePeer(p, dialled, func() { p.conn, p.err = conn, net.ErrClosed })
+	// Remove the connection before its calls fail, so that an immediate retry
+	// doesn't pick it up again.
+	conn := newClientConn(c.ctx, raw, func() { c.updatePeer(p, dialDone, func() { p.conn = nil }) })
+	// Set err as well, for waiters that don't wake up until the connection has
+	// already closed.
+	c.updatePeer(p, dialDone, func() { p.conn, p.err = conn, net.ErrClosed })
 	err = conn.run()
-	if !conn.hasReceived.Load() { // the peer accepts connections only to close them
-		c.pauseAfter(err, addr, p, dialled)
+	if !conn.hasReceived.Load() { // closed without ever responding; treat it as a failed dial
+		c.backOff(err, addr, p, dialDone)
 		return
 	}
-	c.updatePeer(p, dialled, func() { p.pause = 0 })
+	c.updatePeer(p, dialDone, func() { p.backoff = 0 })
 	c.logger.Debug("link connection closed", "address", addr, "reason", err)
 }
 
-// pauseAfter prevents connections to a peer for a while.
-func (c *Client) pauseAfter(err error, addr string, p *peer, dialled chan struct{}) {
+// backOff makes calls to p fail with err for the next backoff period, and
+// returns when that period is over.
+func (c *Client) backOff(err error, addr string, p *peer, dialDone chan struct{}) {
 	c.logger.Debug("link connection failed", "address", addr, "error", err)
-	c.updatePeer(p, dialled, func() {
-		p.err, p.pausing = err, true
-		p.pause = min(max(2*p.pause, pauseMin), pauseMax)
+	c.updatePeer(p, dialDone, func() {
+		p.err, p.backingOff = err, true
+		p.backoff = min(max(2*p.backoff, minBackoff), maxBackoff)
 	})
-	await.Sleep(c.ctx, p.pause)
-	c.updatePeer(p, dialled, func() { p.pausing = false })
+	await.Sleep(c.ctx, p.backoff)
+	c.updatePeer(p, dialDone, func() { p.backingOff = false })
 }
 
-// updatePeer changes the state of a peer, and wakes the callers that wait for the dial of the
-// channel dialled, unless that was done before. A later dial that has begun since is not affected.
-func (c *Client) updatePeer(p *peer, dialled chan struct{}, change func()) {
+// updatePeer calls change with c.mu held. If dialDone still belongs to p's
+// current dial, it also closes the channel to wake any waiting callers. Callers
+// waiting on a later dial aren't affected.
+func (c *Client) updatePeer(p *peer, dialDone chan struct{}, change func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	change()
-	if p.dialled == dialled {
-		close(dialled)
-		p.dialled = nil
+	if p.dialDone == dialDone {
+		close(dialDone)
+		p.dialDone = nil
 	}
 }

@@ -14,65 +14,68 @@ import (
 
 const (
 	tickInterval   = time.Second
-	silentTicksMax = 5        // without a received byte; then the connection is closed
-	queueMax       = 4 << 20  // bytes; senders wait while more are queued
-	spareMax       = 1 << 20  // bytes; a larger buffer is not kept for reuse
+	maxSilentTicks = 5        // close the connection after this many ticks without input
+	maxQueue       = 4 << 20  // bytes queued before senders block; see sendMode
+	maxSpare       = 1 << 20  // largest write buffer kept for reuse, in bytes
 	readBufferSize = 64 << 10 // bytes
 )
 
 var errSilent = errors.New("timed out waiting for data")
 
-// side is one of the two ends of a connection.
+// side distinguishes the client and server ends of a connection.
 type side bool
 
 const (
-	callingSide   side = true  // sends pings
-	answeringSide side = false // answers them
+	clientSide side = true  // sends pings
+	serverSide side = false // responds with pongs
 )
 
-// sendMode says what send does while more than queueMax bytes are queued.
+// sendMode specifies whether send blocks while more than maxQueue bytes are queued.
 type sendMode bool
 
 const (
-	neverWait   sendMode = true
-	waitForRoom sendMode = false
+	neverWait    sendMode = true
+	waitForSpace sendMode = false
 )
 
-// frameConn is what both ends of a connection between members have in common: it sends and
-// receives the frames of many concurrent calls, and closes the connection if the peer is silent.
+// frameConn is the framing layer shared by clientConn and serverConn. It sends
+// and receives frames for many concurrent calls, and closes the connection if
+// the peer stops responding.
 //
-// All frames that are sent during a write go out together in the next write. Under load, many
-// frames therefore share one system call and one TLS record.
+// Writes are batched: frames queued during one write all go out in the next.
+// Under load, many frames share a single system call and TLS record.
 type frameConn struct {
 	conn        net.Conn
-	ctx         context.Context // ends with the connection; its cause says why
-	end         context.CancelCauseFunc
-	silentTicks atomic.Int32 // since the last received byte
-	hasReceived atomic.Bool  // at least one byte
+	ctx         context.Context // canceled, with a cause, when the connection closes
+	cancel      context.CancelCauseFunc
+	silentTicks atomic.Int32 // ticks since the last byte was received
+	hasReceived atomic.Bool  // whether any data has arrived
 
 	mu          sync.Mutex
-	queue       []byte // frames to write
-	spare       []byte // the buffer for the next queue
-	writes      uint64 // number of writes begun
+	queue       []byte // encoded frames waiting to be written
+	spare       []byte // reusable buffer for the next queue
+	writes      uint64 // number of writes started
 	queueShrunk *sync.Cond
 
-	queued chan struct{} // signalled when the queue is not empty
+	queued chan struct{} // wakes writeQueue when a frame is queued
 }
 
-// newFrameConn returns a connection that ends with ctx at the latest. The caller must call run.
+// newFrameConn wraps conn, which will be closed when ctx is done, if not
+// before. The caller must call run.
 func newFrameConn(ctx context.Context, conn net.Conn) *frameConn {
 	c := &frameConn{conn: conn, queued: make(chan struct{}, 1)}
-	c.ctx, c.end = context.WithCancelCause(ctx)
+	c.ctx, c.cancel = context.WithCancelCause(ctx)
 	c.queueShrunk = sync.NewCond(&c.mu)
 	return c
 }
 
-// run passes received frames to handle until the connection ends, and returns the reason.
-func (c *frameConn) run(own side, handle func(frame) error) error {
+// run calls handle for each incoming frame until the connection closes or
+// handle fails. It returns the error that closed the connection.
+func (c *frameConn) run(localSide side, handle func(frame) error) error {
 	var wg sync.WaitGroup
-	wg.Go(c.closeAtEnd)
+	wg.Go(c.closeWhenDone)
 	wg.Go(c.writeQueue)
-	wg.Go(func() { c.watchSilence(own) })
+	wg.Go(func() { c.watchSilence(localSide) })
 	r := bufio.NewReaderSize(activityReader{c}, readBufferSize)
 	for {
 		f, err := readFrame(r)
@@ -80,7 +83,7 @@ func (c *frameConn) run(own side, handle func(frame) error) error {
 			err = handle(f)
 		}
 		if err != nil {
-			c.end(err)
+			c.cancel(err)
 			break
 		}
 	}
@@ -88,8 +91,9 @@ func (c *frameConn) run(own side, handle func(frame) error) error {
 	return context.Cause(c.ctx)
 }
 
-// activityReader records received bytes. It is below the buffer, so that a large frame on
-// a slow line does not count as silence.
+// activityReader resets the silence counter whenever data arrives. It works on
+// bytes rather than frames so that a large frame on a slow network isn't
+// mistaken for silence.
 type activityReader struct{ c *frameConn }
 
 func (r activityReader) Read(b []byte) (int, error) {
@@ -101,12 +105,13 @@ func (r activityReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// send queues a frame whose body consists of the given parts. It returns the number of the write that the frame
-// will be part of; see wasWritten.
+// send queues a frame whose body is the concatenation of parts. It returns the
+// sequence number of the write that will carry the frame, for use with
+// wasWritten.
 func (c *frameConn) send(mode sendMode, kind byte, call uint64, parts ...[]byte) (write uint64, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for mode == waitForRoom && len(c.queue) > queueMax && c.ctx.Err() == nil {
+	for mode == waitForSpace && len(c.queue) > maxQueue && c.ctx.Err() == nil {
 		c.queueShrunk.Wait()
 	}
 	if c.ctx.Err() != nil {
@@ -117,14 +122,15 @@ func (c *frameConn) send(mode sendMode, kind byte, call uint64, parts ...[]byte)
 	return c.writes, nil
 }
 
-// wasWritten reports whether a write has begun, so that its frames may have reached the
-// peer.
+// wasWritten reports whether the given write has started, in which case its
+// frames may have reached the peer.
 func (c *frameConn) wasWritten(write uint64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return write < c.writes
 }
 
+// writeQueue writes batches of queued frames until the connection closes.
 func (c *frameConn) writeQueue() {
 	for {
 		select {
@@ -137,15 +143,15 @@ func (c *frameConn) writeQueue() {
 			continue
 		}
 		if _, err := c.conn.Write(b); err != nil {
-			c.end(err)
+			c.cancel(err)
 			return
 		}
 		c.keepSpare(b)
 	}
 }
 
-// takeQueue returns the queued frames and begins a new queue. It returns nil if there is
-// nothing to write.
+// takeQueue empties the queue and returns its contents, marking the start of a
+// write. It returns nil if the queue is empty or the connection is closed.
 func (c *frameConn) takeQueue() []byte {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -162,15 +168,17 @@ func (c *frameConn) takeQueue() []byte {
 func (c *frameConn) keepSpare(b []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if cap(b) <= spareMax {
+	if cap(b) <= maxSpare {
 		c.spare = b[:0]
 	}
 }
 
-// watchSilence closes the connection when the peer is silent. It counts ticks instead of
-// reading a clock. Otherwise, a process that was stopped for a minute would conclude that
-// its peer has been silent.
-func (c *frameConn) watchSilence(own side) {
+// watchSilence closes the connection if nothing arrives for more than
+// maxSilentTicks. On the client side, it also sends a ping on every tick.
+//
+// It counts ticks rather than reading the clock. Otherwise, a process that had
+// been suspended for a minute would wake up and blame the silence on its peer.
+func (c *frameConn) watchSilence(localSide side) {
 	t := time.NewTicker(tickInterval)
 	defer t.Stop()
 	for {
@@ -179,18 +187,19 @@ func (c *frameConn) watchSilence(own side) {
 			return
 		case <-t.C:
 		}
-		if c.silentTicks.Add(1) > silentTicksMax {
-			c.end(errSilent)
+		if c.silentTicks.Add(1) > maxSilentTicks {
+			c.cancel(errSilent)
 			return
 		}
-		if own == callingSide {
+		if localSide == clientSide {
 			c.send(neverWait, framePing, 0)
 		}
 	}
 }
 
-// closeAtEnd waits until the connection has ended. Then it wakes the senders, and interrupts reads and writes.
-func (c *frameConn) closeAtEnd() {
+// closeWhenDone waits for c.ctx to be canceled, then wakes blocked senders and
+// closes the underlying connection to interrupt any I/O.
+func (c *frameConn) closeWhenDone() {
 	<-c.ctx.Done()
 	c.mu.Lock()
 	c.queueShrunk.Broadcast()

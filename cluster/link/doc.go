@@ -1,13 +1,15 @@
-// Package link is multiplexed RPC: it carries requests and answers between two members over one connection of the cluster
-// port. Many requests can be pending at once, and are answered in any order.
+// Package link implements multiplexed RPC between cluster members. All calls
+// from one member to another share a single cluster port connection, and
+// responses can arrive in any order.
 //
-// After a failure, a caller must know whether the other member may have acted. So there
-// are two errors for a broken connection: with ErrUnreachable the request was not sent,
-// and with ErrUnknownOutcome it may have been handled.
+// A [Client] makes calls, and [Serve] handles them. Both treat requests and
+// responses as opaque bytes. Most users should start with [Method], which
+// defines a typed RPC and registers its handler in a [Mux]. The wire format is
+// described in frame.go.
 //
-// A peer that does not respond, because its process or the network has stopped, is
-// noticed after about five seconds.
+// When a call fails, the caller needs to know whether the peer might have acted
+// on it. [ErrUnreachable] means that the request was never sent, while
+// [ErrUnknownOutcome] means that it may have been handled.
 //
-// The package does not know what the requests mean. Other packages describe their requests
-// with a Method, and register the handlers in a Mux.
+// A frozen peer or a network outage is detected after about five seconds.
 package link

@@ -2,20 +2,23 @@ package link
 
 import "errors"
 
-// Errors of Client.Call, which sends a request to another member. They tell the caller whether that
-// member may have acted on the request, and so whether a retry could repeat its effect. If the
-// handler on that member has failed, Call returns its *mail.Reply or an Error instead.
+// Errors returned by [Client.Call] when there is no response. They indicate
+// whether the peer may have acted on the request, and therefore whether a retry
+// could repeat its effect. If the remote handler itself fails, Call returns a
+// *mail.Reply or an [Error] instead.
 var (
-	// ErrUnreachable reports that there is no connection. The request was not sent.
+	// ErrUnreachable means that the request wasn't sent because no connection
+	// was available. It's safe to retry.
 	ErrUnreachable = errors.New("member unreachable")
-	// ErrUnknownOutcome reports that the request was sent, but not answered. It may have
-	// been handled, may still be in progress, or may never have arrived.
+	// ErrUnknownOutcome means that the request was sent but no response
+	// arrived. The peer may have handled it, may still be handling it, or may
+	// never have received it.
 	ErrUnknownOutcome = errors.New("outcome unknown")
-	// ErrTooLarge reports a request of more than 1 MiB. It was not sent.
+	// ErrTooLarge means that the request wasn't sent because it exceeds 1 MiB.
 	ErrTooLarge = errors.New("request too large")
 )
 
-// Error is the text of an error that the handler of the other member has returned.
+// Error is an error returned by a remote handler. Only its text is transmitted.
 type Error string
 
 // Error implements error.

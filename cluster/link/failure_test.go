@@ -15,7 +15,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// unpluggedConn loses everything that is written after unplugged was set.
+// unpluggedConn silently drops all writes once unplugged is set.
 type unpluggedConn struct {
 	net.Conn
 	unplugged *atomic.Bool
@@ -46,7 +46,7 @@ func TestBothSidesNoticeASilentPeer(t *testing.T) {
 		default:
 		}
 		unplugged.Store(true)
-		time.Sleep((silentTicksMax + 2) * tickInterval)
+		time.Sleep((maxSilentTicks + 2) * tickInterval)
 		synctest.Wait()
 		select {
 		case err := <-failed:
@@ -62,7 +62,7 @@ func TestBothSidesNoticeASilentPeer(t *testing.T) {
 	})
 }
 
-// The peer accepts the connection but reads nothing, like a stopped process.
+// The peer accepts the connection but never reads from it, like a paused process.
 func TestOutcomeIsUnknownOnlyIfTheRequestWasSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newPipeListener()
@@ -87,7 +87,7 @@ func TestOutcomeIsUnknownOnlyIfTheRequestWasSent(t *testing.T) {
 	})
 }
 
-// callRepeatedly makes a call that must fail every 10 ms for 10 s.
+// callRepeatedly makes a call every 10ms for 10s, and expects each one to fail.
 func callRepeatedly(t *testing.T, c *Client) {
 	t.Helper()
 	for range 1000 {
@@ -98,7 +98,7 @@ func callRepeatedly(t *testing.T, c *Client) {
 	}
 }
 
-func TestPauseAfterFailedDials(t *testing.T) {
+func TestBackoffAfterFailedDials(t *testing.T) {
 	testLink(t, echo, func(t *testing.T, l *pipeListener, c *Client) {
 		l.refuse.Store(true)
 		callRepeatedly(t, c)
@@ -109,14 +109,14 @@ func TestPauseAfterFailedDials(t *testing.T) {
 			t.Errorf("the call returned %v", err)
 		}
 		l.refuse.Store(false)
-		time.Sleep(pauseMax)
+		time.Sleep(maxBackoff)
 		if _, err := c.Call(t.Context(), "a", 1, nil); err != nil {
 			t.Errorf("after the pause, the call returned %v", err)
 		}
 	})
 }
 
-func TestPauseAfterConnectionsThatEndAtOnce(t *testing.T) {
+func TestBackoffAfterShortLivedConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newPipeListener()
 		go func() {
@@ -164,7 +164,7 @@ func TestCallAfterClose(t *testing.T) {
 }
 
 func TestCloseFailsPendingCalls(t *testing.T) {
-	testLink(t, waitForEnd, func(t *testing.T, _ *pipeListener, c *Client) {
+	testLink(t, waitForCancel, func(t *testing.T, _ *pipeListener, c *Client) {
 		failed := startCall(t.Context(), c, 1)
 		synctest.Wait()
 		c.Close()

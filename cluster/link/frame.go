@@ -10,23 +10,28 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file is the wire format of calls between members. Many calls share one connection, so each
-// frame has the number of its call, and answers can come in any order. An error of the handler is a
-// "reply" if it has an SMTP code that the caller can pass on, and a "failure" otherwise.
-
-// Types of frames. A frame has the length of the rest (4 bytes), the type (1 byte), the
-// number of the call (8 bytes), and a body. Integers are big endian. The bodies are:
+// This file defines the wire format. Many calls share a connection, so each
+// frame carries a call ID, and responses can arrive in any order. Every frame
+// has this layout, with integers in big-endian order:
 //
-//	request  remaining time in milliseconds or 0 for no limit (4 bytes), kind (1 byte), request
-//	answer   answer of the handler
-//	reply    code (2 bytes), length of the enhanced code (1 byte), enhanced code, text
-//	failure  text of the handler's error
-//	cancel   empty; the caller does not wait any more
-//	ping     empty; the other side answers with pong
-//	pong     empty
+//	length   4 bytes, not counting the length field itself
+//	type     1 byte
+//	call ID  8 bytes
+//	body     depends on the type
+
+// Frame types. A handler error is sent as a reply if it has an SMTP code that
+// the caller can pass on, and as a failure otherwise. The bodies are:
+//
+//	request   timeout in ms or 0 for none (4 bytes), kind (1 byte), payload
+//	response  the handler's result
+//	reply     code (2 bytes), enhanced code length (1 byte), enhanced code, text
+//	failure   error text
+//	cancel    empty; the caller has stopped waiting
+//	ping      empty; the peer responds with a pong
+//	pong      empty
 const (
 	frameRequest = 1 + iota
-	frameAnswer
+	frameResponse
 	frameReply
 	frameFailure
 	frameCancel
@@ -35,34 +40,36 @@ const (
 )
 
 const (
-	bodyMax         = 1 << 20 // bytes of a request or an answer
-	textMax         = 2 << 10 // bytes of an error's text
-	headSize        = 4 + 1 + 8
-	requestHeadSize = 4 + 1
-	replyHeadSize   = 2 + 1
+	maxBody           = 1 << 20 // maximum request or response payload, in bytes
+	maxText           = 2 << 10 // error text is truncated to this many bytes
+	headerSize        = 4 + 1 + 8
+	requestHeaderSize = 4 + 1
+	replyHeaderSize   = 2 + 1
 
-	// Limits of the length field.
-	lengthMin = 1 + 8
-	lengthMax = lengthMin + requestHeadSize + bodyMax
+	// Valid range of the length field.
+	minLength = 1 + 8
+	maxLength = minLength + requestHeaderSize + maxBody
 
-	// Slots limit the goroutines and the memory that one connection can use on the answering
-	// side. A pending call needs one slot, and another for every full slotBytes of its request.
-	slotsMax  = 1024
+	// Slots provide flow control by limiting the goroutines and memory that one
+	// connection can use on the server. A pending call takes one slot, plus one
+	// for every full slotBytes in its request.
+	maxSlots  = 1024
 	slotBytes = 32 << 10
 )
 
 var errFrame = errors.New("malformed frame")
 
-// frame is a received frame.
+// frame is a decoded incoming frame.
 type frame struct {
 	kind byte
 	call uint64
 	body []byte
 }
 
-// appendFrame appends a frame to b. Its body consists of the given parts.
+// appendFrame appends an encoded frame to b. The frame's body is the
+// concatenation of parts.
 func appendFrame(b []byte, kind byte, call uint64, parts ...[]byte) []byte {
-	n := lengthMin
+	n := minLength
 	for _, p := range parts {
 		n += len(p)
 	}
@@ -75,57 +82,57 @@ func appendFrame(b []byte, kind byte, call uint64, parts ...[]byte) []byte {
 	return b
 }
 
-// readFrame reads one frame. It checks the length before it allocates memory.
+// readFrame reads one frame, validating its length before allocating the body.
 func readFrame(r io.Reader) (frame, error) {
-	var head [headSize]byte
+	var head [headerSize]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
 		return frame{}, err
 	}
 	n := binary.BigEndian.Uint32(head[:])
-	if n < lengthMin || n > lengthMax {
+	if n < minLength || n > maxLength {
 		return frame{}, fmt.Errorf("%w: length %d", errFrame, n)
 	}
 	f := frame{kind: head[4], call: binary.BigEndian.Uint64(head[5:])}
 	if f.kind < frameRequest || f.kind > framePong {
 		return frame{}, fmt.Errorf("%w: type %d", errFrame, f.kind)
 	}
-	f.body = make([]byte, n-lengthMin)
+	f.body = make([]byte, n-minLength)
 	if _, err := io.ReadFull(r, f.body); err != nil {
 		return frame{}, fmt.Errorf("%w: incomplete: %w", errFrame, err)
 	}
 	return f, nil
 }
 
-// slotsFor returns the number of slots that a call needs.
+// slotsFor returns the number of slots needed for a request of bodySize bytes.
 func slotsFor(bodySize int) int { return 1 + bodySize/slotBytes }
 
-// encodeError returns the frame for an error of a handler: a reply if it wraps a
-// *mail.Reply, or else a failure.
+// encodeError returns the frame type and body for a handler error. The type is
+// frameReply if err wraps a *mail.Reply, and frameFailure otherwise.
 func encodeError(err error) (kind byte, body []byte) {
 	r, isReply := errors.AsType[*mail.Reply](err)
 	if !isReply {
-		return frameFailure, []byte(truncate(err.Error(), textMax))
+		return frameFailure, []byte(truncate(err.Error(), maxText))
 	}
-	enhanced := truncate(r.Enhanced, 255) // its length must fit into a byte
+	enhanced := truncate(r.Enhanced, 255) // the length must fit in one byte
 	body = binary.BigEndian.AppendUint16(nil, uint16(r.Code))
 	body = append(body, byte(len(enhanced)))
-	return frameReply, append(body, enhanced+truncate(r.Text, textMax)...)
+	return frameReply, append(body, enhanced+truncate(r.Text, maxText)...)
 }
 
-// decodeError returns the error of a reply or a failure.
+// decodeError converts a frameReply or frameFailure back into an error.
 func decodeError(f frame) error {
 	if f.kind == frameFailure {
 		return Error(strings.ToValidUTF8(string(f.body), "\uFFFD"))
 	}
-	if len(f.body) < replyHeadSize || len(f.body) < replyHeadSize+int(f.body[2]) {
+	if len(f.body) < replyHeaderSize || len(f.body) < replyHeaderSize+int(f.body[2]) {
 		return fmt.Errorf("%w: reply of %d bytes", errFrame, len(f.body))
 	}
-	textStart := replyHeadSize + int(f.body[2])
+	textStart := replyHeaderSize + int(f.body[2])
 	return &mail.Reply{
 		Code:     int(binary.BigEndian.Uint16(f.body)),
-		Enhanced: string(f.body[replyHeadSize:textStart]),
+		Enhanced: string(f.body[replyHeaderSize:textStart]),
 		Text:     string(f.body[textStart:]),
 	}
 }
 
-func truncate(s string, most int) string { return s[:min(len(s), most)] }
+func truncate(s string, maxLen int) string { return s[:min(len(s), maxLen)] }

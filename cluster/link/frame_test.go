@@ -16,26 +16,26 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-func TestInvalidRequestsEndTheConnection(t *testing.T) {
-	request := func(call uint64) []byte { return appendFrame(nil, frameRequest, call, make([]byte, requestHeadSize)) }
+func TestInvalidRequestsCloseTheConnection(t *testing.T) {
+	request := func(call uint64) []byte { return appendFrame(nil, frameRequest, call, make([]byte, requestHeaderSize)) }
 	var tooMany []byte
-	for i := range slotsMax + 1 {
+	for i := range maxSlots + 1 {
 		tooMany = append(tooMany, request(uint64(i))...)
 	}
 	for name, input := range map[string][]byte{
 		"HTTP":                    bytes.Repeat([]byte("GET / HTTP/1.1\r\n"), 10),
-		"length too large":        binary.BigEndian.AppendUint32(nil, lengthMax+1),
+		"length too large":        binary.BigEndian.AppendUint32(nil, maxLength+1),
 		"largest possible length": {0xff, 0xff, 0xff, 0xff, 1},
 		"length too small":        {0, 0, 0, 8, 1, 0, 0, 0, 0, 0, 0, 0, 0},
 		"unknown type":            appendFrame(nil, 99, 1),
 		"type zero":               appendFrame(nil, 0, 1),
-		"an answer":               appendFrame(nil, frameAnswer, 1),
+		"an answer":               appendFrame(nil, frameResponse, 1),
 		"request without kind":    appendFrame(nil, frameRequest, 1, []byte{0, 0}),
 		"call number used twice":  append(request(1), request(1)...),
 		"too many calls":          tooMany,
 	} {
 		t.Run(name, func(t *testing.T) {
-			testLink(t, waitForEnd, func(t *testing.T, l *pipeListener, _ *Client) {
+			testLink(t, waitForCancel, func(t *testing.T, l *pipeListener, _ *Client) {
 				c, err := l.dial(t.Context(), "a")
 				if err != nil {
 					t.Fatal(err)
@@ -48,12 +48,12 @@ func TestInvalidRequestsEndTheConnection(t *testing.T) {
 }
 
 func TestServerEndsAfterAnIncompleteRequest(t *testing.T) {
-	testLink(t, waitForEnd, func(t *testing.T, l *pipeListener, _ *Client) {
+	testLink(t, waitForCancel, func(t *testing.T, l *pipeListener, _ *Client) {
 		c, err := l.dial(t.Context(), "a")
 		if err != nil {
 			t.Fatal(err)
 		}
-		request := appendFrame(nil, frameRequest, 1, make([]byte, requestHeadSize))
+		request := appendFrame(nil, frameRequest, 1, make([]byte, requestHeaderSize))
 		if _, err := c.Write(append(request, request[:10]...)); err != nil {
 			t.Fatal(err)
 		}
@@ -61,13 +61,13 @@ func TestServerEndsAfterAnIncompleteRequest(t *testing.T) {
 	})
 }
 
-func TestInvalidAnswersFailTheCall(t *testing.T) {
+func TestInvalidResponsesFailTheCall(t *testing.T) {
 	for name, output := range map[string][]byte{
 		"HTTP":                bytes.Repeat([]byte("HTTP/1.1 400 Bad Request\r\n"), 10),
 		"length too large":    {0xff, 0xff, 0xff, 0xff, 2},
-		"a request":           appendFrame(nil, frameRequest, 1, make([]byte, requestHeadSize)),
-		"call is not pending": appendFrame(nil, frameAnswer, 7),
-		"incomplete answer":   appendFrame(nil, frameAnswer, 1, []byte("hello"))[:15],
+		"a request":           appendFrame(nil, frameRequest, 1, make([]byte, requestHeaderSize)),
+		"call is not pending": appendFrame(nil, frameResponse, 7),
+		"incomplete answer":   appendFrame(nil, frameResponse, 1, []byte("hello"))[:15],
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -114,7 +114,7 @@ func FuzzFrame(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if len(fr.body) > lengthMax {
+		if len(fr.body) > maxLength {
 			t.Fatalf("the body has %d bytes", len(fr.body))
 		}
 		if encoded := appendFrame(nil, fr.kind, fr.call, fr.body); !bytes.Equal(encoded, in[:len(in)-r.Len()]) {
@@ -127,7 +127,7 @@ func FuzzFrame(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if out.kind == fr.kind && len(fr.body) <= textMax && fr.kind == frameReply && !bytes.Equal(out.body, fr.body) {
+		if out.kind == fr.kind && len(fr.body) <= maxText && fr.kind == frameReply && !bytes.Equal(out.body, fr.body) {
 			t.Fatalf("reply %x was decoded and encoded as %x", fr.body, out.body)
 		}
 	})

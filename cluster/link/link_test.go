@@ -24,7 +24,7 @@ type pipeListener struct {
 	done     chan struct{}
 	once     sync.Once
 	dials    atomic.Int32
-	wrap     func(net.Conn) net.Conn // for the dialling side
+	wrap     func(net.Conn) net.Conn // applied to the dialing side
 	refuse   atomic.Bool
 }
 
@@ -64,7 +64,7 @@ func (l *pipeListener) dial(ctx context.Context, _ string) (net.Conn, error) {
 	}
 }
 
-// testLink runs a server and a client in virtual time while f runs.
+// testLink calls f with a running server and client, using virtual time.
 func testLink(t *testing.T, h Handler, f func(t *testing.T, l *pipeListener, c *Client)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -82,18 +82,19 @@ func testLink(t *testing.T, h Handler, f func(t *testing.T, l *pipeListener, c *
 	})
 }
 
-// echo returns the name of the peer, the kind and the body of the request.
+// echo responds with the peer's name and the request's kind and body.
 func echo(_ context.Context, peer pki.Identity, kind byte, body []byte) ([]byte, error) {
 	return fmt.Appendf(nil, "%s %d %s", peer.Name, kind, body), nil
 }
 
-// waitForEnd returns when the context of the request has ended.
-func waitForEnd(ctx context.Context, _ pki.Identity, _ byte, _ []byte) ([]byte, error) {
+// waitForCancel is a handler that blocks until its context is done.
+func waitForCancel(ctx context.Context, _ pki.Identity, _ byte, _ []byte) ([]byte, error) {
 	<-ctx.Done()
 	return nil, ctx.Err()
 }
 
-// startCall makes a call and returns the channel of its error.
+// startCall starts a call in the background and returns a channel that receives
+// its error.
 func startCall(ctx context.Context, c *Client, kind byte) <-chan error {
 	failed := make(chan error, 1)
 	go func() { _, err := c.Call(ctx, "a", kind, nil); failed <- err }()
@@ -117,7 +118,7 @@ func TestCallsShareOneConnection(t *testing.T) {
 	})
 }
 
-func TestConcurrentCallsGetTheirOwnAnswers(t *testing.T) {
+func TestConcurrentCallsGetTheirOwnResponses(t *testing.T) {
 	testLink(t, echo, func(t *testing.T, l *pipeListener, c *Client) {
 		var wg sync.WaitGroup
 		for i := range 2000 {
@@ -135,7 +136,7 @@ func TestConcurrentCallsGetTheirOwnAnswers(t *testing.T) {
 	})
 }
 
-// blockedConn counts writes, and blocks them until release is closed.
+// blockedConn counts writes and blocks them until release is closed.
 type blockedConn struct {
 	net.Conn
 	release chan struct{}
@@ -149,7 +150,7 @@ func (c blockedConn) Write(b []byte) (int, error) {
 }
 
 func TestQueuedRequestsShareOneWrite(t *testing.T) {
-	testLink(t, waitForEnd, func(t *testing.T, l *pipeListener, c *Client) {
+	testLink(t, waitForCancel, func(t *testing.T, l *pipeListener, c *Client) {
 		var writes atomic.Int32
 		release := make(chan struct{})
 		l.wrap = func(c net.Conn) net.Conn { return blockedConn{c, release, &writes} }
@@ -165,7 +166,7 @@ func TestQueuedRequestsShareOneWrite(t *testing.T) {
 	})
 }
 
-func TestErrorsOfHandlers(t *testing.T) {
+func TestHandlerErrors(t *testing.T) {
 	reply := mail.Reply{Code: 451, Enhanced: "4.4.0", Text: "too few holders"}
 	for _, c := range []struct {
 		name string
@@ -175,7 +176,7 @@ func TestErrorsOfHandlers(t *testing.T) {
 		{"wrapped reply", fmt.Errorf("while accepting: %w", &reply), &reply},
 		{"empty reply", &mail.Reply{}, &mail.Reply{}},
 		{"other error", errors.New("disk gone"), Error("disk gone")},
-		{"long text", errors.New(strings.Repeat("x", 5000)), Error(strings.Repeat("x", textMax))},
+		{"long text", errors.New(strings.Repeat("x", 5000)), Error(strings.Repeat("x", maxText))},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			h := func(context.Context, pki.Identity, byte, []byte) ([]byte, error) { return nil, c.err }
@@ -198,19 +199,19 @@ func TestSizeLimits(t *testing.T) {
 	tooLarge := byte(2)
 	h := func(_ context.Context, _ pki.Identity, kind byte, _ []byte) ([]byte, error) {
 		if kind == tooLarge {
-			return make([]byte, bodyMax+1), nil
+			return make([]byte, maxBody+1), nil
 		}
-		return make([]byte, bodyMax), nil
+		return make([]byte, maxBody), nil
 	}
 	testLink(t, h, func(t *testing.T, _ *pipeListener, c *Client) {
-		b, err := c.Call(t.Context(), "a", 1, make([]byte, bodyMax))
+		b, err := c.Call(t.Context(), "a", 1, make([]byte, maxBody))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(b) != bodyMax {
+		if len(b) != maxBody {
 			t.Errorf("the largest answer has %d bytes", len(b))
 		}
-		if _, err := c.Call(t.Context(), "a", 1, make([]byte, bodyMax+1)); !errors.Is(err, ErrTooLarge) {
+		if _, err := c.Call(t.Context(), "a", 1, make([]byte, maxBody+1)); !errors.Is(err, ErrTooLarge) {
 			t.Errorf("a request that is too large returned %v", err)
 		}
 		if _, err := c.Call(t.Context(), "a", tooLarge, nil); err == nil || !strings.Contains(err.Error(), "too large") {
@@ -223,14 +224,14 @@ func TestSlowHandlersDoNotBlockOthers(t *testing.T) {
 	slow := byte(1)
 	h := func(ctx context.Context, p pki.Identity, kind byte, body []byte) ([]byte, error) {
 		if kind == slow {
-			return waitForEnd(ctx, p, kind, body)
+			return waitForCancel(ctx, p, kind, body)
 		}
 		return body, nil
 	}
 	testLink(t, h, func(t *testing.T, _ *pipeListener, c *Client) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var calls []<-chan error
-		for range slotsMax - 1 {
+		for range maxSlots - 1 {
 			calls = append(calls, startCall(ctx, c, slow))
 		}
 		synctest.Wait()
@@ -247,7 +248,7 @@ func TestSlowHandlersDoNotBlockOthers(t *testing.T) {
 }
 
 func TestOutcomeOfACancelledCallIsUnknown(t *testing.T) {
-	testLink(t, waitForEnd, func(t *testing.T, _ *pipeListener, c *Client) {
+	testLink(t, waitForCancel, func(t *testing.T, _ *pipeListener, c *Client) {
 		ctx, cancel := context.WithCancel(t.Context())
 		failed := startCall(ctx, c, 1)
 		synctest.Wait()
@@ -275,7 +276,7 @@ func TestNumberOfPendingCallsIsLimited(t *testing.T) {
 	}
 	testLink(t, h, func(t *testing.T, _ *pipeListener, c *Client) {
 		var calls []<-chan error
-		for range 3 * slotsMax {
+		for range 3 * maxSlots {
 			calls = append(calls, startCall(t.Context(), c, 1))
 		}
 		synctest.Wait()
@@ -290,13 +291,13 @@ func TestNumberOfPendingCallsIsLimited(t *testing.T) {
 				t.Errorf("a call that waited for its slot returned %v", err)
 			}
 		}
-		if n := most.Load(); n != slotsMax {
-			t.Errorf("%d handlers were running at once, expected %d", n, slotsMax)
+		if n := most.Load(); n != maxSlots {
+			t.Errorf("%d handlers were running at once, expected %d", n, maxSlots)
 		}
 	})
 }
 
-func TestHandlerEndsWithTheCaller(t *testing.T) {
+func TestHandlerIsCanceledWithTheCaller(t *testing.T) {
 	for _, c := range []struct {
 		name        string
 		newCtx      func(context.Context) (context.Context, context.CancelFunc)

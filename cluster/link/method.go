@@ -10,23 +10,26 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Many packages send requests to other members over the same connections. This file keeps their
-// requests apart and gives them types: a package declares a Method, calls it on one member, and
-// registers its handler in the Mux of the other member.
+// This file adds typed RPCs on top of the byte-oriented Client and Handler.
+// Many packages share the same connections, so each RPC is identified by a
+// one-byte kind. A package declares a Method, registers its handler in the
+// server's Mux, and invokes it with Method.Call.
 
-// Caller sends a request to a member and returns the answer. It is a *Client, except in simulations.
+// A Caller sends a request to the member at addr and returns the response. It's
+// implemented by [Client], and replaced in simulations.
 type Caller interface {
 	Call(ctx context.Context, addr string, kind byte, body []byte) ([]byte, error)
 }
 
-// Mux has the handler for each kind of request. It must not be changed while it serves.
+// Mux routes requests to handlers by kind. It must not be modified while it's
+// serving requests.
 type Mux map[byte]KindHandler
 
-// KindHandler is a Handler for one kind of request.
+// A KindHandler is like a [Handler], but for a single kind of request.
 type KindHandler func(ctx context.Context, peer pki.Identity, body []byte) ([]byte, error)
 
-// Add registers the handler for a kind. It panics if the kind already has a handler, because
-// several packages choose kinds.
+// Add registers h as the handler for kind. It panics if kind is already
+// registered, which catches collisions between packages.
 func (mux Mux) Add(kind byte, h KindHandler) {
 	if mux[kind] != nil {
 		panic(fmt.Sprintf("link: duplicate handler for request kind %#x", kind))
@@ -34,7 +37,8 @@ func (mux Mux) Add(kind byte, h KindHandler) {
 	mux[kind] = h
 }
 
-// Serve is a Handler that passes each request to the handler for its kind.
+// Serve is a [Handler] that dispatches each request by kind. It rejects unknown
+// kinds with a 502 reply.
 func (mux Mux) Serve(ctx context.Context, peer pki.Identity, kind byte, body []byte) ([]byte, error) {
 	h := mux[kind]
 	if h == nil {
@@ -43,68 +47,72 @@ func (mux Mux) Serve(ctx context.Context, peer pki.Identity, kind byte, body []b
 	return h(ctx, peer, body)
 }
 
-// Method is a kind of request, with the types of the request and the reply. Both are sent as JSON.
-// Different versions of the program work together, so a kind must never get another meaning.
-type Method[Request, Reply any] struct {
+// Method describes an RPC with JSON-encoded request and response types.
+//
+// Members running different releases talk to each other, so a Kind must never
+// be reused for another purpose.
+type Method[Request, Response any] struct {
 	Kind byte
 }
 
-// None is a request or a reply without content.
+// None is an empty request or response.
 type None struct{}
 
-// Handle lets f answer the requests. A malformed request is refused, and does not reach f.
-func (m Method[Request, Reply]) Handle(mux Mux, f func(context.Context, pki.Identity, Request) (Reply, error)) {
+// Handle registers f in mux as the handler for m. Malformed requests are
+// rejected with a 501 reply without calling f.
+func (m Method[Request, Response]) Handle(mux Mux, f func(context.Context, pki.Identity, Request) (Response, error)) {
 	mux.Add(m.Kind, func(ctx context.Context, peer pki.Identity, body []byte) ([]byte, error) {
 		var request Request
 		if err := json.Unmarshal(body, &request); err != nil {
 			return nil, mail.Replyf(501, "5.5.4", "malformed request")
 		}
-		reply, err := f(ctx, peer, request)
+		resp, err := f(ctx, peer, request)
 		if err != nil {
 			return nil, err
 		}
-		return json.Marshal(reply)
+		return json.Marshal(resp)
 	})
 }
 
-// Call sends a request to the member at addr, and returns its reply. Errors of the Caller are returned unchanged.
-func (m Method[Request, Reply]) Call(ctx context.Context, c Caller, addr string, request Request) (Reply, error) {
-	var reply, empty Reply
+// Call invokes m on the member at addr and returns the response. Errors from c
+// are returned unchanged.
+func (m Method[Request, Response]) Call(ctx context.Context, c Caller, addr string, request Request) (Response, error) {
+	var resp, empty Response
 	body, err := json.Marshal(request)
 	if err != nil {
 		return empty, err
 	}
-	answer, err := c.Call(ctx, addr, m.Kind, body)
+	respBody, err := c.Call(ctx, addr, m.Kind, body)
 	if err != nil {
 		return empty, err
 	}
-	if err := json.Unmarshal(answer, &reply); err != nil {
+	if err := json.Unmarshal(respBody, &resp); err != nil {
 		return empty, fmt.Errorf("read response from %s: %w", addr, err)
 	}
-	return reply, nil
+	return resp, nil
 }
 
-// CallAll sends a request to several members at once, and waits for all of them. Each member is either
-// in replies or in failures.
-func (m Method[Request, Reply]) CallAll(
+// CallAll invokes m concurrently on every member in addrs and waits for all
+// calls to finish. Each member appears in exactly one of the returned maps.
+func (m Method[Request, Response]) CallAll(
 	ctx context.Context, c Caller, addrs map[mail.MemberID]string, request Request,
-) (replies map[mail.MemberID]Reply, failures map[mail.MemberID]error) {
-	replies = map[mail.MemberID]Reply{}
+) (responses map[mail.MemberID]Response, failures map[mail.MemberID]error) {
+	responses = map[mail.MemberID]Response{}
 	failures = map[mail.MemberID]error{}
 	var mu sync.Mutex
 	var calls sync.WaitGroup
 	for id, addr := range addrs {
 		calls.Go(func() {
-			reply, err := m.Call(ctx, c, addr, request)
+			resp, err := m.Call(ctx, c, addr, request)
 			mu.Lock()
 			defer mu.Unlock()
 			if err != nil {
 				failures[id] = err
 			} else {
-				replies[id] = reply
+				responses[id] = resp
 			}
 		})
 	}
 	calls.Wait()
-	return replies, failures
+	return responses, failures
 }

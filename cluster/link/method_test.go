@@ -10,7 +10,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// muxCaller passes calls to the Mux of an address.
+// muxCaller routes each call to the Mux registered for its address.
 type muxCaller map[string]Mux
 
 func (c muxCaller) Call(ctx context.Context, addr string, kind byte, body []byte) ([]byte, error) {
@@ -42,7 +42,7 @@ func TestCallAllSeparatesRepliesFromFailures(t *testing.T) {
 	}
 }
 
-func TestMuxRefusesMalformedAndUnknownRequests(t *testing.T) {
+func TestMuxRejectsMalformedAndUnknownRequests(t *testing.T) {
 	for _, c := range []struct {
 		kind byte
 		body string

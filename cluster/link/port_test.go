@@ -18,8 +18,8 @@ import (
 
 func TestMain(m *testing.M) { porttest.Main(m) }
 
-// A handler must know the member that calls. When the member is removed, its pending
-// calls end, and further ones are refused.
+// A handler must know which member is calling. Once that member is removed, its
+// pending calls are aborted and new ones are rejected.
 func TestRemovedMemberCannotCall(t *testing.T) {
 	b := porttest.New(t, "mail-a")
 	var removed atomic.Bool
@@ -64,7 +64,7 @@ func TestRemovedMemberCannotCall(t *testing.T) {
 		t.Errorf("the pending call returned %v", err)
 	}
 	<-ended
-	if _, err := c.Call(t.Context(), addr, name, nil); !errors.Is(err, link.ErrUnreachable) || !errors.Is(err, port.ErrRefused) {
+	if _, err := c.Call(t.Context(), addr, name, nil); !errors.Is(err, link.ErrUnreachable) || !errors.Is(err, port.ErrRejected) {
 		t.Errorf("the next call returned %v", err)
 	}
 	c.Close()

@@ -12,14 +12,21 @@ import (
 	"mailraft/cluster/pki"
 )
 
-// Handler answers one request of another member. Its context ends at the deadline of the caller,
-// and when the caller gives up, the connection ends or the server stops. If the handler returns a
-// *mail.Reply as its error, the caller receives that reply. Of other errors the caller receives the text.
+// A Handler responds to a request from another member. ctx is canceled when the
+// caller's deadline passes, the caller cancels, the connection closes or the
+// server stops.
+//
+// If the returned error wraps a *mail.Reply, the caller receives that reply.
+// Any other error reaches the caller as an [Error].
 type Handler func(ctx context.Context, peer pki.Identity, kind byte, body []byte) ([]byte, error)
 
-// Serve answers the requests on all connections that l accepts. All requests of a member share one
-// connection, so Serve calls the handler in one goroutine per request, and a slow request delays no
-// other. It returns when ctx or the listener has ended and all handlers have returned.
+// Serve accepts connections on l and calls h for each request. Requests run in
+// separate goroutines, so a slow one doesn't block others on the same
+// connection.
+//
+// Serve stops when ctx is canceled or l is closed, and waits for all handlers
+// to finish before returning. It returns an error only if Accept fails for some
+// other reason.
 func Serve(ctx context.Context, l net.Listener, h Handler) error {
 	ctx, cancel := context.WithCancel(ctx)
 	stop := context.AfterFunc(ctx, func() { l.Close() })
@@ -43,7 +50,7 @@ func Serve(ctx context.Context, l net.Listener, h Handler) error {
 	}
 }
 
-// serverConn is the answering side of one connection.
+// serverConn is the server side of a connection.
 type serverConn struct {
 	*frameConn
 	peer    pki.Identity
@@ -51,8 +58,8 @@ type serverConn struct {
 	wg      sync.WaitGroup
 
 	callMu    sync.Mutex
-	running   map[uint64]context.CancelFunc // by call
-	slotsUsed int                           // by running calls; slotsMax limits their number and their bytes
+	running   map[uint64]context.CancelFunc // keyed by call ID
+	slotsUsed int                           // total for running calls; at most maxSlots
 }
 
 func serveConn(ctx context.Context, conn net.Conn, h Handler) {
@@ -60,7 +67,7 @@ func serveConn(ctx context.Context, conn net.Conn, h Handler) {
 	if p, ok := conn.(interface{ Peer() pki.Identity }); ok {
 		s.peer = p.Peer()
 	}
-	s.run(answeringSide, s.handle)
+	s.run(serverSide, s.handle)
 	s.wg.Wait()
 }
 
@@ -77,7 +84,7 @@ func (s *serverConn) handle(f frame) error {
 		s.callMu.Unlock()
 		return nil
 	case frameRequest:
-		if len(f.body) < requestHeadSize {
+		if len(f.body) < requestHeaderSize {
 			return fmt.Errorf("%w: request of %d bytes", errFrame, len(f.body))
 		}
 		return s.startHandler(f)
@@ -85,16 +92,17 @@ func (s *serverConn) handle(f frame) error {
 	return fmt.Errorf("%w: unexpected type %d from caller", errFrame, f.kind)
 }
 
-// startHandler runs the handler for a request. It returns an error, which ends the
-// connection, if the caller exceeds slotsMax: a correct caller waits instead.
+// startHandler runs the handler for request f in a new goroutine. A
+// well-behaved client never reuses a call ID or exceeds maxSlots, so in either
+// case startHandler returns an error, which closes the connection.
 func (s *serverConn) startHandler(f frame) error {
 	ctx, cancel := withRemainingTime(s.ctx, binary.BigEndian.Uint32(f.body))
-	kind, body := f.body[4], f.body[requestHeadSize:]
+	kind, body := f.body[4], f.body[requestHeaderSize:]
 	slots := slotsFor(len(body))
 
 	s.callMu.Lock()
 	_, isDuplicate := s.running[f.call]
-	if isDuplicate || s.slotsUsed+slots > slotsMax {
+	if isDuplicate || s.slotsUsed+slots > maxSlots {
 		s.callMu.Unlock()
 		cancel()
 		return fmt.Errorf("%w: too many concurrent calls or duplicate call number", errFrame)
@@ -104,18 +112,19 @@ func (s *serverConn) startHandler(f frame) error {
 	s.callMu.Unlock()
 
 	s.wg.Go(func() {
-		answer, err := s.handler(ctx, s.peer, kind, body)
+		resp, err := s.handler(ctx, s.peer, kind, body)
 		cancel()
 		s.callMu.Lock()
 		delete(s.running, f.call)
 		s.slotsUsed -= slots
 		s.callMu.Unlock()
-		s.sendAnswer(f.call, answer, err)
+		s.sendResponse(f.call, resp, err)
 	})
 	return nil
 }
 
-// withRemainingTime sets the deadline that a request contains; see remainingTime.
+// withRemainingTime returns a context that applies a request's timeout of ms
+// milliseconds. Zero means no timeout.
 func withRemainingTime(ctx context.Context, ms uint32) (context.Context, context.CancelFunc) {
 	if ms == 0 {
 		return context.WithCancel(ctx)
@@ -123,13 +132,13 @@ func withRemainingTime(ctx context.Context, ms uint32) (context.Context, context
 	return context.WithTimeout(ctx, time.Duration(ms)*time.Millisecond)
 }
 
-func (s *serverConn) sendAnswer(call uint64, answer []byte, err error) {
-	if err == nil && len(answer) > bodyMax {
-		err = fmt.Errorf("response of %d bytes is too large", len(answer))
+func (s *serverConn) sendResponse(call uint64, resp []byte, err error) {
+	if err == nil && len(resp) > maxBody {
+		err = fmt.Errorf("response of %d bytes is too large", len(resp))
 	}
-	kind := byte(frameAnswer)
+	kind := byte(frameResponse)
 	if err != nil {
-		kind, answer = encodeError(err)
+		kind, resp = encodeError(err)
 	}
-	s.send(waitForRoom, kind, call, answer) // if this fails, the connection has ended, which the caller notices
+	s.send(waitForSpace, kind, call, resp) // only fails if the connection is closed, which the client will notice
 }

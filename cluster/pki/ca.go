@@ -17,37 +17,42 @@ import (
 	"time"
 )
 
-// Lifetimes of certificates.
+// Certificate lifetimes.
 const (
-	CALife   = 10 * 365 * 24 * time.Hour
-	CertLife = 90 * 24 * time.Hour // for members
-	// ClientLife is for clients of the API. They renew their certificate when they use it.
-	// A client that was unused for longer must enroll again.
-	ClientLife = 365 * 24 * time.Hour
+	CALifetime   = 10 * 365 * 24 * time.Hour
+	CertLifetime = 90 * 24 * time.Hour // for member certificates
+	// ClientLifetime applies to API clients. Clients only renew their
+	// certificates when they're used, so one that stays idle for longer must
+	// enroll again.
+	ClientLifetime = 365 * 24 * time.Hour
 
 	warnBefore = 14 * 24 * time.Hour
-	// Certificates are valid from a time in the past, because the clock of another member
-	// may be slow.
+	// backdate is subtracted from NotBefore in case another member's clock is slow.
 	backdate = time.Hour
 
-	secretMin = 16 // bytes
+	minSecretSize = 16 // minimum length of the secret for Seal, in bytes
 )
 
-// Errors of the CA.
+// Errors for a CA key or secret that can't be decrypted, and for an invalid
+// certificate request or key.
 var (
 	ErrSeal    = errors.New("cannot decrypt the CA key: wrong cluster secret or corrupt key")
 	ErrRequest = errors.New("invalid certificate request or key")
 )
 
-// CA is the certificate authority of one boundary. The boundary has its own CA, so that it can admit hosts and renew their
-// certificates without outside help. Any member must be able to sign, so the key is in the replicated state, encrypted by Seal.
+// CA is a cluster's private certificate authority. It lets the cluster admit
+// hosts and renew their certificates without an external PKI.
+//
+// Any member must be able to sign certificates, so the CA's key is stored in
+// the replicated state, encrypted with [CA.Seal].
 type CA struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
-	id   string // of the boundary
+	id   string // cluster ID
 }
 
-// NewCA creates the CA of a boundary. It is valid for CALife.
+// NewCA generates a self-signed CA for the cluster with the given ID. It is
+// valid for [CALifetime] from now.
 func NewCA(boundary string, now time.Time) (*CA, error) {
 	if !isValidBoundary(boundary) {
 		return nil, fmt.Errorf("create CA: %w: cluster %q", ErrIdentity, boundary)
@@ -63,7 +68,7 @@ func NewCA(boundary string, now time.Time) (*CA, error) {
 		Subject:               pkix.Name{CommonName: "mailraft boundary " + boundary},
 		URIs:                  []*url.URL{{Scheme: scheme, Host: boundary, Path: "/ca"}},
 		NotBefore:             now.Add(-backdate),
-		NotAfter:              now.Add(CALife),
+		NotAfter:              now.Add(CALifetime),
 		IsCA:                  true,
 		BasicConstraintsValid: true,
 		MaxPathLenZero:        true, // no intermediate CAs
@@ -90,32 +95,37 @@ func newCA(der []byte, key *ecdsa.PrivateKey) (*CA, error) {
 	return &CA{cert: cert, key: key, id: cert.URIs[0].Host}, nil
 }
 
-// Cert returns the CA certificate in DER.
+// Cert returns the DER-encoded CA certificate.
 func (c *CA) Cert() []byte { return c.cert.Raw }
 
-// Boundary returns the boundary of the CA.
+// Boundary returns the ID of the cluster that the CA belongs to.
 func (c *CA) Boundary() string { return c.id }
 
-// Issue returns a certificate in DER for the key of a request. It ignores everything else
-// in the request. The certificate never outlives the CA.
-func (c *CA) Issue(csrDER []byte, id Identity, now time.Time, life time.Duration) ([]byte, error) {
+// Issue returns a DER-encoded certificate for id that is valid for lifetime
+// from now, or until the CA expires if that is sooner. Only the public key is
+// taken from the certificate request.
+//
+// The error wraps [ErrRequest] if the request is invalid, or [ErrIdentity] if
+// id is invalid or belongs to another cluster.
+func (c *CA) Issue(csrDER []byte, id Identity, now time.Time, lifetime time.Duration) ([]byte, error) {
 	pub, err := requestKey(csrDER)
 	if err != nil {
 		return nil, err
 	}
-	if err := id.check(); err != nil {
+	if err := id.validate(); err != nil {
 		return nil, fmt.Errorf("issue certificate: %w", err)
 	}
 	if id.Boundary != c.id {
 		return nil, fmt.Errorf("issue certificate: %w: cluster %q, but the CA belongs to %q", ErrIdentity, id.Boundary, c.id)
 	}
-	// Such a certificate would never be valid, not even after a wrong clock is corrected.
+	// If the CA has expired, our clock is probably wrong. A certificate issued
+	// now would never be valid, even after the clock is fixed.
 	if !now.Before(c.cert.NotAfter) {
 		return nil, fmt.Errorf("issue certificate: the CA expired on %s; check the clock", c.cert.NotAfter.Format(time.DateOnly))
 	}
 
-	// Keep the validity of the certificate within that of the CA.
-	start, end := now.Add(-backdate), now.Add(life)
+	// Clamp the validity period to the CA's.
+	start, end := now.Add(-backdate), now.Add(lifetime)
 	if start.Before(c.cert.NotBefore) {
 		start = c.cert.NotBefore
 	}
@@ -139,8 +149,9 @@ func (c *CA) Issue(csrDER []byte, id Identity, now time.Time, life time.Duration
 	return der, nil
 }
 
-// keyUsage allows only members to be TLS servers. So a stolen certificate of a client
-// cannot be used to act as a member, even if a caller does not check the role.
+// keyUsage returns the extended key usages for role. Only members may act as
+// TLS servers, so a stolen client certificate can't be used to impersonate one,
+// even if the verifier forgets to check the role.
 func keyUsage(role Role) []x509.ExtKeyUsage {
 	if role == RoleMember {
 		return []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
@@ -155,22 +166,25 @@ func newSerial() *big.Int {
 	return new(big.Int).SetBytes(b[:])
 }
 
-// RenewAt returns when a certificate should be renewed: after two thirds of its lifetime.
+// RenewAt returns the time at which cert should be renewed, two thirds of the
+// way through its lifetime.
 func RenewAt(cert *x509.Certificate) time.Time {
 	return cert.NotBefore.Add(cert.NotAfter.Sub(cert.NotBefore) / 3 * 2)
 }
 
-// WarnAt returns when to warn an operator that a certificate expires. At that time, renewal
-// has failed for weeks.
+// WarnAt returns the time at which to warn the administrator that cert is about
+// to expire. By then, automatic renewal has been failing for weeks.
 func WarnAt(cert *x509.Certificate) time.Time { return cert.NotAfter.Add(-warnBefore) }
 
-// sealVersion is the first byte of an encrypted key. The format is AES-256-GCM with a
-// random nonce of 12 bytes at the beginning, and the CA certificate as additional data. The
-// replicated state contains such keys, so another format needs another number.
+// sealVersion is the first byte of an encrypted CA key. It's followed by a
+// random 12-byte nonce and the AES-256-GCM ciphertext, with the CA certificate
+// as additional data. Encrypted keys are persisted in the replicated state, so
+// any format change needs a new version.
 const sealVersion = 1
 
-// Seal encrypts the key of the CA. secret must be at least 16 random bytes, not a
-// passphrase.
+// Seal returns the CA's private key, encrypted with secret. Use [OpenCA] to
+// decrypt it. The secret must consist of at least 16 random bytes; a passphrase
+// isn't strong enough.
 func (c *CA) Seal(secret []byte) ([]byte, error) {
 	aead, err := newCipher(secret)
 	if err != nil {
@@ -183,8 +197,9 @@ func (c *CA) Seal(secret []byte) ([]byte, error) {
 	return aead.Seal([]byte{sealVersion}, nil, key, c.cert.Raw), nil
 }
 
-// OpenCA decrypts the key of a CA. certDER must be the certificate that the key was
-// encrypted with.
+// OpenCA loads a CA from its certificate and a key encrypted by [CA.Seal]. It
+// returns [ErrSeal] if the secret is wrong, sealed is corrupt, or certDER isn't
+// the certificate that the key was sealed with.
 func OpenCA(certDER, sealed, secret []byte) (*CA, error) {
 	aead, err := newCipher(secret)
 	if err != nil {
@@ -211,8 +226,8 @@ func OpenCA(certDER, sealed, secret []byte) (*CA, error) {
 }
 
 func newCipher(secret []byte) (cipher.AEAD, error) {
-	if len(secret) < secretMin {
-		return nil, fmt.Errorf("CA key: cluster secret is %d bytes, must be at least %d", len(secret), secretMin)
+	if len(secret) < minSecretSize {
+		return nil, fmt.Errorf("CA key: cluster secret is %d bytes, must be at least %d", len(secret), minSecretSize)
 	}
 	key, err := hkdf.Key(sha256.New, secret, nil, "mailraft CA key 1", 32)
 	if err != nil {

@@ -1,9 +1,15 @@
-// Package pki is the certificate authority (CA) of a boundary. Members and API clients prove who they are with its
-// certificates, which contain an Identity. The package also creates the tokens with which new hosts get a certificate.
+// Package pki implements the cluster's private certificate authority (CA).
+// Members and API clients authenticate with the certificates it issues.
 //
-// Keys are ECDSA P-256. Ed25519 would be simpler, but clients of the API also use curl,
-// browsers and other libraries, and some of them do not support it.
+// Start with [CA], which signs certificates, and [Identity], which describes a
+// certificate's owner. A new host generates its key with [NewRequest] and uses
+// a join [Token] to obtain its first certificate. In identifiers, the cluster
+// is called a boundary.
 //
-// The package knows no network, no state and no clock. The caller decides who may join, how
-// often a token can be used, and which certificates are revoked.
+// All keys are ECDSA P-256. Ed25519 would be simpler, but API clients include
+// curl, browsers and third-party libraries, not all of which support it.
+//
+// The package is stateless and doesn't use the network or read the clock. It's
+// up to the caller to decide who may join, how many times a token can be used,
+// and which certificates are revoked.
 package pki

@@ -12,10 +12,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Role is the kind of host that a certificate belongs to.
+// Role determines what a certificate's owner may connect to.
 type Role string
 
-// Roles of a certificate. A member can connect to members. A client can use only the API.
+// Certificate roles. Members can use the cluster's internal protocols, while
+// clients are limited to the API.
 const (
 	RoleMember Role = "member"
 	RoleClient Role = "client"
@@ -23,27 +24,31 @@ const (
 
 const (
 	scheme      = "mailraft"
-	boundaryMax = 63
-	nameMax     = 128
+	maxBoundary = 63
+	maxName     = 128
 )
 
-// ErrIdentity means that a certificate or text contains no valid identity.
+// ErrIdentity means that an identity is missing or invalid.
 var ErrIdentity = errors.New("invalid mailraft identity")
 
-// Identity says who the owner of a certificate is. All access to the cluster port is decided by
-// it. The certificate contains it as a URI name (RFC 5280 §4.2.1.6):
-// mailraft://boundary/role/member id/name. It contains no host name or address, so a member can
-// move to another host.
+// Identity describes the owner of a certificate, and is the basis for all
+// access control on the cluster port. It's stored in the certificate as a URI
+// subject alternative name (RFC 5280 §4.2.1.6):
+//
+//	mailraft://BOUNDARY/ROLE/MEMBER-ID/NAME
+//
+// It doesn't include a hostname or address, so a member can move to another
+// host without a new certificate.
 type Identity struct {
-	Boundary string        // the cluster that the owner belongs to
+	Boundary string        // ID of the owner's cluster
 	Role     Role          // RoleMember or RoleClient
-	Member   mail.MemberID // 0 unless the role is RoleMember
+	Member   mail.MemberID // zero unless Role is RoleMember
 	Name     string
-	Serial   string // serial number of the certificate, 32 hexadecimal digits
-	Key      string // public key of the certificate, as text
+	Serial   string // certificate serial number, as 32 hex digits
+	Key      string // certificate public key, as base32-encoded DER
 }
 
-// String returns the identity as a URI, without the serial number and the key.
+// String returns the identity's URI, which doesn't include Serial or Key.
 func (id Identity) String() string { return id.uri().String() }
 
 func (id Identity) uri() *url.URL {
@@ -51,8 +56,8 @@ func (id Identity) uri() *url.URL {
 	return u.JoinPath(string(id.Role), id.Member.String(), url.PathEscape(id.Name))
 }
 
-// check returns an error if the identity is not valid.
-func (id Identity) check() error {
+// validate returns an error wrapping ErrIdentity if id is invalid.
+func (id Identity) validate() error {
 	switch {
 	case !isValidBoundary(id.Boundary):
 		return fmt.Errorf("%w: cluster %q", ErrIdentity, id.Boundary)
@@ -66,25 +71,27 @@ func (id Identity) check() error {
 	return nil
 }
 
-// isValidBoundary allows only characters that need no escaping in the host part of a URI.
+// isValidBoundary reports whether s is a valid cluster ID. It must be usable as
+// a URI host without escaping.
 func isValidBoundary(s string) bool {
-	if s == "" || len(s) > boundaryMax || s[0] == '.' || s[0] == '-' {
+	if s == "" || len(s) > maxBoundary || s[0] == '.' || s[0] == '-' {
 		return false
 	}
 	return mail.IsSafeName(s)
 }
 
-// isValidName allows printable text that can be one segment of the path of a URI.
+// isValidName reports whether s is printable and can be used as a URI path segment.
 func isValidName(s string) bool {
 	isDotSegment := s == "." || s == ".."
-	if s == "" || len(s) > nameMax || !utf8.ValidString(s) || isDotSegment {
+	if s == "" || len(s) > maxName || !utf8.ValidString(s) || isDotSegment {
 		return false
 	}
 	return strings.IndexFunc(s, func(r rune) bool { return !unicode.IsPrint(r) }) < 0
 }
 
-// parseIdentity parses the result of String. It rejects any other spelling of the same URI,
-// so that two parsers cannot disagree.
+// parseIdentity is the inverse of Identity.String. It accepts only the
+// canonical form of the URI, so that different parsers can't disagree about its
+// meaning.
 func parseIdentity(u *url.URL) (Identity, error) {
 	invalid := fmt.Errorf("%w: %q", ErrIdentity, u)
 	parts := strings.Split(u.EscapedPath(), "/")
@@ -94,7 +101,7 @@ func parseIdentity(u *url.URL) (Identity, error) {
 
 	role, memberText, escapedName := parts[1], parts[2], parts[3]
 	var member mail.MemberID
-	if memberText != mail.MemberID(0).String() { // only members have an id
+	if memberText != mail.MemberID(0).String() { // clients use the zero ID
 		m, err := mail.ParseMemberID(memberText)
 		if err != nil {
 			return Identity{}, invalid
@@ -107,7 +114,7 @@ func parseIdentity(u *url.URL) (Identity, error) {
 	}
 
 	id := Identity{Boundary: u.Host, Role: Role(role), Member: member, Name: name}
-	if err := id.check(); err != nil {
+	if err := id.validate(); err != nil {
 		return Identity{}, err
 	}
 	if id.String() != u.String() {
@@ -116,8 +123,11 @@ func parseIdentity(u *url.URL) (Identity, error) {
 	return id, nil
 }
 
-// IdentityOf returns the identity in a certificate, without verifying the certificate. The
-// certificate must contain no other names.
+// IdentityOf extracts the identity from cert. It does not verify the
+// certificate.
+//
+// The error wraps [ErrIdentity] unless the certificate's only subject
+// alternative name is a valid identity URI.
 func IdentityOf(cert *x509.Certificate) (Identity, error) {
 	if cert == nil || len(cert.URIs) != 1 || len(cert.DNSNames)+len(cert.IPAddresses)+len(cert.EmailAddresses) != 0 {
 		return Identity{}, fmt.Errorf("%w: the certificate must have exactly one name, a URI", ErrIdentity)
@@ -127,6 +137,6 @@ func IdentityOf(cert *x509.Certificate) (Identity, error) {
 		return Identity{}, err
 	}
 	id.Serial = fmt.Sprintf("%032x", cert.SerialNumber)
-	id.Key = text.EncodeToString(cert.RawSubjectPublicKeyInfo)
+	id.Key = textEncoding.EncodeToString(cert.RawSubjectPublicKeyInfo)
 	return id, nil
 }

@@ -37,7 +37,7 @@ func issue(t *testing.T, ca *CA, id Identity) *x509.Certificate {
 	if err != nil {
 		t.Fatal(err)
 	}
-	der, err := ca.Issue(csr, id, now, CertLife)
+	der, err := ca.Issue(csr, id, now, CertLifetime)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -128,7 +128,7 @@ func TestIssueRejectsInvalidRequests(t *testing.T) {
 		"name not UTF-8":     {good, with(func(i *Identity) { i.Name = "\xff" }), ErrIdentity},
 		"long name":          {good, with(func(i *Identity) { i.Name = strings.Repeat("a", 200) }), ErrIdentity},
 	} {
-		if _, err := ca.Issue(c.csr, c.id, now, CertLife); !errors.Is(err, c.want) {
+		if _, err := ca.Issue(c.csr, c.id, now, CertLifetime); !errors.Is(err, c.want) {
 			t.Errorf("%s: got error %v, want %v", name, err, c.want)
 		}
 	}
@@ -182,8 +182,8 @@ func TestRenewalAndWarningTimes(t *testing.T) {
 func TestCertificateIsValidOnlyWhileTheCAIs(t *testing.T) {
 	ca := newTestCA(t, "b")
 	_, csr, _ := NewRequest()
-	for _, at := range []time.Time{now.Add(CALife - time.Hour), now.Add(-72 * time.Hour)} { // the second one is from a slow clock
-		der, err := ca.Issue(csr, Identity{Boundary: "b", Role: RoleClient, Name: "c"}, at, CertLife)
+	for _, at := range []time.Time{now.Add(CALifetime - time.Hour), now.Add(-72 * time.Hour)} { // the second one is from a slow clock
+		der, err := ca.Issue(csr, Identity{Boundary: "b", Role: RoleClient, Name: "c"}, at, CertLifetime)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -194,23 +194,24 @@ func TestCertificateIsValidOnlyWhileTheCAIs(t *testing.T) {
 	}
 }
 
-// A clock that jumps past the end of the CA must not make a member replace its certificate with a useless one.
+// If the clock jumps past the CA's expiry, a member must not replace its
+// certificate with an unusable one.
 func TestExpiredCAIssuesNoCertificate(t *testing.T) {
 	ca := newTestCA(t, "b")
 	_, csr, _ := NewRequest()
-	_, err := ca.Issue(csr, Identity{Boundary: "b", Role: RoleClient, Name: "c"}, now.Add(2*CALife), CertLife)
+	_, err := ca.Issue(csr, Identity{Boundary: "b", Role: RoleClient, Name: "c"}, now.Add(2*CALifetime), CertLifetime)
 	if err == nil {
 		t.Error("the CA has issued a certificate after its end")
 	}
 }
 
-func TestCertificateFitsTheKeyOfTheRequest(t *testing.T) {
+func TestCertificateMatchesRequestKey(t *testing.T) {
 	ca := newTestCA(t, "b")
 	key, csr, err := NewRequest()
 	if err != nil {
 		t.Fatal(err)
 	}
-	der, err := ca.Issue(csr, Identity{Boundary: "b", Role: RoleClient, Name: "c"}, now, CertLife)
+	der, err := ca.Issue(csr, Identity{Boundary: "b", Role: RoleClient, Name: "c"}, now, CertLifetime)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -265,7 +266,7 @@ func FuzzIdentity(f *testing.F) {
 	})
 }
 
-func TestTokenSaysThatItIsForAWitness(t *testing.T) {
+func TestTokenEncodesWitnessFlag(t *testing.T) {
 	token, err := NewToken(Pin(newTestCA(t, "b").Cert()), rand.Reader)
 	if err != nil {
 		t.Fatal(err)
@@ -326,10 +327,10 @@ func TestPinIdentifiesTheCA(t *testing.T) {
 }
 
 func FuzzToken(f *testing.F) {
-	tok := Token{pin: text.EncodeToString(make([]byte, 32))}
+	tok := Token{pin: textEncoding.EncodeToString(make([]byte, 32))}
 	f.Add(tok.String())
 	f.Add("mailraft1...")
-	body := "mailraft1." + tok.pin[:51] + "1." + text.EncodeToString(tok.secret[:])
+	body := "mailraft1." + tok.pin[:51] + "1." + textEncoding.EncodeToString(tok.secret[:])
 	f.Add(body + "." + checksum(body))
 	f.Fuzz(func(t *testing.T, s string) {
 		if tok, err := ParseToken(s); err == nil && tok.String() != strings.TrimSpace(s) {

@@ -12,15 +12,15 @@ import (
 	"fmt"
 )
 
-// A host gets its certificate without giving away its private key: it sends the certificate
-// authority (CA) a certificate request, which has the public key and is signed with the private
-// one. This file makes and checks such requests, and computes the pin by which a host knows the CA.
+// A host obtains a certificate by sending the CA a certificate signing request
+// (CSR), so its private key never leaves the host. This file creates and
+// verifies CSRs, and computes the pin that a new host uses to recognize the CA.
 
-// requestMax limits the size of a certificate request in bytes. Ours have about 250.
-const requestMax = 4 << 10
+// maxRequestSize is the maximum size of a CSR in bytes. Ours are about 250.
+const maxRequestSize = 4 << 10
 
-// NewRequest creates a key in PEM (PKCS #8) and a certificate request in DER. The key
-// should never leave the host.
+// NewRequest generates a private key and a CSR for it. The key is PEM-encoded
+// PKCS #8 and should never leave the host. The CSR is DER-encoded.
 func NewRequest() (keyPEM, csrDER []byte, err error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -36,8 +36,7 @@ func NewRequest() (keyPEM, csrDER []byte, err error) {
 	return pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), csrDER, nil
 }
 
-// RequestFor returns a certificate request in DER for an existing key, to renew its
-// certificate.
+// RequestFor returns a DER-encoded CSR for an existing key, as needed for renewal.
 func RequestFor(key crypto.Signer) (csrDER []byte, err error) {
 	csrDER, err = x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	if err != nil {
@@ -46,21 +45,21 @@ func RequestFor(key crypto.Signer) (csrDER []byte, err error) {
 	return csrDER, nil
 }
 
-// EncodeCert returns a certificate in PEM.
+// EncodeCert converts a certificate from DER to PEM.
 func EncodeCert(der []byte) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 }
 
-// SameKey reports whether a request is for the key of a certificate.
+// SameKey reports whether csrDER is a valid CSR for the same public key as cert.
 func SameKey(csrDER []byte, cert *x509.Certificate) bool {
 	key, err := requestKey(csrDER)
 	return err == nil && key.Equal(cert.PublicKey)
 }
 
-// requestKey returns the key of a request, after checking that its sender has the private
-// key.
+// requestKey returns a CSR's public key, after verifying the signature that
+// proves possession of the private key. Errors wrap ErrRequest.
 func requestKey(csrDER []byte) (*ecdsa.PublicKey, error) {
-	if len(csrDER) > requestMax {
+	if len(csrDER) > maxRequestSize {
 		return nil, fmt.Errorf("%w: %d bytes", ErrRequest, len(csrDER))
 	}
 	req, err := x509.ParseCertificateRequest(csrDER)
@@ -77,25 +76,28 @@ func requestKey(csrDER []byte) (*ecdsa.PublicKey, error) {
 	return pub, nil
 }
 
-// Pin identifies a CA: it is the SHA-256 of its public key info, as in HPKP (RFC 7469
-// §2.4). It does not change when the certificate is renewed with the same key. If caDER is
-// not a certificate, it is empty.
+// Pin returns a CA's fingerprint, or "" if caDER isn't a valid certificate.
+//
+// As in HPKP (RFC 7469 §2.4), the pin is the SHA-256 hash of the
+// SubjectPublicKeyInfo, so it doesn't change if the certificate is renewed with
+// the same key. We encode it in base32.
 func Pin(caDER []byte) string {
 	cert, err := x509.ParseCertificate(caDER)
 	if err != nil {
 		return ""
 	}
 	sum := sha256.Sum256(cert.RawSubjectPublicKeyInfo)
-	return text.EncodeToString(sum[:])
+	return textEncoding.EncodeToString(sum[:])
 }
 
-// PinMatches reports whether a certificate has the given pin. An empty pin matches none.
+// PinMatches reports whether cert has the given [Pin]. An empty pin never matches.
 func PinMatches(cert *x509.Certificate, pin string) bool {
 	sum := sha256.Sum256(cert.RawSubjectPublicKeyInfo)
-	return subtle.ConstantTimeCompare([]byte(text.EncodeToString(sum[:])), []byte(pin)) == 1
+	return subtle.ConstantTimeCompare([]byte(textEncoding.EncodeToString(sum[:])), []byte(pin)) == 1
 }
 
-// ParseKey parses a key from NewRequest.
+// ParseKey parses a PEM-encoded private key created by [NewRequest]. Errors
+// wrap [ErrRequest].
 func ParseKey(keyPEM []byte) (crypto.Signer, error) {
 	block, _ := pem.Decode(keyPEM)
 	if block == nil {

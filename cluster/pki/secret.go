@@ -9,23 +9,26 @@ import (
 	"fmt"
 )
 
-// Each certificate authority (CA) has a secret of its own, which opens its key in the replicated state. The secret of a
-// new CA must reach all members, also those that are down, but not a thief who knows the old secret. So it travels in
-// the Raft log, encrypted for the key of each member with HPKE (RFC 9180).
+// The CA's key is stored in the replicated state, encrypted with a secret that
+// is unique to that CA. When the CA is rotated, the new secret has to reach
+// every member, including any that are down, but not an attacker who knows the
+// old one. We therefore distribute it through the Raft log, encrypted to each
+// member's public key with HPKE (RFC 9180).
 
-// secretLabel separates this use of a member's key from all others.
+// secretLabel is the HPKE info string. It provides domain separation from other
+// uses of a member's key.
 const secretLabel = "mailraft-boundary-secret-1"
 
-// NewSecret returns a random secret for Seal.
+// NewSecret returns a random secret for use with [CA.Seal].
 func NewSecret() []byte {
 	secret := make([]byte, 32)
-	_, _ = rand.Read(secret) // never fails: crypto/rand ends the process instead
+	_, _ = rand.Read(secret) // never fails; crypto/rand crashes the process instead
 	return secret
 }
 
-// SealSecret encrypts a secret for the owner of a key, which is given as in Identity.Key.
+// SealSecret encrypts secret to a public key, given in the format of Identity.Key.
 func SealSecret(secret []byte, key string) ([]byte, error) {
-	der, _ := text.DecodeString(key) // the parser rejects an incomplete result
+	der, _ := textEncoding.DecodeString(key) // bad input fails the type assertion below
 	parsed, _ := x509.ParsePKIXPublicKey(der)
 	public, ok := parsed.(*ecdsa.PublicKey)
 	if !ok {
@@ -42,7 +45,8 @@ func SealSecret(secret []byte, key string) ([]byte, error) {
 	return hpke.Seal(recipient, hpke.HKDFSHA256(), hpke.AES256GCM(), []byte(secretLabel), secret)
 }
 
-// OpenSecret decrypts the result of SealSecret. It returns ErrSeal if the secret was not encrypted for this key.
+// OpenSecret decrypts the output of [SealSecret]. It returns [ErrSeal] if
+// sealed is corrupt or was encrypted to a different key.
 func OpenSecret(sealed []byte, key crypto.PrivateKey) ([]byte, error) {
 	private, ok := key.(*ecdsa.PrivateKey)
 	if !ok {

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// newMemberKey returns a private key, and its public key as in Identity.Key.
+// newMemberKey returns a private key, and its public key in the format of Identity.Key.
 func newMemberKey(t *testing.T) (private crypto.Signer, public string) {
 	t.Helper()
 	keyPEM, _, err := NewRequest()
@@ -22,7 +22,7 @@ func newMemberKey(t *testing.T) (private crypto.Signer, public string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return private, text.EncodeToString(der)
+	return private, textEncoding.EncodeToString(der)
 }
 
 func TestSecretOpensOnlyWithTheKeyOfItsMember(t *testing.T) {

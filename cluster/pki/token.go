@@ -10,40 +10,45 @@ import (
 	"strings"
 )
 
-// text is Crockford's base32 in lower case. It has no characters that are easily confused,
-// and a double click selects it.
-var text = base32.NewEncoding("0123456789abcdefghjkmnpqrstvwxyz").WithPadding(base32.NoPadding)
+// textEncoding is lowercase Crockford base32. It avoids easily confused
+// characters, and a double click selects a whole value.
+var textEncoding = base32.NewEncoding("0123456789abcdefghjkmnpqrstvwxyz").WithPadding(base32.NoPadding)
 
 const (
 	tokenVersion = "mailraft1"
 	witnessMark  = "witness"
-	secretSize   = 20 // bytes; 32 characters
-	checkSize    = 5  // bytes; 8 characters
-	pinLen       = 52 // characters; 32 bytes
+	secretSize   = 20 // bytes; encodes to 32 characters
+	checksumSize = 5  // bytes; encodes to 8 characters
+	pinLen       = 52 // characters; decodes to 32 bytes
 )
 
-// Errors of ParseToken. Both mean that the text was not copied correctly. Whether a token
-// is known and still valid is checked with the replicated state.
+// Errors returned by [ParseToken]. Both mean that the token wasn't copied
+// correctly. ParseToken can't tell whether a token is unknown or expired, since
+// that depends on the replicated state.
 var (
 	ErrToken     = errors.New("not a join token")
 	ErrTokenTypo = errors.New("join token checksum mismatch; check for typos")
 )
 
-// Token allows a new member or client to join. An operator copies it to the new host,
-// and it lets both sides trust each other at their first contact. The host recognizes the cluster
-// by the pin, the hash of the CA's key. The cluster recognizes the host by the secret. The
-// token's text is mailraft1.PIN.SECRET.CHECKSUM; the checksum detects typing errors.
+// A Token lets a new member or API client join the cluster and obtain a
+// certificate. An administrator copies it to the new host in this form:
 //
-// The CA is the certificate authority of the cluster, which signs the certificate of the new host.
+//	mailraft1.PIN.SECRET.CHECKSUM
+//
+// It provides mutual authentication on first contact. The host verifies the
+// cluster using the pin, a hash of the CA's public key, and the cluster
+// verifies the host using the secret. The checksum catches typos.
 type Token struct {
 	pin    string
 	secret [secretSize]byte
-	// Witness adds ".witness" to the text, before the checksum. It only spares the new host the questions about mail.
-	// The cluster has its own record of what the token allows.
+	// Witness inserts ".witness" before the checksum. It's only a hint that
+	// lets setup on the new host skip the mail-related prompts. The cluster
+	// keeps its own record of what the token allows.
 	Witness bool
 }
 
-// NewToken creates a token for the CA with the given pin.
+// NewToken returns a token for the CA with the given [Pin], reading its secret
+// from rand.
 func NewToken(pin string, rand io.Reader) (Token, error) {
 	if !isValidPin(pin) {
 		return Token{}, fmt.Errorf("create token: malformed pin %q", pin)
@@ -55,7 +60,9 @@ func NewToken(pin string, rand io.Reader) (Token, error) {
 	return t, nil
 }
 
-// ParseToken parses the result of String. Spaces around it are ignored.
+// ParseToken parses the output of [Token.String], ignoring surrounding
+// whitespace. It returns [ErrTokenTypo] if the checksum doesn't match, and
+// [ErrToken] for other malformed input.
 func ParseToken(s string) (Token, error) {
 	s = strings.TrimSpace(s)
 	if len(s) > 256 {
@@ -76,39 +83,41 @@ func ParseToken(s string) (Token, error) {
 		return Token{}, ErrTokenTypo
 	}
 
-	secret, err := text.DecodeString(secretText)
-	isValidSecret := err == nil && len(secret) == secretSize && text.EncodeToString(secret) == secretText
+	secret, err := textEncoding.DecodeString(secretText)
+	isValidSecret := err == nil && len(secret) == secretSize && textEncoding.EncodeToString(secret) == secretText
 	if !isValidSecret || !isValidPin(pin) {
 		return Token{}, ErrToken
 	}
 	return Token{pin: pin, secret: [secretSize]byte(secret), Witness: isWitness}, nil
 }
 
-// isValidPin reports whether a pin has 52 characters and its unused bits are zero.
+// isValidPin reports whether pin has the right length and is canonically
+// encoded, with its unused trailing bits set to zero.
 func isValidPin(pin string) bool {
-	b, err := text.DecodeString(pin)
-	return err == nil && len(pin) == pinLen && text.EncodeToString(b) == pin
+	b, err := textEncoding.DecodeString(pin)
+	return err == nil && len(pin) == pinLen && textEncoding.EncodeToString(b) == pin
 }
 
 func checksum(body string) string {
 	sum := sha256.Sum256([]byte(body))
-	return text.EncodeToString(sum[:checkSize])
+	return textEncoding.EncodeToString(sum[:checksumSize])
 }
 
-// String returns the text of the token, which includes the secret.
+// String returns the token in text form. The result includes the secret.
 func (t Token) String() string {
-	body := tokenVersion + "." + t.pin + "." + text.EncodeToString(t.secret[:])
+	body := tokenVersion + "." + t.pin + "." + textEncoding.EncodeToString(t.secret[:])
 	if t.Witness {
 		body += "." + witnessMark
 	}
 	return body + "." + checksum(body)
 }
 
-// Pin returns the pin of the CA.
+// Pin returns the [Pin] of the cluster's CA.
 func (t Token) Pin() string { return t.pin }
 
-// Hash returns the hash that the replicated state stores instead of the token. A plain hash
-// is sufficient, because the secret is long and random.
+// Hash returns a hash of the token's secret, which the replicated state stores
+// in place of the token. The secret is long and random, so it doesn't need a
+// password hashing function.
 func (t Token) Hash() [32]byte {
 	return sha256.Sum256(append([]byte("mailraft join token 1\x00"), t.secret[:]...))
 }

@@ -13,31 +13,35 @@ import (
 	"mailraft/internal/limit"
 )
 
-// This file takes an incoming connection from TCP to the listener of its protocol: the TLS
-// handshake, the check of the peer, and the answer that accepts or refuses it. Any host can connect
-// before it has shown a certificate, so handshakes are limited in number and time. Each takes a
-// "place", and some places are reserved for known peers, so that a flood cannot lock members out.
+// This file handles incoming connections. It performs the TLS handshake,
+// authorizes the peer, reports the outcome to it, and queues the connection for
+// the protocol's listener.
+//
+// Anyone can open a connection before presenting a certificate, so handshakes
+// are limited in both number and duration. Some handshake slots are reserved
+// for known peers to keep a connection flood from locking out members.
 
-// acceptConnections accepts connections until the port closes. After an error, it waits and
-// tries again, because the port is needed again as soon as there are free file descriptors.
+// acceptConnections runs the accept loop until the port is closed. It retries
+// errors with backoff, so the port recovers from temporary problems such as
+// running out of file descriptors.
 func (p *Port) acceptConnections() {
-	const waitMin, waitMax = 5 * time.Millisecond, time.Second
-	wait := waitMin
+	const minWait, maxWait = 5 * time.Millisecond, time.Second
+	wait := minWait
 	for {
 		raw, err := p.ln.Accept()
 		if err == nil {
-			wait = waitMin
+			wait = minWait
 			if isFinishedPing(raw) {
 				raw.Close()
 				continue
 			}
 
-			place := p.handshakes.Enter(p.isFromPeer(raw), func() { raw.Close() })
-			if place == nil {
+			slot := p.handshakes.Acquire(p.isFromPeer(raw), func() { raw.Close() })
+			if slot == nil {
 				raw.Close()
 				continue
 			}
-			p.work.Go(func() { p.handshake(raw, place) })
+			p.work.Go(func() { p.handshake(raw, slot) })
 			continue
 		}
 
@@ -46,62 +50,63 @@ func (p *Port) acceptConnections() {
 			return
 		case <-time.After(wait):
 			p.cfg.Logger.Error("cannot accept connections on the cluster port, will retry", "error", err)
-			wait = min(2*wait, waitMax)
+			wait = min(2*wait, maxWait)
 		}
 	}
 }
 
-// handshake does the handshake of an incoming connection and passes it to the listener of
-// its protocol.
-func (p *Port) handshake(raw net.Conn, place *limit.Place) {
+// handshake performs the TLS handshake on an incoming connection, releases
+// slot, and hands the connection to its protocol's listener.
+func (p *Port) handshake(raw net.Conn, slot *limit.Slot) {
 	raw.SetDeadline(time.Now().Add(p.cfg.HandshakeTimeout))
 	if t, ok := raw.(*net.TCPConn); ok {
 		t.SetKeepAliveConfig(keepAlive)
 	}
-	c, err := newConn(context.Background(), p, raw, tls.Server(raw, p.serverConfig())) // raw has a deadline
-	place.Leave()
+	c, err := newConn(context.Background(), p, raw, tls.Server(raw, p.serverConfig())) // bounded by raw's deadline
+	slot.Release()
 	if err != nil {
 		isPing := errors.Is(err, io.EOF)
-		if !isPing && p.failures.Allow(netip.Prefix{}, time.Now()) { // anybody can make handshakes fail
+		if !isPing && p.failures.Allow(netip.Prefix{}, time.Now()) { // rate limited, since anyone can trigger this
 			p.cfg.Logger.Info("handshake on the cluster port failed", "remote", raw.RemoteAddr(), "error", err)
 		}
 		raw.Close()
 		return
 	}
-	if err := p.assign(c); err != nil {
+	if err := p.dispatch(c); err != nil {
 		p.cfg.Logger.Warn("rejected a connection on the cluster port",
 			"remote", raw.RemoteAddr(), "peer", c.peer, "protocol", c.proto, "error", err)
 		c.Close()
 	}
 }
 
-// assign accepts or refuses a connection, and informs the peer. An accepted connection is
-// added to the queue of its protocol.
-func (p *Port) assign(c *Conn) error {
+// dispatch accepts or rejects c and tells the peer which. If c is accepted,
+// it's queued for its protocol's listener. On error, the caller must close c.
+func (p *Port) dispatch(c *Conn) error {
 	q, err := p.reserveQueue(c)
 	if err != nil {
-		return c.sendRefusal(err)
+		return c.sendRejection(err)
 	}
 	if err := c.sendWelcome(); err != nil {
-		q.free()
+		q.release()
 		return err
 	}
-	var end time.Time // no deadline
+	var deadline time.Time // zero clears the handshake deadline
 	if c.proto == Join {
-		end = time.Now().Add(joinTime)
+		deadline = time.Now().Add(joinTimeout)
 	}
-	c.SetDeadline(end)
+	c.SetDeadline(deadline)
 	return q.push(c)
 }
 
-// reserveQueue checks whether the peer is allowed, and reserves room in the queue of its protocol. This happens
-// before the peer is told that the connection is accepted, so that a full queue is reported to the peer as a refusal.
+// reserveQueue registers and authorizes c, then reserves space for it in its
+// protocol's queue. Reserving before we send the welcome lets us report a full
+// queue to the peer as a rejection.
 func (p *Port) reserveQueue(c *Conn) (*queue, error) {
 	if err := p.addConn(c); err != nil {
 		return nil, err
 	}
 
-	// A host that joins has no certificate yet, and so no identity that Allow could check.
+	// A joining host has no certificate yet, so there's no identity to authorize.
 	if c.proto != Join {
 		if err := p.cfg.Allow(c.peer, c.proto); err != nil {
 			return nil, err
@@ -114,16 +119,16 @@ func (p *Port) reserveQueue(c *Conn) (*queue, error) {
 	if q == nil {
 		return nil, fmt.Errorf("protocol %s is currently unavailable", c.proto)
 	}
-	if q.reserved >= waitingMax {
+	if q.reserved >= maxWaiting {
 		return nil, errors.New("too many pending connections")
 	}
 	q.reserved++
 	return q, nil
 }
 
-// isFromPeer reports whether a connection comes from the address of a member or
-// client that has a connection already. Such addresses have a reserved share of the
-// handshakes in progress.
+// isFromPeer reports whether raw comes from the IP address of a member or
+// client that is already connected. Such addresses may use the reserved
+// handshake slots.
 func (p *Port) isFromPeer(raw net.Conn) bool {
 	from, ok := raw.RemoteAddr().(*net.TCPAddr)
 	if !ok {

@@ -10,8 +10,8 @@ import (
 	"mailraft/cluster/port/porttest"
 )
 
-// BenchmarkWrite sends frames of the sizes that content has, and reports the processor time
-// of both sides.
+// BenchmarkWrite sends frames of typical message content sizes and reports the
+// combined CPU time of sender and receiver.
 func BenchmarkWrite(b *testing.B) {
 	for name, size := range map[string]int{"2KB": 2 << 10, "20KB": 20 << 10, "64KB": 64 << 10} {
 		b.Run(name, func(b *testing.B) { benchmarkWrite(b, size) })
@@ -40,7 +40,7 @@ func benchmarkWrite(b *testing.B, size int) {
 	}
 	frame := make([]byte, size)
 	b.SetBytes(int64(size))
-	cpu := processorTime()
+	cpu := cpuTime()
 	for b.Loop() {
 		if _, err := c.Write(frame); err != nil {
 			b.Fatal(err)
@@ -50,11 +50,11 @@ func benchmarkWrite(b *testing.B, size int) {
 	if n := <-received; n != int64(b.N)*int64(size) {
 		b.Fatalf("received %d bytes of %d frames", n, b.N)
 	}
-	b.ReportMetric(float64((processorTime()-cpu).Microseconds())/float64(b.N), "cpu-us/frame")
+	b.ReportMetric(float64((cpuTime()-cpu).Microseconds())/float64(b.N), "cpu-us/frame")
 }
 
-// processorTime returns the processor time that this process has used.
-func processorTime() time.Duration {
+// cpuTime returns the CPU time used by this process so far.
+func cpuTime() time.Duration {
 	var u syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())

@@ -13,58 +13,61 @@ import (
 	"mailraft/internal/limit"
 )
 
-// ErrRefused means that the peer has refused the connection after the TLS handshake. The
-// error contains its reason.
-var ErrRefused = errors.New("rejected by peer")
+// ErrRejected means that the peer rejected the connection after the TLS
+// handshake. It's normally wrapped with the peer's reason.
+var ErrRejected = errors.New("rejected by peer")
 
-// Conn is a TLS connection of the cluster port, with the identity of the peer.
+// Conn is a TLS connection on the cluster port, along with the peer's identity.
 //
-// A TLS alert cannot say why a peer is refused. So after the handshake the listening side sends
-// a welcome: one byte that is 0 if it accepts the connection, and otherwise the length of the
-// reason that follows. The protocol API is plain HTTP, and has no welcome.
+// A TLS alert can't explain why a peer was rejected, so after the handshake the
+// server sends a one-byte welcome. Zero means that the connection is accepted.
+// Any other value is the length of the rejection reason that follows. [API]
+// connections carry ordinary HTTP and skip the welcome.
 type Conn struct {
 	net.Conn          // the TLS connection
-	raw      net.Conn // the TCP connection below it
+	raw      net.Conn // the underlying TCP connection
 	peer     pki.Identity
 	chain    []*x509.Certificate
 	proto    string
-	port     *Port        // nil for DialJoin
-	place    *limit.Place // its share of the limited connections for hosts that join; otherwise nil
+	port     *Port       // nil for DialJoin
+	slot     *limit.Slot // from Port.joins; nil except on Join connections
 }
 
 var errNoProtocol = errors.New("the peer does not support this protocol or did not select one")
 
-// newConn does the handshake of t, which is the client or the server of TLS on raw.
+// newConn performs the TLS handshake on t, a TLS client or server wrapping raw,
+// and extracts the peer's identity.
 func newConn(ctx context.Context, p *Port, raw net.Conn, t *tls.Conn) (*Conn, error) {
 	if err := t.HandshakeContext(ctx); err != nil {
 		return nil, err
 	}
 	cs := t.ConnectionState()
-	if cs.NegotiatedProtocol == "" { // package tls refuses a protocol that this side has not offered
+	if cs.NegotiatedProtocol == "" { // crypto/tls has already rejected any protocol we didn't offer
 		return nil, errNoProtocol
 	}
 	c := &Conn{Conn: t, raw: raw, chain: cs.PeerCertificates, proto: cs.NegotiatedProtocol, port: p}
 	if len(c.chain) == 0 {
-		return c, nil // a host that joins
+		return c, nil // a joining host has no certificate
 	}
 	id, err := pki.IdentityOf(c.chain[0])
 	c.peer = id
 	return c, err
 }
 
-// Peer returns the identity of the peer. It is empty for hosts that join.
+// Peer returns the peer's identity, or the zero value if the peer is a joining host.
 func (c *Conn) Peer() pki.Identity { return c.peer }
 
-// PeerCertificates returns the certificates that the peer has sent, its own first. After
-// DialJoin, the CA is among them.
+// PeerCertificates returns the certificates presented by the peer, leaf first.
+// On a connection from [DialJoin], they include the CA.
 func (c *Conn) PeerCertificates() []*x509.Certificate { return c.chain }
 
-// Read implements net.Conn. While Read waits for a host that joins, the connection may be closed
-// to make room for another such host, so that silent connections do not prevent hosts from joining.
+// Read implements net.Conn. An incoming [Join] connection that is blocked in
+// Read may be evicted to admit a new one, so that idle connections can't
+// prevent hosts from joining.
 func (c *Conn) Read(b []byte) (int, error) {
-	c.place.SetServing(false)
+	c.slot.SetServing(false)
 	n, err := c.Conn.Read(b)
-	c.place.SetServing(true)
+	c.slot.SetServing(true)
 	return n, err
 }
 
@@ -74,8 +77,8 @@ func (c *Conn) Close() error {
 	return c.Conn.Close()
 }
 
-// abort closes the connection without a TLS close message, because that can wait seconds
-// for a peer that does not read.
+// abort closes the connection without sending a TLS close_notify alert, which
+// can block for seconds if the peer isn't reading.
 func (c *Conn) abort() {
 	c.removeFromPort()
 	c.raw.Close()
@@ -88,7 +91,7 @@ func (c *Conn) removeFromPort() {
 	}
 }
 
-// sendWelcome sends the first byte of the listening side, which accepts the connection.
+// sendWelcome tells the client that its connection was accepted.
 func (c *Conn) sendWelcome() error {
 	if c.proto == API {
 		return nil
@@ -99,19 +102,20 @@ func (c *Conn) sendWelcome() error {
 	return nil
 }
 
-// sendRefusal sends the reason for a refusal, after a byte with its length. It returns the
-// reason.
-func (c *Conn) sendRefusal(reason error) error {
+// sendRejection tells the client why its connection was rejected, and returns
+// reason. The text is length-prefixed and truncated to 255 bytes.
+func (c *Conn) sendRejection(reason error) error {
 	if c.proto != API {
 		text := reason.Error()
 		text = text[:min(len(text), 255)]
-		// An error does not matter, because the connection is closed next.
+		// Ignore write errors, since we're about to close the connection anyway.
 		c.Write(append([]byte{byte(len(text))}, text...))
 	}
 	return reason
 }
 
-// readWelcome reads the answer of sendWelcome or sendRefusal.
+// readWelcome reads the message sent by sendWelcome or sendRejection. A
+// rejection is returned as an error wrapping ErrRejected.
 func (c *Conn) readWelcome() error {
 	if c.proto == API {
 		return nil
@@ -125,7 +129,7 @@ func (c *Conn) readWelcome() error {
 	}
 	text := b[1 : 1+int(b[0])]
 	if _, err := io.ReadFull(c, text); err != nil {
-		return ErrRefused
+		return ErrRejected
 	}
-	return fmt.Errorf("%w: %q", ErrRefused, text)
+	return fmt.Errorf("%w: %q", ErrRejected, text)
 }

@@ -9,15 +9,20 @@ import (
 	"time"
 )
 
-// This file opens connections to the cluster port of a member. Dial is for hosts that have a
-// certificate. DialJoin is for a new host, which has none and knows only the hash (pin) of the CA
-// from its join token.
+// This file opens connections to a member's cluster port. Hosts that have a
+// certificate use Port.Dial. A new host uses DialJoin instead, because all it
+// has is the CA's pin (public key hash) from its join token.
 
-// dialTime limits a call of Dial, in addition to its context.
-const dialTime = 10 * time.Second
+// dialTimeout bounds a dial, including the handshake and welcome, even if the
+// context allows longer.
+const dialTimeout = 10 * time.Second
 
-// Dial connects to a member and returns a *Conn. The member has accepted the connection,
-// except for API, where a refusal shows at the first read.
+// Dial connects to the member at addr using the given protocol and returns a
+// [*Conn]. It times out after 10 seconds.
+//
+// Dial waits for the member to accept the connection, and reports a rejection
+// with an error wrapping [ErrRejected]. The exception is [API], where a
+// rejection only shows up as an error from the first Read.
 func (p *Port) Dial(ctx context.Context, addr, proto string) (net.Conn, error) {
 	cfg, err := p.clientConfig(proto)
 	if err != nil {
@@ -35,8 +40,10 @@ func (p *Port) Dial(ctx context.Context, addr, proto string) (net.Conn, error) {
 	return c, nil
 }
 
-// DialJoin connects to a member whose CA has the given pin. It sends nothing except the TLS
-// handshake before it has checked the pin.
+// DialJoin connects to the member at addr using the [Join] protocol, without a
+// client certificate. It sends nothing beyond the TLS handshake until it has
+// verified the member against pin. The error wraps [ErrPin] if the member's CA
+// doesn't match.
 func DialJoin(ctx context.Context, addr, pin string) (net.Conn, error) {
 	c, err := dialTLS(ctx, nil, addr, pinConfig(pin), func(*Conn) error { return nil })
 	if err != nil {
@@ -45,10 +52,10 @@ func DialJoin(ctx context.Context, addr, pin string) (net.Conn, error) {
 	return c, nil
 }
 
-// dialTLS connects, lets allow check the member, and waits until the member has accepted or
-// refused the connection. p is nil for a host that joins.
+// dialTLS connects to addr, calls allow to authorize the member, and waits for
+// the member to accept or reject the connection. p is nil for a joining host.
 func dialTLS(ctx context.Context, p *Port, addr string, cfg *tls.Config, allow func(*Conn) error) (*Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialTime)
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 
 	d := net.Dialer{KeepAliveConfig: keepAlive}
@@ -67,7 +74,7 @@ func dialTLS(ctx context.Context, p *Port, addr string, cfg *tls.Config, allow f
 		return nil, err
 	}
 
-	// readWelcome has no context of its own.
+	// readWelcome doesn't take a context, so interrupt it by closing the connection.
 	stop := context.AfterFunc(ctx, c.abort)
 	err = c.readWelcome()
 	if !stop() {

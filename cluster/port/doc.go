@@ -1,17 +1,25 @@
-// Package port implements the cluster port of a member. All its connections use TLS 1.3
-// with certificates on both sides. ALPN (RFC 7301) selects one of several protocols: Raft,
-// requests between members, content, joining, and the HTTP API.
+// Package port implements the cluster port, the single TCP port on which a
+// member talks to other members and API clients. Connections use mutual TLS
+// 1.3, and ALPN (RFC 7301) selects the protocol: [Raft], [Link], [Content],
+// [Join] or the HTTP [API].
 //
-// A peer is identified only by its certificate (package pki), not by a host name or
-// address. The dialling side must have a certificate that allows the protocol. Joining is
-// the exception, because a new host has none yet. The listening side is always a member.
-// Both sides also call Config.Allow in each handshake, which refuses removed members.
-// Port.Drop closes their open connections.
+// Start with [Listen], which opens a [Port]. [Port.Listener] then provides a
+// net.Listener for each protocol, and [Port.Dial] connects to other members.
+// The package doesn't interpret the data on these connections.
 //
-// After the handshake, the listening side sends one byte, which accepts the connection or
-// announces the reason for a refusal. So Dial returns this reason. HTTP has no room for
-// this byte. There a refused client gets a TLS alert, which it notices at its first read.
+// # Authentication
 //
-// The package does not read the data on a connection. It reads the credentials again in
-// each handshake, so a renewed certificate is used without a restart.
+// Peers are identified only by their certificates (see package pki), never by
+// hostname or address. The server must be a member, and the client's role must
+// permit the protocol. Join is the exception, since a new host doesn't have a
+// certificate yet. Credentials are fetched for every handshake, so a renewed
+// certificate takes effect without a restart.
+//
+// Both sides also call Config.Allow during each handshake to reject peers such
+// as removed members. [Port.Drop] closes their existing connections.
+//
+// After the handshake, the server either accepts the connection or sends a
+// rejection reason, which Dial returns (see [Conn]). HTTP doesn't allow for
+// this extra message, so a rejected API client gets a TLS alert on its first
+// read instead.
 package port

@@ -31,8 +31,8 @@ func TestJoinSendsNothingBeforeThePinIsVerified(t *testing.T) {
 		t.Fatal("the CA's certificate is not in the chain")
 	}
 
-	fake := mallory.Issue(mallory.Member(1), pki.CertLife)
-	client := a.Issue(pki.Identity{Boundary: "mail-a", Role: pki.RoleClient, Name: "op"}, pki.CertLife)
+	fake := mallory.Issue(mallory.Member(1), pki.CertLifetime)
+	client := a.Issue(pki.Identity{Boundary: "mail-a", Role: pki.RoleClient, Name: "op"}, pki.CertLifetime)
 	with := func(cert tls.Certificate, more ...[]byte) tls.Certificate {
 		cert.Certificate = append([][]byte{cert.Certificate[0]}, more...)
 		return cert
@@ -43,7 +43,7 @@ func TestJoinSendsNothingBeforeThePinIsVerified(t *testing.T) {
 		"the right CA and another one": with(fake.Cert, a.CA.Cert(), fake.CADER),
 		"the right CA, but signed by another one":    with(fake.Cert, a.CA.Cert()),
 		"the certificate of a client":                with(client.Cert, client.CADER),
-		"the certificate of a member without its CA": with(a.Issue(a.Member(3), pki.CertLife).Cert),
+		"the certificate of a member without its CA": with(a.Issue(a.Member(3), pki.CertLifetime).Cert),
 		"an expired certificate with its CA":         with(a.Issue(a.Member(3), -time.Hour).Cert, a.CA.Cert()),
 		"a certificate as its own CA":                with(fake.Cert, fake.Cert.Certificate[0], a.CA.Cert()),
 	} {
@@ -99,7 +99,7 @@ func TestSilentConnectionsDoNotPreventJoining(t *testing.T) {
 	if _, err := sendHello(join()); err != nil {
 		t.Errorf("a host cannot join: %v", err)
 	}
-	if _, joins := p.Shortages(); joins.Closed == 0 || joins.Refused != 0 {
+	if _, joins := p.Shortages(); joins.Evicted == 0 || joins.Rejected != 0 {
 		t.Errorf("%+v, want closed connections and no refused one", joins)
 	}
 }

@@ -6,8 +6,9 @@ import (
 	"syscall"
 )
 
-// Ping is a TCP ping: it opens a connection, and closes it without sending a byte. The kernel of the other host accepts or
-// refuses the connection, whatever its programs do.
+// Ping opens a TCP connection to addr and closes it without sending anything.
+// The remote kernel accepts or refuses the connection, so the result doesn't
+// depend on whether the listening process is responsive.
 func Ping(ctx context.Context, addr string) error {
 	d := net.Dialer{KeepAlive: -1}
 	c, err := d.DialContext(ctx, "tcp", addr)
@@ -17,8 +18,10 @@ func Ping(ctx context.Context, addr string) error {
 	return c.Close()
 }
 
-// isFinishedPing reports whether the peer has already closed a new connection without sending a byte. Pings pile up in the
-// listen backlog while this process is stopped, and must not displace real handshakes afterwards.
+// isFinishedPing reports whether the peer has already closed a new connection
+// without sending anything, as Ping does. Pings pile up in the listen backlog
+// while our process is suspended, and mustn't evict real handshakes when it
+// resumes.
 func isFinishedPing(c net.Conn) (isFinished bool) {
 	socket, err := c.(*net.TCPConn).SyscallConn()
 	if err != nil {

@@ -17,76 +17,86 @@ import (
 	"mailraft/internal/limit"
 )
 
-// The protocols of the port, as used in ALPN.
+// ALPN names of the protocols served on the cluster port.
 const (
 	Raft    = "mailraft-raft/2"
-	Link    = "mailraft-link/1"    // requests between members
-	Content = "mailraft-content/1" // the bytes of messages
-	Join    = "mailraft-join/1"    // new hosts get a certificate
-	// API is HTTP/1.1 only: HTTP/2 has far more state that a client can attack, and
-	// faults in Go's implementation of it let clients stop a member (CVE-2026-97032).
+	Link    = "mailraft-link/1"    // RPCs between members
+	Content = "mailraft-content/1" // message content transfers
+	Join    = "mailraft-join/1"    // certificate enrollment for new hosts
+	// API is limited to HTTP/1.1. HTTP/2 exposes far more state for a client to
+	// attack, and bugs in Go's implementation have let clients take down a
+	// member (CVE-2026-97032).
 	API = "http/1.1"
 )
 
 const (
 	handshakeTimeout = 5 * time.Second
-	handshakesMax    = 256
-	joinTime         = time.Minute // a connection to join is closed after this time
-	joinsMax         = 32
+	maxHandshakes    = 256
+	joinTimeout      = time.Minute // total time allowed for a Join connection
+	maxJoins         = 32
 )
 
-// clientConnsMax limits the connections of one API client, because each connection can hold memory.
-const clientConnsMax = 32
+// maxClientConns is the connection limit per API client. It bounds the memory
+// that one client can tie up.
+const maxClientConns = 32
 
-// Credentials are the certificate of this side and the CAs that it trusts.
+// Credentials holds the local certificate and the CAs to trust.
 type Credentials struct {
 	Cert tls.Certificate
-	// CA contains two certificates while the CA is rotated.
+	// CA is the pool of trusted CAs. It contains two during a CA rotation.
 	CA *x509.CertPool
-	// CADER is the CA that signed Cert. It is sent to new hosts, which know only its hash (pin).
+	// CADER is the certificate of the CA that signed Cert. It's sent to joining
+	// hosts, which know only its pin (public key hash).
 	CADER []byte
-	// CAs are the certificates in CA, in DER.
+	// CAs lists the certificates in CA, DER-encoded.
 	CAs [][]byte
 }
 
-// Config configures a port.
+// Config configures a [Port]. Credentials is required.
 type Config struct {
 	Addr        string
-	Credentials func() Credentials // called in each handshake
-	// Allow is called in each handshake, on both sides. It returns an error if the peer must not
-	// use the protocol. Nil allows all.
+	Credentials func() Credentials // called for every handshake
+	// Allow authorizes a peer, returning an error if it may not use the
+	// protocol. It's called for both incoming and outgoing connections, except
+	// for Join. If nil, any peer with a suitable certificate is allowed.
 	Allow  func(peer pki.Identity, protocol string) error
-	Now    func() time.Time // to check whether certificates have expired; nil is the wall clock
+	Now    func() time.Time // clock for certificate expiry checks; defaults to time.Now
 	Logger hclog.Logger
-	// HandshakeTimeout limits a handshake. 0 is 5 s.
+	// HandshakeTimeout is the time limit for an incoming handshake. The default
+	// is 5 seconds.
 	HandshakeTimeout time.Duration
-	// HandshakesMax limits the incoming handshakes in progress. 0 is 256. If there is one
-	// more, the oldest is aborted, because a normal one takes only milliseconds. A quarter is
-	// reserved for hosts that have a connection already.
-	HandshakesMax int
+	// MaxHandshakes limits concurrent incoming handshakes. The default is 256,
+	// and a quarter are reserved for hosts that are already connected. At the
+	// limit, the oldest handshake is aborted to admit a new one, since
+	// legitimate handshakes take only milliseconds.
+	MaxHandshakes int
 }
 
-// Port is the one TCP port over which a member talks to other members and API
-// clients. Several protocols share it, so that certificates are checked in one place. The Port
-// knows all its open connections, so that it can close those of a peer that has lost its access.
+// Port is a host's endpoint for connections between members and API clients.
+// All protocols share it, so certificates are checked in one place. It also
+// tracks open connections so that it can close them when a peer's access is
+// revoked.
+//
+// A Port is safe for concurrent use.
 type Port struct {
 	cfg        Config
-	ln         net.Listener   // nil if it only dials
-	handshakes *limit.Places  // limits handshakes in progress; only used if the port listens
-	joins      *limit.Places  // limits connections of hosts that join, which have no certificate yet
-	failures   *limit.Limiter // limits how many failed handshakes are logged
-	work       sync.WaitGroup // goroutines for Accept and handshakes
+	ln         net.Listener   // nil for a dial-only port
+	handshakes *limit.Slots   // limits incoming handshakes
+	joins      *limit.Slots   // limits Join connections, which are unauthenticated
+	failures   *limit.Limiter // rate limits logging of failed handshakes
+	work       sync.WaitGroup // the accept loop and handshake goroutines
 	quit       chan struct{}
 
 	mu     sync.Mutex
-	queues map[string]*queue // the listener of each protocol
+	queues map[string]*queue // listeners by protocol
 	conns  map[*Conn]struct{}
 	closed bool
 }
 
-// Listen opens a port for both directions.
+// Listen returns a Port that listens on cfg.Addr and can also dial. Connections
+// for a protocol are rejected until [Port.Listener] is called for it.
 func Listen(cfg Config) (*Port, error) {
-	p, err := Dialer(cfg)
+	p, err := NewDialer(cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -97,8 +107,9 @@ func Listen(cfg Config) (*Port, error) {
 	return p, nil
 }
 
-// Dialer returns a port that only dials, for a client.
-func Dialer(cfg Config) (*Port, error) {
+// NewDialer returns a Port that can dial but doesn't listen, such as for an API
+// client. cfg.Addr is ignored.
+func NewDialer(cfg Config) (*Port, error) {
 	if cfg.Credentials == nil {
 		return nil, errors.New("open cluster port: Config.Credentials is missing")
 	}
@@ -113,24 +124,24 @@ func Dialer(cfg Config) (*Port, error) {
 		cfg.Logger = hclog.NewNullLogger()
 	}
 	cfg.HandshakeTimeout = cmp.Or(cfg.HandshakeTimeout, handshakeTimeout)
-	cfg.HandshakesMax = cmp.Or(cfg.HandshakesMax, handshakesMax)
+	cfg.MaxHandshakes = cmp.Or(cfg.MaxHandshakes, maxHandshakes)
 
 	return &Port{
 		cfg:        cfg,
 		quit:       make(chan struct{}),
-		handshakes: limit.NewPlaces(cfg.HandshakesMax, cfg.HandshakesMax/4),
-		joins:      limit.NewPlaces(joinsMax, 0),
+		handshakes: limit.NewSlots(cfg.MaxHandshakes, cfg.MaxHandshakes/4),
+		joins:      limit.NewSlots(maxJoins, 0),
 		failures:   limit.New(limit.Rate{Count: 60, Per: time.Minute}),
 		queues:     map[string]*queue{},
 		conns:      map[*Conn]struct{}{},
 	}, nil
 }
 
-// Addr returns the address on which the port listens.
+// Addr returns the listening address. It must not be called on a dial-only port.
 func (p *Port) Addr() net.Addr { return p.ln.Addr() }
 
-// Close closes the port and all its connections, and waits until no handshake is in
-// progress.
+// Close closes the port, its listeners and all its connections, and waits for
+// incoming handshakes to exit. It's safe to call more than once.
 func (p *Port) Close() error {
 	p.mu.Lock()
 	if p.closed {
@@ -158,21 +169,25 @@ func (p *Port) Close() error {
 	return nil
 }
 
-// Shortages reports whether the limits for handshakes, and for connections to join, were
-// reached recently. A result is zero if its limit was not.
+// Shortages reports whether the limits on handshakes and [Join] connections
+// were reached recently. Each result is the zero value if its limit wasn't.
 func (p *Port) Shortages() (handshakes, joins limit.Shortage) {
 	return p.handshakes.Shortage(), p.joins.Shortage()
 }
 
-// Drop closes all connections with identities for which match returns true. Call it after
-// Config.Allow has begun to refuse them. Then no handshake in progress can slip through: its
-// connection is either registered already and closed here, or Config.Allow refuses it.
+// Drop closes all connections to and from peers for which match returns true.
+// [Join] connections aren't affected.
+//
+// Make sure that Config.Allow rejects these peers before calling Drop. A
+// concurrent handshake then can't slip through, because its connection is
+// either already registered and closed here, or is rejected by Allow.
 func (p *Port) Drop(match func(pki.Identity) bool) {
 	p.closeConns(func(c *Conn) bool { return c.proto != Join && match(c.peer) })
 }
 
-// Recheck closes all connections with certificates that are no longer valid. Call it after
-// a CA was removed from the credentials.
+// Recheck verifies the peer's certificate on every connection except [Join],
+// and closes those whose certificate is no longer valid. Call it after removing
+// a CA from the credentials.
 func (p *Port) Recheck() {
 	creds, now := p.cfg.Credentials(), p.cfg.Now()
 	p.closeConns(func(c *Conn) bool {
@@ -198,12 +213,13 @@ func (p *Port) closeConns(match func(*Conn) bool) {
 	}
 }
 
-// addConn registers a connection. This must happen before Config.Allow is called. Otherwise
-// Drop could run in between and miss the connection.
+// addConn registers c, enforcing the limits on Join and API client connections.
+// It must be called before Config.Allow, or a Drop between the two calls would
+// miss the connection.
 func (p *Port) addConn(c *Conn) error {
 	if c.proto == Join {
-		c.place = p.joins.Enter(false, c.abort)
-		if c.place == nil {
+		c.slot = p.joins.Acquire(false, c.abort)
+		if c.slot == nil {
 			return errors.New("too many hosts are joining at the same time; try again later")
 		}
 	}
@@ -212,14 +228,15 @@ func (p *Port) addConn(c *Conn) error {
 	if p.closed {
 		return net.ErrClosed
 	}
-	if c.peer.Role == pki.RoleClient && p.countConns(c) >= clientConnsMax {
-		return fmt.Errorf("%s already has %d connections", c.peer.Name, clientConnsMax)
+	if c.peer.Role == pki.RoleClient && p.countConns(c) >= maxClientConns {
+		return fmt.Errorf("%s already has %d connections", c.peer.Name, maxClientConns)
 	}
 	p.conns[c] = struct{}{}
 	return nil
 }
 
-// countConns returns the number of connections that have the name of the peer and the protocol of c. The caller holds mu.
+// countConns returns the number of connections with the same peer name and
+// protocol as c. p.mu must be held.
 func (p *Port) countConns(c *Conn) (n int) {
 	for other := range p.conns {
 		if other.proto == c.proto && other.peer.Name == c.peer.Name {
@@ -230,7 +247,7 @@ func (p *Port) countConns(c *Conn) (n int) {
 }
 
 func (p *Port) removeConn(c *Conn) {
-	c.place.Leave()
+	c.slot.Release()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.conns, c)

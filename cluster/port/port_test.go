@@ -20,7 +20,8 @@ import (
 	"mailraft/cluster/port/porttest"
 )
 
-// echo serves a protocol. It answers one line with the name of the peer and this line.
+// echo serves proto on p. It reads one line and responds with the peer's name
+// followed by that line.
 func echo(t *testing.T, p *port.Port, proto string) {
 	t.Helper()
 	l := p.Listener(proto)
@@ -83,7 +84,7 @@ func TestRoleDecidesWhichProtocolsAClientMayUse(t *testing.T) {
 		echo(t, server, proto)
 	}
 	// Even if a member trusts the CA of another boundary, it must refuse its members.
-	trusting := a.Issue(a.Member(1), pki.CertLife)
+	trusting := a.Issue(a.Member(1), pki.CertLifetime)
 	trusting.CA = trusting.CA.Clone()
 	ca, _ := x509.ParseCertificate(other.CA.Cert())
 	trusting.CA.AddCert(ca)
@@ -92,7 +93,7 @@ func TestRoleDecidesWhichProtocolsAClientMayUse(t *testing.T) {
 
 	client := pki.Identity{Boundary: "mail-a", Role: pki.RoleClient, Name: "op"}
 	with := func(creds port.Credentials) port.Credentials { creds.CA = trusting.CA; return creds }
-	foreignCreds := foreign.Issue(foreign.Member(2), pki.CertLife)
+	foreignCreds := foreign.Issue(foreign.Member(2), pki.CertLifetime)
 	foreignCreds.CA = a.Pool
 	for _, c := range []struct {
 		name  string
@@ -101,18 +102,18 @@ func TestRoleDecidesWhichProtocolsAClientMayUse(t *testing.T) {
 		proto string
 		ok    bool
 	}{
-		{"member", a.Issue(a.Member(2), pki.CertLife), server, port.Raft, true},
-		{"member to API", a.Issue(a.Member(2), pki.CertLife), server, port.API, true},
-		{"client to API", a.Issue(client, pki.CertLife), server, port.API, true},
-		{"client to raft", a.Issue(client, pki.CertLife), server, port.Raft, false},
-		{"client to content", a.Issue(client, pki.CertLife), server, port.Content, false},
+		{"member", a.Issue(a.Member(2), pki.CertLifetime), server, port.Raft, true},
+		{"member to API", a.Issue(a.Member(2), pki.CertLifetime), server, port.API, true},
+		{"client to API", a.Issue(client, pki.CertLifetime), server, port.API, true},
+		{"client to raft", a.Issue(client, pki.CertLifetime), server, port.Raft, false},
+		{"client to content", a.Issue(client, pki.CertLifetime), server, port.Content, false},
 		{"expired", a.Issue(a.Member(2), -time.Hour), server, port.Raft, false},
 		{"expired to API", a.Issue(client, -time.Hour), server, port.API, false},
 		{"foreign CA", foreignCreds, server, port.Raft, false},
 		{"foreign CA to API", foreignCreds, server, port.API, false},
-		{"foreign boundary", with(other.Issue(other.Member(2), pki.CertLife)), lax, port.Raft, false},
-		{"unknown protocol", a.Issue(a.Member(2), pki.CertLife), server, "mailraft-unknown/1", false},
-		{"protocol without a listener", a.Issue(a.Member(2), pki.CertLife), lax, port.Link, false},
+		{"foreign boundary", with(other.Issue(other.Member(2), pki.CertLifetime)), lax, port.Raft, false},
+		{"unknown protocol", a.Issue(a.Member(2), pki.CertLifetime), server, "mailraft-unknown/1", false},
+		{"protocol without a listener", a.Issue(a.Member(2), pki.CertLifetime), lax, port.Link, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			from := a.Open(2, func(cfg *port.Config) { cfg.Credentials = func() port.Credentials { return c.creds } })
@@ -128,14 +129,14 @@ func TestRoleDecidesWhichProtocolsAClientMayUse(t *testing.T) {
 	}
 }
 
-func TestOnlyMembersMayAnswer(t *testing.T) {
+func TestDialRequiresValidMemberCertificate(t *testing.T) {
 	a, foreign := porttest.New(t, "mail-a"), porttest.New(t, "mail-a")
 	client := pki.Identity{Boundary: "mail-a", Role: pki.RoleClient, Name: "op"}
 	from := a.Open(2)
-	foreignCreds := foreign.Issue(foreign.Member(1), pki.CertLife)
+	foreignCreds := foreign.Issue(foreign.Member(1), pki.CertLifetime)
 	foreignCreds.CA = a.Pool
 	for name, creds := range map[string]port.Credentials{
-		"client":     a.Issue(client, pki.CertLife),
+		"client":     a.Issue(client, pki.CertLifetime),
 		"expired":    a.Issue(a.Member(1), -time.Hour),
 		"foreign CA": foreignCreds,
 	} {
@@ -150,8 +151,8 @@ func TestOnlyMembersMayAnswer(t *testing.T) {
 	}
 }
 
-// A clock that is wrong by days must not disconnect a member, but expired certificates are
-// refused.
+// Clock skew of several days must not disconnect a member, but expired
+// certificates are still rejected.
 func TestWrongClockDoesNotDisconnect(t *testing.T) {
 	b := porttest.New(t, "mail-a")
 	for _, c := range []struct {
@@ -162,7 +163,7 @@ func TestWrongClockDoesNotDisconnect(t *testing.T) {
 		{"three days ahead", 72 * time.Hour, true},
 		{"three days behind", -72 * time.Hour, true},
 		{"years behind", -5 * 365 * 24 * time.Hour, true},
-		{"longer ahead than a certificate lives", pki.CertLife + time.Hour, false},
+		{"longer ahead than a certificate lives", pki.CertLifetime + time.Hour, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			wrong := func(cfg *port.Config) {
@@ -226,7 +227,7 @@ func TestOnlyJoinNeedsNoCertificate(t *testing.T) {
 	}
 }
 
-func TestRemovedMemberIsRefusedOnBothSides(t *testing.T) {
+func TestRemovedMemberIsRejectedOnBothSides(t *testing.T) {
 	b := porttest.New(t, "mail-a")
 	var removed atomic.Bool
 	allow := func(id pki.Identity, _ string) error {
@@ -255,7 +256,7 @@ func TestRemovedMemberIsRefusedOnBothSides(t *testing.T) {
 		}
 	}
 	_, err = dial(two, one, port.Link)
-	if !errors.Is(err, port.ErrRefused) || !strings.Contains(err.Error(), "m2 was removed") {
+	if !errors.Is(err, port.ErrRejected) || !strings.Contains(err.Error(), "m2 was removed") {
 		t.Errorf("the removed member dials: %v, want the reason", err)
 	}
 	if _, err := dial(one, two, port.Link); err == nil || !strings.Contains(err.Error(), "m2 was removed") {
@@ -277,10 +278,10 @@ func TestRecheckClosesOnlyConnectionsOfARemovedCA(t *testing.T) {
 		return c
 	}
 	var creds atomic.Pointer[port.Credentials]
-	c := both(fresh.Issue(fresh.Member(1), pki.CertLife))
+	c := both(fresh.Issue(fresh.Member(1), pki.CertLifetime))
 	creds.Store(&c)
 	one := old.Open(1, func(c *port.Config) { c.Credentials = func() port.Credentials { return *creds.Load() } })
-	behind, renewed := both(old.Issue(old.Member(2), pki.CertLife)), both(fresh.Issue(fresh.Member(3), pki.CertLife))
+	behind, renewed := both(old.Issue(old.Member(2), pki.CertLifetime)), both(fresh.Issue(fresh.Member(3), pki.CertLifetime))
 	two := old.Open(2, func(c *port.Config) { c.Credentials = func() port.Credentials { return behind } })
 	three := old.Open(3, func(c *port.Config) { c.Credentials = func() port.Credentials { return renewed } })
 	echo(t, one, port.Link)
@@ -313,7 +314,7 @@ func TestRecheckClosesOnlyConnectionsOfARemovedCA(t *testing.T) {
 func TestRenewedCertificateIsUsedWithoutRestart(t *testing.T) {
 	b := porttest.New(t, "mail-a")
 	var creds atomic.Pointer[port.Credentials]
-	expired, good := b.Issue(b.Member(1), -time.Hour), b.Issue(b.Member(1), pki.CertLife)
+	expired, good := b.Issue(b.Member(1), -time.Hour), b.Issue(b.Member(1), pki.CertLifetime)
 	creds.Store(&expired)
 	one := b.Open(1, func(c *port.Config) { c.Credentials = func() port.Credentials { return *creds.Load() } })
 	two := b.Open(2)
@@ -333,7 +334,7 @@ func TestRenewedCertificateIsUsedWithoutRestart(t *testing.T) {
 	}
 }
 
-func TestProtocolWithoutListenerIsRefused(t *testing.T) {
+func TestProtocolWithoutListenerIsRejected(t *testing.T) {
 	b := porttest.New(t, "mail-a")
 	one, two := b.Open(1), b.Open(2)
 	l := one.Listener(port.Raft)
@@ -342,7 +343,7 @@ func TestProtocolWithoutListenerIsRefused(t *testing.T) {
 		t.Errorf("accept after close: %v", err)
 	}
 	_, err := dial(two, one, port.Raft)
-	if !errors.Is(err, port.ErrRefused) || !strings.Contains(err.Error(), "currently unavailable") {
+	if !errors.Is(err, port.ErrRejected) || !strings.Contains(err.Error(), "currently unavailable") {
 		t.Errorf("got error %v, want ErrRefused with the reason", err)
 	}
 	echo(t, one, port.Raft) // a new listener is allowed after the old one is closed
@@ -353,7 +354,7 @@ func TestProtocolWithoutListenerIsRefused(t *testing.T) {
 	c.Close()
 }
 
-func TestNumberOfWaitingConnectionsIsLimited(t *testing.T) {
+func TestAcceptBacklogIsLimited(t *testing.T) {
 	b := porttest.New(t, "mail-a")
 	one, two := b.Open(1), b.Open(2)
 	l := one.Listener(port.Raft)
@@ -362,7 +363,7 @@ func TestNumberOfWaitingConnectionsIsLimited(t *testing.T) {
 		if i < 64 && err != nil {
 			t.Fatal(err)
 		}
-		if i == 64 && !errors.Is(err, port.ErrRefused) {
+		if i == 64 && !errors.Is(err, port.ErrRejected) {
 			t.Fatalf("connection 65: %v, want ErrRefused", err)
 		}
 	}
@@ -374,7 +375,7 @@ func TestNumberOfWaitingConnectionsIsLimited(t *testing.T) {
 	}
 }
 
-func TestIncompleteHandshakesEndAndBlockNoOthers(t *testing.T) {
+func TestIncompleteHandshakesAreClosedWithoutBlockingOthers(t *testing.T) {
 	b := porttest.New(t, "mail-a")
 	one, began := b.Open(1, func(c *port.Config) { c.HandshakeTimeout = 100 * time.Millisecond }), time.Now()
 	echo(t, one, port.Raft)
@@ -410,7 +411,7 @@ func TestIncompleteHandshakesEndAndBlockNoOthers(t *testing.T) {
 
 func TestTooManyHandshakesAbortTheOldest(t *testing.T) {
 	b := porttest.New(t, "mail-a")
-	one := b.Open(1, func(c *port.Config) { c.HandshakesMax, c.HandshakeTimeout = 3, time.Hour })
+	one := b.Open(1, func(c *port.Config) { c.MaxHandshakes, c.HandshakeTimeout = 3, time.Hour })
 	echo(t, one, port.Raft)
 	var silent []net.Conn
 	for range 10 {
@@ -431,7 +432,7 @@ func TestTooManyHandshakesAbortTheOldest(t *testing.T) {
 	}
 }
 
-func TestDialEndsWithItsContextDuringTheHandshake(t *testing.T) {
+func TestDialHonorsContextDuringHandshake(t *testing.T) {
 	b := porttest.New(t, "mail-a")
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -453,7 +454,7 @@ func TestDialEndsWithItsContextDuringTheHandshake(t *testing.T) {
 	}
 }
 
-// The API must not speak HTTP/2, whatever a client offers or sends.
+// The API must not speak HTTP/2, regardless of what the client offers or sends.
 func TestAPISpeaksHTTP1Only(t *testing.T) {
 	b := porttest.New(t, "mail-a")
 	one, two := b.Open(1), b.Open(2)
@@ -469,7 +470,7 @@ func TestAPISpeaksHTTP1Only(t *testing.T) {
 	go func() { done <- srv.Serve(l) }()
 	defer func() { srv.Close(); <-done }()
 
-	op := b.Issue(pki.Identity{Boundary: "mail-a", Role: pki.RoleClient, Name: "op"}, pki.CertLife)
+	op := b.Issue(pki.Identity{Boundary: "mail-a", Role: pki.RoleClient, Name: "op"}, pki.CertLifetime)
 	stock := func(protocols *http.Protocols) *http.Transport {
 		return &http.Transport{Protocols: protocols, TLSClientConfig: &tls.Config{Certificates: []tls.Certificate{op.Cert}, InsecureSkipVerify: true}}
 	}
@@ -508,7 +509,8 @@ func TestAPISpeaksHTTP1Only(t *testing.T) {
 	}
 }
 
-// A removed client must fail in the handshake, before a server reads anything from it.
+// A removed client must be rejected during the handshake, before any server
+// reads data from it.
 func TestRemovedClientFailsInHandshake(t *testing.T) {
 	b := porttest.New(t, "mail-a")
 	server := b.Open(1, func(c *port.Config) {
@@ -521,7 +523,7 @@ func TestRemovedClientFailsInHandshake(t *testing.T) {
 	})
 	echo(t, server, port.API)
 	for name, alert := range map[string]string{"op": "", "removed": "remote error: tls: bad certificate"} {
-		creds := b.Issue(pki.Identity{Boundary: "mail-a", Role: pki.RoleClient, Name: name}, pki.CertLife)
+		creds := b.Issue(pki.Identity{Boundary: "mail-a", Role: pki.RoleClient, Name: name}, pki.CertLifetime)
 		from := b.Open(2, func(c *port.Config) { c.Credentials = func() port.Credentials { return creds } })
 		conn, err := dial(from, server, port.API)
 		if err != nil {
@@ -574,7 +576,7 @@ func TestConnectionsOfOneClientAreLimited(t *testing.T) {
 	one := b.Open(1)
 	echo(t, one, port.API)
 	connect := func(name string) *tls.Conn {
-		cert := b.Issue(pki.Identity{Boundary: "mail-a", Role: pki.RoleClient, Name: name}, pki.CertLife).Cert
+		cert := b.Issue(pki.Identity{Boundary: "mail-a", Role: pki.RoleClient, Name: name}, pki.CertLifetime).Cert
 		config := &tls.Config{Certificates: []tls.Certificate{cert}, InsecureSkipVerify: true, NextProtos: []string{port.API}}
 		c, err := tls.Dial("tcp", one.Addr().String(), config)
 		if err != nil {

@@ -2,26 +2,29 @@ package port
 
 import "net"
 
-// waitingMax limits the connections of one protocol that wait for Accept.
-const waitingMax = 64
+// maxWaiting is the maximum number of connections per protocol that can be
+// waiting for Accept.
+const maxWaiting = 64
 
-// queue is the net.Listener of one protocol. Several protocols share the cluster port, but Raft,
-// the HTTP server and the others each expect a listener of their own. The port puts each
-// connection into the queue of its protocol after the handshake.
+// queue is the net.Listener for one protocol. Raft, the HTTP server and the
+// other users of the cluster port each expect their own listener, so after the
+// handshake the Port routes each connection to its protocol's queue.
 type queue struct {
 	p     *Port
 	proto string
 	ready chan *Conn
 	done  chan struct{}
 
-	reserved int // connections that are waiting or will be added; guarded by p.mu
+	reserved int // connections in ready or about to be pushed; guarded by p.mu
 }
 
-// Listener returns the listener for a protocol. Its connections are *Conn. Connections for
-// the protocol are refused before this call and after the listener is closed. It panics if
-// the protocol has a listener already.
+// Listener returns a listener that yields a [*Conn] for each incoming
+// connection using proto. Connections are rejected while their protocol has no
+// open listener.
+//
+// Listener panics if proto already has an open listener.
 func (p *Port) Listener(proto string) net.Listener {
-	q := &queue{p: p, proto: proto, ready: make(chan *Conn, waitingMax), done: make(chan struct{})}
+	q := &queue{p: p, proto: proto, ready: make(chan *Conn, maxWaiting), done: make(chan struct{})}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.queues[proto] != nil {
@@ -44,14 +47,15 @@ func (q *queue) Accept() (net.Conn, error) {
 	}
 	select {
 	case c := <-q.ready:
-		q.free()
+		q.release()
 		return c, nil
 	case <-q.done:
 		return nil, net.ErrClosed
 	}
 }
 
-// Close implements net.Listener. It also closes connections that wait for Accept.
+// Close implements net.Listener. It also closes any connections that haven't
+// been accepted yet.
 func (q *queue) Close() error {
 	q.p.mu.Lock()
 	if q.isOpen() {
@@ -69,19 +73,21 @@ func (q *queue) Close() error {
 	}
 }
 
-// isOpen reports whether the queue is still the listener of its protocol. The caller holds p.mu.
+// isOpen reports whether q is still its protocol's listener. q.p.mu must be held.
 func (q *queue) isOpen() bool { return q.p.queues[q.proto] == q }
 
 // Addr implements net.Listener.
 func (q *queue) Addr() net.Addr { return q.p.Addr() }
 
-func (q *queue) free() {
+// release gives up a reservation made by reserveQueue.
+func (q *queue) release() {
 	q.p.mu.Lock()
 	defer q.p.mu.Unlock()
 	q.reserved--
 }
 
-// push adds a connection. It never blocks, because there is room for each reservation.
+// push queues c for Accept. The caller must hold a reservation from
+// reserveQueue, which guarantees that push won't block.
 func (q *queue) push(c *Conn) error {
 	q.p.mu.Lock()
 	defer q.p.mu.Unlock()

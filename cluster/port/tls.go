@@ -12,12 +12,15 @@ import (
 	"mailraft/cluster/pki"
 )
 
-// This file decides which peers may use the cluster port, and which peers a host trusts when it dials. A peer needs a
-// certificate from the CA of this boundary, with a role that allows the protocol. Host names are not checked, so that a
-// member can move to another address. That is why the standard verification of package tls is replaced by verifyPeer.
+// This file builds the TLS configurations that authenticate peers on both
+// incoming and outgoing connections. A peer needs a certificate from the
+// cluster's CA with a role that permits the protocol.
+//
+// We don't check hostnames, so that a member can change its address. That's why
+// verifyPeer replaces the standard verification in crypto/tls.
 
-// roles lists, for each protocol, the roles that a client certificate may have. Join is not
-// listed, because it needs no certificate.
+// roles lists the certificate roles allowed to dial each protocol. Join is
+// omitted because it doesn't require a certificate.
 var roles = map[string][]pki.Role{
 	Raft:    {pki.RoleMember},
 	Link:    {pki.RoleMember},
@@ -25,10 +28,11 @@ var roles = map[string][]pki.Role{
 	API:     {pki.RoleMember, pki.RoleClient},
 }
 
-// protocols are the protocols that need a client certificate.
+// protocols lists the protocols that require a client certificate.
 var protocols = slices.Sorted(maps.Keys(roles))
 
-// Errors of the certificate check. The peer gets only a TLS alert.
+// Certificate verification errors. They're only reported locally; the peer just
+// sees a TLS alert.
 var (
 	ErrBoundary = errors.New("the certificate belongs to another cluster")
 	ErrRole     = errors.New("not permitted for this certificate's role")
@@ -36,9 +40,9 @@ var (
 	ErrCA       = errors.New("the certificate is not signed by a current cluster CA; if the member was down during a CA rotation, it must rejoin: mailraft boundary token --replace NAME")
 )
 
-// serverConfig returns a configuration that reads the credentials in each handshake.
-// Session tickets are disabled, because a resumed session would not check the certificate
-// again.
+// serverConfig returns the TLS configuration for incoming connections, which
+// fetches the current credentials for each handshake. Session tickets are
+// disabled because resuming a session would bypass certificate verification.
 func (p *Port) serverConfig() *tls.Config {
 	base := &tls.Config{MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true}
 	base.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
@@ -48,7 +52,7 @@ func (p *Port) serverConfig() *tls.Config {
 		}
 
 		cfg := &tls.Config{MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true}
-		// Only a client that offers no other protocol than Join needs no certificate.
+		// Skip client authentication only if Join is the sole protocol offered.
 		if slices.Equal(hello.SupportedProtos, []string{Join}) {
 			cfg.NextProtos = []string{Join}
 			cfg.Certificates = []tls.Certificate{withCA(creds)}
@@ -57,13 +61,14 @@ func (p *Port) serverConfig() *tls.Config {
 
 		cfg.NextProtos = protocols
 		cfg.Certificates = []tls.Certificate{creds.Cert}
-		cfg.ClientAuth = tls.RequireAnyClientCert // verifyPeer checks it
+		cfg.ClientAuth = tls.RequireAnyClientCert // verified by verifyPeer below
 		cfg.ClientCAs = creds.CA
 		cfg.VerifyConnection = func(cs tls.ConnectionState) error {
 			peer, err := verifyPeer(cs, creds, p.cfg.Now(), x509.ExtKeyUsageClientAuth, roles[cs.NegotiatedProtocol])
 			if err == nil && cs.NegotiatedProtocol == API {
-				// For other protocols, sendRefusal reports the reason. HTTP has no room for
-				// it, so the client gets a TLS alert.
+				// HTTP can't carry a rejection reason, so authorize API clients
+				// here and fail with a TLS alert. Other protocols are authorized
+				// after the handshake.
 				err = p.cfg.Allow(peer, API)
 			}
 			return err
@@ -73,8 +78,8 @@ func (p *Port) serverConfig() *tls.Config {
 	return base
 }
 
-// clientConfig returns the configuration for dialling. Whatever the protocol, the other side
-// must be a member.
+// clientConfig returns the TLS configuration for outgoing connections. The
+// server must be a member, regardless of the protocol.
 func (p *Port) clientConfig(proto string) (*tls.Config, error) {
 	creds := p.cfg.Credentials()
 	if len(creds.Cert.Certificate) == 0 {
@@ -83,9 +88,10 @@ func (p *Port) clientConfig(proto string) (*tls.Config, error) {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13,
 		NextProtos: []string{proto},
-		// The list of CAs that the server sends is ignored, because it may change.
+		// Always present our certificate, ignoring the server's list of
+		// acceptable CAs, which can change.
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &creds.Cert, nil },
-		InsecureSkipVerify:   true, // VerifyConnection checks everything except host names, which are not used
+		InsecureSkipVerify:   true, // VerifyConnection checks everything but the hostname
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			_, err := verifyPeer(cs, creds, p.cfg.Now(), x509.ExtKeyUsageServerAuth, roles[Raft])
 			return err
@@ -93,15 +99,17 @@ func (p *Port) clientConfig(proto string) (*tls.Config, error) {
 	}, nil
 }
 
-// withCA returns the certificate followed by its CA, for hosts that join.
+// withCA returns our certificate with its CA appended to the chain, so that a
+// joining host can check the CA against its pin.
 func withCA(creds Credentials) tls.Certificate {
 	cert := creds.Cert
 	cert.Certificate = [][]byte{cert.Certificate[0], creds.CADER}
 	return cert
 }
 
-// verifyPeer checks that a peer's certificate is signed by a CA of this boundary, has not
-// expired, has the given usage, and has one of the roles.
+// verifyPeer returns the peer's identity after checking that its certificate
+// was issued by this cluster's CA, hasn't expired, permits usage and has one of
+// the given roles.
 func verifyPeer(cs tls.ConnectionState, creds Credentials, now time.Time, usage x509.ExtKeyUsage, roles []pki.Role) (pki.Identity, error) {
 	if creds.CA == nil {
 		return pki.Identity{}, errors.New("no local CA certificate")
@@ -128,16 +136,19 @@ func verifyPeer(cs tls.ConnectionState, creds Credentials, now time.Time, usage 
 	return id, nil
 }
 
-// verifyChain checks that one of the roots has signed the peer's certificate, and returns its
-// identity. It accepts a certificate that is not valid yet: the CA signs only for the present,
-// so one of the clocks must be wrong, and that should not disconnect a member.
+// verifyChain checks that the leaf certificate in chain was signed by one of
+// roots, and returns its identity.
+//
+// It accepts certificates that aren't valid yet. The CA never postdates a
+// certificate, so that can only be the result of clock skew, which shouldn't
+// disconnect a member.
 func verifyChain(chain []*x509.Certificate, roots *x509.CertPool, now time.Time, usage x509.ExtKeyUsage) (pki.Identity, error) {
 	if len(chain) == 0 {
 		return pki.Identity{}, errors.New("the peer did not present a certificate")
 	}
 	leaf := chain[0]
 	if now.Before(leaf.NotBefore) {
-		now = leaf.NotBefore // the CA is valid at this time
+		now = leaf.NotBefore // Issue ensures that the CA is also valid then
 	}
 	opts := x509.VerifyOptions{Roots: roots, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{usage}}
 	if _, err := leaf.Verify(opts); errors.As(err, new(x509.UnknownAuthorityError)) {
@@ -148,8 +159,10 @@ func verifyChain(chain []*x509.Certificate, roots *x509.CertPool, now time.Time,
 	return pki.IdentityOf(leaf)
 }
 
-// pinConfig is for a host that joins. It trusts members whose CA has the given pin, the hash of
-// its key. TLS calls VerifyConnection before the client sends anything except its hello.
+// pinConfig returns the TLS configuration for a joining host. It trusts any
+// member whose CA matches pin, the hash of the CA's public key. crypto/tls
+// calls VerifyConnection before the client has sent anything but its
+// ClientHello.
 func pinConfig(pin string) *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS13,

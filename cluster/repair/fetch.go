@@ -11,58 +11,64 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file fetches content that this member lacks from other members, so that each member can take over any message of
-// its shard. Content of undelivered messages comes first and at full speed. Content of delivered messages is fetched at
-// a limited rate, so that new mail does not suffer. A fetch that fails is repeated after a growing pause.
+// This file fetches missing content from other members, so that any member of a
+// shard can take over any of its messages.
 //
-// Each missing content is in Repairer.missing and, unless it is being fetched, in one of two queues: activeQueue if a
-// message with it is still to be delivered, otherwise finishedQueue. A content is "unavailable" after its first try
-// has failed. It is "lost" when the state records that no member has it (lost.go). The "scan" is the search that
-// finds missing content (scan.go).
+// The scan (scan.go) adds an item to Repairer.missing for each missing content
+// ID. Unless it's being fetched, the item is also in one of two queues.
+// activeQueue holds content for undelivered messages, which is fetched first
+// and at full speed. finishedQueue holds the rest, which is rate limited so
+// that it doesn't slow down new mail.
+//
+// Failed fetches are retried with exponential backoff. Content is "unavailable"
+// after the first failure, and "lost" once the replicated state records that no
+// member has it (lost.go).
 
-// missingContent is a content that this member should have, but does not.
+// missingContent is content that this member should have but doesn't.
 type missingContent struct {
 	content  mail.Content
-	message  mail.ID   // the first message that refers to it; zero if unknown
-	active   bool      // one of its messages is still to be delivered
-	damaged  bool      // this member had the content, but it is damaged
-	lost     bool      // its messages are marked as lost, so it does not count as missing
-	holders  int       // members that had it when its message was accepted
-	since    time.Time // when the pause before the next try began; zero if there is no pause
-	tries    int       // that have failed
-	notFound int       // consecutive tries in which all other members answered that they lack it
+	message  mail.ID   // oldest message that uses the content; zero if unknown
+	active   bool      // needed by an undelivered message
+	corrupt  bool      // we had the content, but it was corrupt
+	lost     bool      // marked as lost, so it doesn't hold back Complete
+	holders  int       // number of members that had it when the message was accepted
+	since    time.Time // start of the delay before the next attempt; zero for no delay
+	tries    int       // failed attempts
+	notFound int       // consecutive attempts in which every other member reported not having it
 }
 
 const (
-	// uploadGrace is how long to wait before a missing content is fetched. Its
-	// upload to this member may still be running, because a message is accepted
-	// as soon as enough members have the content.
+	// uploadGrace is the delay before fetching a new message's content. A
+	// message is accepted as soon as enough members have its content, so the
+	// upload to this member may still be in progress.
 	uploadGrace  = 2 * time.Second
-	retryWaitMax = time.Minute            // between two tries to fetch the same content
-	idleTime     = 250 * time.Millisecond // when no missing content can be tried
-	fetchesMax   = 32                     // at once; they share the syncs of the disk
+	maxRetryWait = time.Minute            // cap on the backoff between attempts
+	pollInterval = 250 * time.Millisecond // how often to check the queues when nothing is ready
+	maxFetches   = 32                     // concurrent fetches, which can share disk syncs
 	fetchTimeout = 5 * time.Minute
-	// The scan pauses while so many missing contents are known that it would only
-	// use memory to find more.
-	queuedMax      = 2000    // not tried yet
-	unavailableMax = 100_000 // could not be fetched yet
+	// The scan pauses at these limits, since finding more missing content would
+	// only waste memory.
+	maxQueued      = 2000    // items not yet attempted
+	maxUnavailable = 100_000 // items that have failed at least once
 )
 
-// fetchDamaged has a content fetched again that is damaged on this member.
-func (r *Repairer) fetchDamaged(id mail.ContentID) {
+// enqueueCorrupt queues a fetch to replace corrupt local content, unless the
+// content is no longer needed or is already queued.
+func (r *Repairer) enqueueCorrupt(id mail.ContentID) {
 	v := r.State.View()
-	c, ok := v.HasContent(id)
+	c, ok := v.LookupContent(id)
 	v.Close()
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if ok && r.missing[id] == nil {
 		r.counts.Damaged++
-		r.enqueue(&missingContent{content: c, active: true, damaged: true})
+		r.enqueue(&missingContent{content: c, active: true, corrupt: true})
 	}
 }
 
-// enqueue adds a content to those that are fetched. The caller holds mu.
+// enqueue records item as missing and appends it to the appropriate queue. r.mu
+// must be held.
 func (r *Repairer) enqueue(item *missingContent) {
 	r.missing[item.content.ID] = item
 	if item.active {
@@ -72,22 +78,22 @@ func (r *Repairer) enqueue(item *missingContent) {
 	}
 }
 
-// isFull reports whether the scan must pause. limit is how many missing contents may
-// be known that were not tried yet.
+// isFull reports whether the scan should pause, because at least limit items
+// haven't been attempted yet or too many are unavailable.
 func (r *Repairer) isFull(limit int) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return len(r.missing)-r.unavailable >= limit || r.unavailable >= unavailableMax
+	return len(r.missing)-r.unavailable >= limit || r.unavailable >= maxUnavailable
 }
 
-// next removes the first content from the queues that can be tried now. It returns
-// nil if there is none.
-func (r *Repairer) next() *missingContent {
+// dequeue removes and returns the first item that is ready to be fetched, or
+// nil if there isn't one. Active items take priority.
+func (r *Repairer) dequeue() *missingContent {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, queue := range []*[]*missingContent{&r.activeQueue, &r.finishedQueue} {
 		for i, item := range *queue {
-			wait := min(uploadGrace<<min(item.tries, 8), retryWaitMax) // doubles with each try
+			wait := min(uploadGrace<<min(item.tries, 8), maxRetryWait) // exponential backoff
 			if time.Since(item.since) < wait {
 				continue
 			}
@@ -104,8 +110,9 @@ func (r *Repairer) isActive(item *missingContent) bool {
 	return item.active
 }
 
-// fetchQueued fetches one content after the other until the member stops.
-func (r *Repairer) fetchQueued() {
+// runFetcher fetches queued content, one item at a time, until the member
+// stops. Start runs maxFetches of these concurrently.
+func (r *Repairer) runFetcher() {
 	for item := r.awaitNext(); item != nil; item = r.awaitNext() {
 		if r.isActive(item) || r.limiter.wait(r.ctx, item.content.Size) {
 			r.fetchOne(item)
@@ -113,54 +120,57 @@ func (r *Repairer) fetchQueued() {
 	}
 }
 
-// awaitNext returns the next content that can be tried, or nil when the member stops. Only one of the idle
-// fetchers looks at the queues, so that the other fetchers need not wake up.
+// awaitNext blocks until an item is ready to be fetched and dequeues it. It
+// returns nil when the member stops. Only one idle fetcher polls the queues at
+// a time, so the rest can stay asleep.
 func (r *Repairer) awaitNext() *missingContent {
-	r.looking <- struct{}{}
-	defer func() { <-r.looking }()
-	for ; r.ctx.Err() == nil; await.Sleep(r.ctx, idleTime) {
-		if !r.isInState() { // the other members are unknown, so each try would fail
+	r.polling <- struct{}{}
+	defer func() { <-r.polling }()
+	for ; r.ctx.Err() == nil; await.Sleep(r.ctx, pollInterval) {
+		if !r.isInState() { // we don't know the other members yet, so any fetch would fail
 			continue
 		}
-		if item := r.next(); item != nil {
+		if item := r.dequeue(); item != nil {
 			return item
 		}
 	}
 	return nil
 }
 
-// fetchOne tries to fetch a content. If that fails, the content goes back into its
-// queue.
+// fetchOne makes one attempt to fetch item, and requeues it on failure.
 func (r *Repairer) fetchOne(item *missingContent) {
 	id := item.content.ID
-	_, isHere := r.Content.Stat(id) // its upload may have ended meanwhile
-	if !isHere && item.damaged && item.tries > 0 {
-		// No other member could replace the damaged content. The read error may have been temporary.
-		isHere = r.Content.Reconsider(id)
+	_, isLocal := r.Content.Stat(id) // the upload may have finished by now
+	if !isLocal && item.corrupt && item.tries > 0 {
+		// No other member could supply a replacement. Check our own copy again
+		// in case the read error was transient.
+		isLocal = r.Content.Revalidate(id)
 	}
 
 	ctx, cancel := context.WithTimeout(r.ctx, fetchTimeout)
 	defer cancel()
-	// Pull transfers nothing if the content is here. isHere only keeps such a content from being counted as fetched.
+	// Pull doesn't transfer anything if the content is already here. We only
+	// need isLocal to keep the statistics accurate.
 	err := r.peers.Pull(ctx, item.content)
 
 	v := r.State.View()
-	_, wanted := v.HasContent(id) // false if its last message was deleted meanwhile
+	_, wanted := v.LookupContent(id) // false if its last message has since been deleted
 	v.Close()
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if err == nil && !isHere {
+	if err == nil && !isLocal {
 		r.counts.Fetched++
 		r.counts.FetchedBytes += item.content.Size
-		r.survey.fetched(item.message, item.content.Size)
+		r.survey.recordFetch(item.message, item.content.Size)
 	}
-	if err == nil && item.damaged { // also if a delivery has fetched it first
+	if err == nil && item.corrupt { // even if a delivery fetched it first
 		r.counts.Repaired++
 		r.Logger.Info("repaired corrupt content", "content", id.String(), "bytes", item.content.Size)
 	}
 
-	// A lost content is not tried again until a member has found it; see fetchLost.
+	// Don't retry lost content here. fetchLost queues it again as long as
+	// another member reports having it.
 	if err == nil || !wanted || item.lost {
 		delete(r.missing, id)
 		if item.tries > 0 {
@@ -169,7 +179,8 @@ func (r *Repairer) fetchOne(item *missingContent) {
 		return
 	}
 
-	// Count the failure. notFound counts only the attempts in a row at which no peer had the content.
+	// Record the failure and retry later. Any error other than ErrNotFound
+	// leaves open whether a member has the content, so it resets notFound.
 	item.tries++
 	if item.tries == 1 {
 		r.unavailable++

@@ -11,8 +11,9 @@ import (
 
 func rowID(n byte) mail.ID { return mail.NewID(mail.Time(n), uint64(n), 0) }
 
-// Content of active messages is fetched first, then content with the fewest holders,
-// then the newest. After each failure, a content waits longer, but others do not.
+// Fetches are prioritized by active messages first, then fewest holders, then
+// newest. Each failure increases that item's backoff without delaying the
+// others.
 func TestOrderOfFetches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &Repairer{missing: map[mail.ContentID]*missingContent{}}
@@ -22,7 +23,7 @@ func TestOrderOfFetches(t *testing.T) {
 		r.addMissing([]*missingContent{lack(1, false, 3), lack(2, false, 2), lack(3, false, 3), lack(4, true, 3), lack(5, false, 2), lack(6, true, 3)})
 		r.addMissing([]*missingContent{lack(7, false, 3), lack(4, true, 3)})
 		order := func() (got []byte) {
-			for a := r.next(); a != nil; a = r.next() {
+			for a := r.dequeue(); a != nil; a = r.dequeue() {
 				got = append(got, a.content.ID[0])
 			}
 			return got
@@ -38,7 +39,7 @@ func TestOrderOfFetches(t *testing.T) {
 			if got := order(); !slices.Equal(got, []byte{9}) {
 				t.Errorf("after %d tries: got %v", failed.tries, got)
 			}
-			time.Sleep(retryWaitMax)
+			time.Sleep(maxRetryWait)
 			if got := order(); !slices.Equal(got, []byte{8}) {
 				t.Errorf("a minute after %d tries: got %v", failed.tries, got)
 			}

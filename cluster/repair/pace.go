@@ -8,56 +8,58 @@ import (
 	"mailraft/internal/await"
 )
 
-// Repair shares the disk, the network and the processors with the mail that is being accepted and
-// delivered. This file has its two brakes: one for bytes, and one for processor time.
+// Repair competes with live mail for disk, network and CPU. This file provides
+// two ways to slow it down: rateLimiter limits bytes per second, and throttle
+// limits CPU time.
 
-// rateLimiter limits background work to a number of bytes per second.
+// rateLimiter limits background work to a fixed number of bytes per second. It
+// is safe for concurrent use.
 type rateLimiter struct {
 	rate int64 // bytes per second
 
-	mu   sync.Mutex
-	free time.Time // when the next call of wait may return
+	mu      sync.Mutex
+	readyAt time.Time // earliest time at which the next call to wait may return
 }
 
-// wait returns true when the next n bytes may be processed, and false if ctx ends
-// first. The pause for these n bytes is taken by the next call, so that a single
-// large content is not delayed.
+// wait blocks until n bytes may be processed. It returns false if ctx is done
+// first. The delay for these bytes is charged to the next call, so a single
+// large item doesn't have to wait.
 func (l *rateLimiter) wait(ctx context.Context, n int64) bool {
 	l.mu.Lock()
 	now := time.Now()
-	if l.free.Before(now) {
-		l.free = now
+	if l.readyAt.Before(now) {
+		l.readyAt = now
 	}
-	pause := l.free.Sub(now)
-	l.free = l.free.Add(time.Duration(float64(n) / float64(l.rate) * float64(time.Second)))
+	delay := l.readyAt.Sub(now)
+	l.readyAt = l.readyAt.Add(time.Duration(float64(n) / float64(l.rate) * float64(time.Second)))
 	l.mu.Unlock()
-	if pause <= 0 {
+	if delay <= 0 {
 		return ctx.Err() == nil
 	}
-	return await.Sleep(ctx, pause)
+	return await.Sleep(ctx, delay)
 }
 
-// throttle keeps background work from slowing down mail. After a few milliseconds of
-// work it pauses for twice as long. It must be used by one goroutine only.
+// throttle limits a background loop to about a third of the time, by sleeping
+// twice as long as the loop has worked. It is not safe for concurrent use.
 type throttle struct {
-	ctx   context.Context // ends all pauses
-	begun time.Time       // the last pause ended at this time
+	ctx     context.Context // cancellation interrupts any sleep
+	resumed time.Time       // end of the last sleep
 }
 
-func newThrottle(ctx context.Context) *throttle { return &throttle{ctx: ctx, begun: time.Now()} }
+func newThrottle(ctx context.Context) *throttle { return &throttle{ctx: ctx, resumed: time.Now()} }
 
 const (
-	throttleAfter = 2 * time.Millisecond  // of work
-	throttleMax   = 50 * time.Millisecond // of work that one pause makes up for; more was probably idle time
+	throttleAfter = 2 * time.Millisecond  // work to allow between sleeps
+	maxThrottle   = 50 * time.Millisecond // cap on the work counted per sleep; any more was probably idle time
 )
 
-// pause sleeps if throttleAfter has passed since the last pause. It is cheap enough to be called
-// for each row.
-func (t *throttle) pause() {
-	worked := time.Since(t.begun)
+// yield sleeps if at least throttleAfter has passed since the last sleep. It's
+// cheap enough to call for every row.
+func (t *throttle) yield() {
+	worked := time.Since(t.resumed)
 	if worked < throttleAfter {
 		return
 	}
-	await.Sleep(t.ctx, 2*min(worked, throttleMax))
-	t.begun = time.Now()
+	await.Sleep(t.ctx, 2*min(worked, maxThrottle))
+	t.resumed = time.Now()
 }

@@ -6,35 +6,38 @@ import (
 	"mailraft/internal/mail"
 )
 
-// survey counts all content that this member lacks, so that the status can tell an operator how
-// long a new or returning member needs to catch up. The scan that finds content to fetch cannot
-// give this number, because it pauses when a few thousand contents are queued.
+// survey counts all the content that this member is missing, so that the status
+// report can estimate how long a new or returning member will take to catch up.
+// The scan can't provide this total, because it pauses once a few thousand
+// fetches are queued.
 type survey struct {
-	round    int     // number of this survey; older ones that still run are ignored
-	next     mail.ID // it has looked at the messages with lower IDs
-	done     bool    // the survey has looked at all messages
-	exact    bool    // the scan is complete, so the queues contain all missing content
-	contents int64   // this many are still missing
-	bytes    int64
-	began    time.Time
-	got      int64 // this many bytes were fetched since began
+	round        int     // identifies this survey, so that results from older ones are ignored
+	next         mail.ID // messages with lower IDs have been counted
+	done         bool    // all messages have been counted
+	exact        bool    // the scan has finished, so Repairer.missing is complete
+	contents     int64   // number of items still missing
+	bytes        int64
+	started      time.Time
+	fetchedBytes int64 // bytes fetched since the survey started
 }
 
-// fetched records that a content is no longer missing. It subtracts only what the survey has counted. That excludes
-// content that arrives before the survey reaches its message, and new mail.
-func (s *survey) fetched(message mail.ID, size int64) {
+// recordFetch updates the survey after a message's content has been fetched. It
+// reduces the totals only if the survey has counted the message, which isn't
+// the case for new mail or for messages that it hasn't reached yet.
+func (s *survey) recordFetch(message mail.ID, size int64) {
 	if message.Compare(s.next) < 0 {
 		s.contents--
 		s.bytes -= size
 	}
-	s.got += size
+	s.fetchedBytes += size
 }
 
-// startSurvey counts missing content in the messages before end, in the background.
+// startSurvey starts counting the missing content of messages with IDs below
+// end in the background. It supersedes any previous survey.
 func (r *Repairer) startSurvey(end mail.ID) {
 	r.mu.Lock()
 	round := r.survey.round + 1
-	r.survey = survey{round: round, began: time.Now()}
+	r.survey = survey{round: round, started: time.Now()}
 	r.mu.Unlock()
 	r.spawn(func() {
 		for low := (mail.ID{}); low != end && r.ctx.Err() == nil; {
@@ -43,9 +46,10 @@ func (r *Repairer) startSurvey(end mail.ID) {
 	})
 }
 
-// countMissing counts missing content in as many messages as fit into one view. It
-// returns the ID to continue with.
-// A view is a snapshot of the state. It must not stay open for long, so it is used for scanMax messages at most.
+// countMissing counts the missing content of messages in [low, high), adds it
+// to the survey for the given round, and returns the ID to resume from. It
+// stops after maxScan messages to avoid keeping a view (a snapshot of the
+// state) open for too long.
 func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 	v := r.State.View()
 	defer v.Close()
@@ -55,8 +59,8 @@ func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 	next := high
 	lookup := r.Content.Lookup()
 	throttle := newThrottle(r.ctx)
-	for id, c := range v.MessageContents(low) {
-		if n++; n > scanMax {
+	for id, c := range v.Placements(low) {
+		if n++; n > maxScan {
 			next = id
 			break
 		}
@@ -64,8 +68,8 @@ func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 			break
 		}
 
-		throttle.pause()
-		if r.findMissing(v, lookup, id, c) != nil {
+		throttle.yield()
+		if r.checkMessage(v, lookup, id, c) != nil {
 			contents++
 			bytes += c.Size
 		}
@@ -81,24 +85,28 @@ func (r *Repairer) countMissing(round int, low, high mail.ID) mail.ID {
 	return next
 }
 
-// Progress describes how far a member is with fetching missing content. Counts of work
-// begin with the start of the member.
+// Progress reports how far a member has got with fetching missing content.
+// Counts refer to content items rather than messages. Fetched, FetchedBytes,
+// Damaged and Repaired are totals since the member started.
 type Progress struct {
-	Missing       int64 // it counts contents
+	Missing       int64 // items still to be fetched
 	MissingBytes  int64
-	Unavailable   int64         // those of Missing whose fetch has failed, because of the peers or of the own disk
-	Undelivered   int64         // those of Unavailable that may belong to queued messages
-	Counting      bool          // more may be missing than was counted yet
+	Unavailable   int64         // subset of Missing that failed to fetch, due to a peer or the local disk
+	Undelivered   int64         // subset of Unavailable that may belong to queued messages
+	Counting      bool          // the count is incomplete, so more may be missing
 	RemainingTime mail.Duration // estimated time until nothing is missing
-	Fetched       int64         // contents fetched from other members
+	Fetched       int64         // items fetched from other members
 	FetchedBytes  int64
-	Damaged       int64 // contents on this member with a wrong checksum
-	Repaired      int64 // damaged contents that were replaced
+	Damaged       int64 // local items found to be corrupt
+	Repaired      int64 // corrupt items that have been replaced
 }
 
-// Progress returns the progress for administrators. The survey may have counted content
-// that was fetched meanwhile. The figures are never lower than the content that
-// is known to be missing. Only the scan proves that nothing is missing, so until its end Missing or Counting is set.
+// Progress returns the current progress, for status reports.
+//
+// Until the scan finishes, Missing and MissingBytes are estimates. They may
+// include content that has since been fetched, but are never less than what's
+// known to be missing. Only a finished scan proves that nothing is missing, so
+// before then either Missing is nonzero or Counting is true.
 func (r *Repairer) Progress() Progress {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -120,9 +128,9 @@ func (r *Repairer) Progress() Progress {
 	s.MissingBytes = max(s.MissingBytes, r.survey.bytes)
 	s.Counting = !r.survey.done || r.survey.contents <= 0
 
-	if r.survey.got > 0 && !s.Counting {
-		took := time.Since(r.survey.began)
-		s.RemainingTime = mail.Duration(float64(s.MissingBytes) / float64(r.survey.got) * float64(took.Milliseconds()))
+	if r.survey.fetchedBytes > 0 && !s.Counting {
+		elapsed := time.Since(r.survey.started)
+		s.RemainingTime = mail.Duration(float64(s.MissingBytes) / float64(r.survey.fetchedBytes) * float64(elapsed.Milliseconds()))
 	}
 	return s
 }

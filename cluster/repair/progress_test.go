@@ -7,17 +7,18 @@ import (
 	"mailraft/internal/mail"
 )
 
-// listMissing returns the contents that the member lacks, oldest first.
+// listMissing returns the content that the member is missing, oldest first.
 func listMissing(r *Repairer) (items []*missingContent) {
 	v := r.State.View()
 	defer v.Close()
-	for id, c := range v.MessageContents(mail.ID{}) {
-		items = append(items, r.findMissing(v, r.Content.Lookup(), id, c))
+	for id, c := range v.Placements(mail.ID{}) {
+		items = append(items, r.checkMessage(v, r.Content.Lookup(), id, c))
 	}
 	return items
 }
 
-// A large member fetches for minutes while it counts, and also fetches the mail that arrives meanwhile.
+// On a large member, counting the missing content takes minutes. Fetches
+// continue during that time, including for newly arrived mail.
 func TestProgressCountsEachFetchOnce(t *testing.T) {
 	const messages, old = 20, 15 // the others have arrived after the survey began
 	for _, tt := range []struct {
@@ -50,7 +51,8 @@ func TestProgressCountsEachFetchOnce(t *testing.T) {
 	}
 }
 
-// Administrators wipe other disks when a member lacks nothing, so a wrong count must not say that.
+// Administrators wipe other disks once a member reports nothing missing, so a
+// miscount must never produce that report.
 func TestOnlyTheScanProvesThatNothingIsMissing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, stop := newDisk(t, 20).open()
@@ -62,15 +64,16 @@ func TestOnlyTheScanProvesThatNothingIsMissing(t *testing.T) {
 	})
 }
 
-// After an outage, the missed mail is new to the scan, which pauses when enough is queued.
-func TestPausedScanDoesNotKnowAllThatIsMissing(t *testing.T) {
+// After an outage, the scan sees the missed mail as new. It pauses once enough
+// fetches are queued, so its count is incomplete.
+func TestPausedScanIsReportedAsStillCounting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, stop := newDisk(t, 0).open()
 		defer stop()
-		for n := range queuedMax {
+		for n := range maxQueued {
 			r.enqueue(&missingContent{content: mail.Content{ID: mail.ContentID{byte(n >> 8), byte(n)}}})
 		}
-		r.updateProgress()
+		r.updateComplete()
 		if p := r.Progress(); !p.Counting {
 			t.Errorf("%+v, want Counting", p)
 		}

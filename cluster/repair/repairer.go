@@ -1,16 +1,23 @@
-// Package repair keeps the content on one member complete and intact, by anti-entropy repair. A content is the bytes of a
-// message. It is not in the Raft log, and mail is accepted as soon as enough members have it, so a member that was slow or
-// away lacks some. A member keeps the content of its own shard, and the content for which it has stood in
-// (tables.Member.Keeps).
+// Package repair keeps a member's message content complete and intact, using
+// anti-entropy repair.
 //
-// The package finds content that the member should have but does not, and fetches it from other
-// members. It regularly checks all stored content, and replaces damaged contents. If
-// no member has a content, it has the messages marked as lost. It deletes content that
-// no message needs any more.
+// Content (a message's headers and body) isn't stored in the Raft log. A
+// message is accepted as soon as enough members have its content, so a member
+// that was slow or down will be missing some. Each member is responsible for
+// its own shard's content and for any that it stored as a stand-in (see
+// tables.Member.MustStore).
 //
-// The package decides nothing about a message: which content is needed follows from the
-// replicated state. How content travels between members is the business of package
-// cluster/replica.
+// Start with [Repairer], which runs these jobs in the background:
+//
+//   - The scan finds missing content (scan.go), which is then fetched from
+//     other members (fetch.go).
+//   - The scrub reads everything on disk to detect corruption (scrub.go).
+//   - Messages whose content no member has are marked as lost (lost.go).
+//   - The sweep deletes content that is no longer needed (sweep.go).
+//
+// The replicated state alone determines which content is needed, and package
+// cluster/replica transfers it between members. See DESIGN.md for the
+// guarantees.
 package repair
 
 import (
@@ -30,102 +37,107 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Config contains what a Repairer needs from its member.
+// Config holds a [Repairer]'s settings and dependencies.
 type Config struct {
 	Self    mail.MemberID
-	Name    string // of the member; recorded with messages that are marked as lost
+	Name    string // this member's name, recorded when marking messages as lost
 	State   State
-	Changed func() <-chan struct{} // returns a channel that is closed when more entries are applied to State
+	Changed func() <-chan struct{} // returns a channel that is closed when State next changes
 	Rows    Rows
 	Content *content.Store
 	Log     Log
 	Caller  link.Caller // sends requests to other members
 
-	FetchRate  int64         // bytes per second; does not apply to messages that are still to be delivered
-	ScrubRate  int64         // bytes per second; 0 disables the regular check for damage
-	ScrubEvery time.Duration // from the end of one check for damage to the next
-	SpaceShort int64         // bytes; if less disk space is free, unneeded content is deleted as soon as possible
-	Logger     hclog.Logger
+	FetchRate     int64         // bytes per second; undelivered messages are exempt
+	ScrubRate     int64         // bytes per second; 0 disables routine scrubs
+	ScrubInterval time.Duration // from the end of one scrub pass to the start of the next
+	LowSpace      int64         // free bytes below which unused content is deleted as soon as possible
+	Logger        hclog.Logger
 
-	// HasKnownDamage is set if the log or the state is damaged, and the member could not heal itself at its start.
-	// Reading the damage stops the process, so the Repairer then reads only the rows that mail flow needs.
-	HasKnownDamage bool
+	// HasKnownCorruption indicates that the log or state is corrupt and the
+	// member couldn't repair it at startup. Reading the corrupt data would stop
+	// the process, so the Repairer reads only the rows needed to keep mail
+	// flowing.
+	HasKnownCorruption bool
 }
 
-// State is the replicated state as this member has applied it.
+// State provides access to this member's copy of the replicated state.
 type State interface {
 	View() *tables.View
 	Settings() *tables.Settings
-	Freed() int64 // number of contents that have lost their last message
+	Freed() int64 // counts content items whose last message has been removed
 }
 
-// Rows are rows in the state that belong to this member only.
+// Rows stores rows that are local to this member, alongside the replicated state.
 type Rows interface {
-	Own(name string) ([]byte, bool)
-	SetOwn(name string, value []byte)
+	LocalRow(name string) ([]byte, bool)
+	SetLocalRow(name string, value []byte)
 	Sync()
 }
 
-// Log is the Raft log. Reading a damaged entry stops the process.
+// Log provides read access to the Raft log. Reading a corrupt entry stops the process.
 type Log interface {
 	FirstIndex() (uint64, error)
 	LastIndex() (uint64, error)
 	GetLog(index uint64, log *raft.Log) error
 }
 
-// Peers fetches a content from another member. The error is replica.ErrNotFound if all
-// other members have answered that they lack it.
+// Peers fetches content from other members. Pull returns replica.ErrNotFound if
+// every other member reports that it doesn't have the content.
 type Peers interface {
 	Pull(ctx context.Context, c mail.Content) error
 }
 
-// Proposer proposes a command, and returns when this member has applied it.
+// A Proposer proposes a command and waits until this member has applied it.
 type Proposer interface {
-	ProposeAndApply(ctx context.Context, k command.Kind, body any) (command.Answer, error)
+	ProposeAndApply(ctx context.Context, k command.Kind, body any) (command.Result, error)
 }
 
-// Repairer repairs the content on one member. Its background work begins with Start.
+// Repairer maintains one member's content. Create it with [New], then call
+// [Repairer.Start] to start the background jobs.
 //
-// It also computes up to which log index no content is missing. The leader needs this to
-// choose which member can take over a message, and before it changes the voters.
+// It also tracks the log index up to which no content is missing (see
+// [Repairer.Complete]). The leader relies on this when choosing a member to
+// take over a message, and before changing the voters.
 type Repairer struct {
 	Config
-	ctx      context.Context // ends when the member stops
+	ctx      context.Context // canceled when the member stops
 	peers    Peers
 	proposer Proposer
 	spawn    func(func())
 
-	completeTo       atomic.Uint64 // the content of all messages that this member keeps is here up to this index
-	activeCompleteTo atomic.Uint64 // the same for active messages, which are still to be delivered
-	rescan           atomic.Bool   // the next scan must begin again with all messages
-	startIndex       uint64        // of the state when the member started
-	hasVanished      atomic.Bool   // content that this member had confirmed before startIndex was found missing
-	checked          atomic.Int64  // messages checked since the start
-	limiter          rateLimiter   // of fetches
-	looking          chan struct{} // has an element while a fetcher is in awaitNext
+	completeTo       atomic.Uint64 // log index up to which no content is missing
+	activeCompleteTo atomic.Uint64 // the same, counting only active (undelivered) messages
+	rescan           atomic.Bool   // tells the scan to recheck all messages
+	startIndex       uint64        // applied log index at startup
+	hasVanished      atomic.Bool   // content that we had confirmed by startIndex has disappeared
+	checked          atomic.Int64  // messages checked since startup
+	limiter          rateLimiter   // enforces FetchRate
+	polling          chan struct{} // semaphore held by the fetcher that is polling in awaitNext
 	scan             scan          // owned by runScan
-	nextLost         mail.ID       // where checkLost continues; owned by findLost
+	nextLost         mail.ID       // where checkLost resumes; owned by findLost
 	scrub            *scrub
 	pins             pins
 
 	mu sync.Mutex
-	// All below are guarded by mu.
-	missing       map[mail.ContentID]*missingContent // including those that are being fetched
-	activeQueue   []*missingContent                  // of messages that are still to be delivered
-	finishedQueue []*missingContent                  // of messages that are only kept in the Safety Net, to be sent again if needed
-	unavailable   int                                // how many in missing could not be fetched at the first try
+	// The remaining fields are guarded by mu.
+	missing       map[mail.ContentID]*missingContent // both queued and in-flight fetches
+	activeQueue   []*missingContent                  // content of undelivered messages
+	finishedQueue []*missingContent                  // content that is only kept for the Safety Net
+	unavailable   int                                // items in missing that have failed at least once
 	survey        survey
-	counts        Progress // only the work that was done
+	counts        Progress // only the running totals are set
 }
 
-// New returns a Repairer. ctx ends when the member stops.
+// New returns a Repairer that does nothing until [Repairer.Start] is called.
+// Canceling ctx stops its background jobs.
 func New(ctx context.Context, c Config) *Repairer {
 	r := &Repairer{
 		Config:  c,
 		ctx:     ctx,
 		missing: map[mail.ContentID]*missingContent{},
 		limiter: rateLimiter{rate: c.FetchRate},
-		looking: make(chan struct{}, 1),
+		polling: make(chan struct{}, 1),
 	}
 	v := c.State.View()
 	defer v.Close()
@@ -134,55 +146,61 @@ func New(ctx context.Context, c Config) *Repairer {
 	return r
 }
 
-// Start starts the background work. spawn runs a function in a goroutine of its own; the
-// member waits for it when it stops.
+// Start starts the background jobs. spawn must run its argument in a new
+// goroutine that the member waits for during shutdown.
 func (r *Repairer) Start(peers Peers, p Proposer, spawn func(func())) {
 	r.peers, r.proposer, r.spawn = peers, p, spawn
-	for range fetchesMax {
-		spawn(r.fetchQueued)
+	for range maxFetches {
+		spawn(r.runFetcher)
 	}
 	for _, work := range []func(){r.runScan, r.scrub.run, r.runSweeps, r.findLost, r.reportLost} {
 		spawn(work)
 	}
 }
 
-// Checked returns how many messages were checked for missing content since the start.
+// Checked returns the number of messages checked for missing content since startup.
 func (r *Repairer) Checked() int64 { return r.checked.Load() }
 
-// Complete returns the log index up to which this member has the content of all
-// messages that it keeps, and the index up to which it has that of the active ones.
+// Complete returns the log index up to which this member has the content of
+// every message it's responsible for, except those marked as lost. active is
+// the same index for undelivered messages only, and is never less than all.
+//
+// The indexes can decrease. In particular, they drop to 0 when a rescan starts.
 func (r *Repairer) Complete() (all, active uint64) {
 	all = r.completeTo.Load()
 	return all, max(all, r.activeCompleteTo.Load())
 }
 
-// Rescan has all messages checked again, for example because the state was replaced.
+// Rescan schedules a check of all messages for missing content. Call it after
+// replacing the state, for example.
 func (r *Repairer) Rescan() { r.rescan.Store(true) }
 
-// Refetch drops a damaged content, so that it is fetched again from
-// another member. err must contain a content.Damage, otherwise nothing happens. Nothing
-// happens either if the content has already been replaced.
+// Refetch discards the corrupt content reported by err, queues a fetch to
+// replace it, and triggers an urgent scrub. It does nothing unless err wraps a
+// *content.Damage, or if the content has already been replaced.
 func (r *Repairer) Refetch(err error) {
 	d := new(content.Damage)
 	if !errors.As(err, &d) || !r.Content.Forget(d) {
 		return
 	}
 	r.Logger.Error("stored content is corrupt and will be fetched from another member", "error", err)
-	r.fetchDamaged(d.ID)
-	r.scrub.recordDamage(err)
+	r.enqueueCorrupt(d.ID)
+	r.scrub.recordCorruption(err)
 }
 
-// CheckContent has all content checked at once, because the disk has damaged something else.
-func (r *Repairer) CheckContent() { r.scrub.requestUrgentPass() }
+// RequestUrgentScrub schedules an immediate check of all content. Call it after
+// finding corruption elsewhere on the same disk.
+func (r *Repairer) RequestUrgentScrub() { r.scrub.requestUrgentPass() }
 
-// isInState reports whether the state has a row for this member. After a member has
-// joined, it applies the log from the beginning. Until it reaches its own joining, its
-// state is too old to be used: it lists members that may have been removed, and content
-// that may have been deleted.
+// isInState reports whether this member appears in its own copy of the state. A
+// new member replays the log from the beginning, and until it reaches its own
+// join entry, its state is too old to act on. It may list members that have
+// since been removed and content that has been deleted.
 func (r *Repairer) isInState() bool { return r.State.Settings().Member(r.Self) != nil }
 
-// keeps reports whether this member must store a content.
+// keeps reports whether this member is responsible for storing the content
+// described by p.
 func (r *Repairer) keeps(p tables.Placement) bool {
 	self := r.State.Settings().Member(r.Self)
-	return self != nil && p.KeptBy(self)
+	return self != nil && p.MustBeStoredBy(self)
 }

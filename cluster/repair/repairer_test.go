@@ -27,14 +27,15 @@ import (
 
 const self mail.MemberID = 1
 
-// disk is the disk of a member that has applied a log with messages. Each message has
-// been delivered, and its content consists of its number.
+// disk is the storage of a member that has applied a log of delivered messages.
+// Each message's content is derived from its number.
 type disk struct {
 	t  *testing.T
 	fs vfs.FS
 }
 
-// newDisk returns a disk. change may alter each message; n counts the messages from zero.
+// newDisk returns a disk with the given number of messages. The change
+// functions can modify each message, where n is its zero-based index.
 func newDisk(t *testing.T, messages int, change ...func(n int, m *tables.Message)) disk {
 	t.Helper()
 	d := disk{t, vfs.NewMem()}
@@ -75,7 +76,7 @@ func (d disk) openState() *state.DB {
 	return db
 }
 
-// open returns a Repairer that has not started yet, and a function that stops it.
+// open returns an unstarted Repairer and a function that stops it.
 func (d disk) open() (r *Repairer, stop func()) {
 	d.t.Helper()
 	db := d.openState()
@@ -86,7 +87,7 @@ func (d disk) open() (r *Repairer, stop func()) {
 	}
 	ctx, cancel := context.WithCancel(d.t.Context())
 	r = New(ctx, Config{Self: self, Name: "m1", State: machine, Rows: machine, Content: contents, Log: raft.NewInmemStore(),
-		Changed: machine.Changed, FetchRate: 1 << 30, ScrubRate: 1 << 30, ScrubEvery: 24 * time.Hour, Logger: hclog.NewNullLogger()})
+		Changed: machine.Changed, FetchRate: 1 << 30, ScrubRate: 1 << 30, ScrubInterval: 24 * time.Hour, Logger: hclog.NewNullLogger()})
 	return r, func() {
 		d.t.Helper()
 		cancel()
@@ -101,7 +102,7 @@ func (d disk) open() (r *Repairer, stop func()) {
 	}
 }
 
-// store stores the contents with the given IDs.
+// store writes the test content for each ID to s.
 func store(t *testing.T, s *content.Store, ids ...mail.ContentID) {
 	t.Helper()
 	for _, id := range ids {
@@ -120,7 +121,7 @@ func store(t *testing.T, s *content.Store, ids ...mail.ContentID) {
 	}
 }
 
-// peers is another member, which has all contents except some.
+// peers fakes another member that can serve any content not listed in except.
 type peers struct {
 	t      *testing.T
 	to     *content.Store
@@ -137,15 +138,15 @@ func (p *peers) Pull(_ context.Context, c mail.Content) error {
 	return nil
 }
 
-// proposals receives proposed commands. It answers that nothing has changed.
+// proposals collects proposed commands, and always reports that nothing changed.
 type proposals chan any
 
-func (p proposals) ProposeAndApply(_ context.Context, _ command.Kind, body any) (command.Answer, error) {
+func (p proposals) ProposeAndApply(_ context.Context, _ command.Kind, body any) (command.Result, error) {
 	select {
 	case p <- body:
 	default: // it was proposed before
 	}
-	return command.Answer{}, nil
+	return command.Result{}, nil
 }
 
 func spawn(f func()) { go f() }
@@ -167,7 +168,8 @@ func TestMissingContentIsFetched(t *testing.T) {
 	})
 }
 
-// Files that vanish leave no trace in the content store, so the member must compare it with the state.
+// The content store can't tell that a file has vanished, so the member must
+// detect it by comparing the store with the state.
 func TestVanishedFilesAreFetched(t *testing.T) {
 	for _, tt := range []struct {
 		name              string
@@ -217,8 +219,8 @@ func TestVanishedFilesAreFetched(t *testing.T) {
 	}
 }
 
-// A damaged content that no member could replace is not forgotten at a restart.
-func TestDamageOutlastsRestart(t *testing.T) {
+// Corrupt content that no member could replace is still tracked after a restart.
+func TestCorruptionIsTrackedAcrossRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDisk(t, 1)
 		r, stop := d.open()
@@ -238,7 +240,7 @@ func TestDamageOutlastsRestart(t *testing.T) {
 	})
 }
 
-// If no other member has a content, its message is marked as lost.
+// A message is marked as lost if no other member has its content.
 func TestLostContentIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, stop := newDisk(t, 5).open()
@@ -256,7 +258,7 @@ func TestLostContentIsReported(t *testing.T) {
 	})
 }
 
-func TestDamagedContentIsReplaced(t *testing.T) {
+func TestCorruptContentIsReplaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDisk(t, 3)
 		r, stop := d.open()
@@ -279,7 +281,7 @@ func TestDamagedContentIsReplaced(t *testing.T) {
 	})
 }
 
-// flip changes a bit of a text in the content store.
+// flip corrupts the content store by flipping a bit where text is stored.
 func (d disk) flip(text []byte) {
 	d.t.Helper()
 	names, err := d.fs.List("content")
@@ -302,15 +304,16 @@ func (d disk) flip(text []byte) {
 	}
 }
 
-// startWithKnownDamage runs a Repairer for a while whose member has a damaged state. Of its three messages, only the last one
-// is still to be delivered. The other member lacks the contents in except.
-func startWithKnownDamage(t *testing.T, except ...mail.ContentID) (r *Repairer, proposed proposals, stop func()) {
+// startWithKnownCorruption runs a Repairer for a minute on a member whose state
+// is known to be corrupt. Only the last of its three messages is still
+// undelivered. The peer is missing the content in except.
+func startWithKnownCorruption(t *testing.T, except ...mail.ContentID) (r *Repairer, proposed proposals, stop func()) {
 	r, stop = newDisk(t, 3, func(n int, m *tables.Message) {
 		if n == 2 {
 			m.Finished, m.Status = 0, tables.StatusQueued
 		}
 	}).open()
-	r.HasKnownDamage = true
+	r.HasKnownCorruption = true
 
 	proposed = make(proposals, 1)
 	r.Start(&peers{t: t, to: r.Content, except: except}, proposed, spawn)
@@ -318,9 +321,9 @@ func startWithKnownDamage(t *testing.T, except ...mail.ContentID) (r *Repairer, 
 	return r, proposed, stop
 }
 
-func TestKnownDamageLeavesDeliveredMessagesUnread(t *testing.T) {
+func TestKnownCorruptionSkipsDeliveredMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, _, stop := startWithKnownDamage(t)
+		r, _, stop := startWithKnownCorruption(t)
 		defer stop()
 
 		if _, ok := r.Content.Stat(contentID(0)); ok {
@@ -340,9 +343,9 @@ func TestKnownDamageLeavesDeliveredMessagesUnread(t *testing.T) {
 	})
 }
 
-func TestKnownDamageMarksNothingAsLost(t *testing.T) {
+func TestKnownCorruptionMarksNothingAsLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r, proposed, stop := startWithKnownDamage(t, contentID(2))
+		r, proposed, stop := startWithKnownCorruption(t, contentID(2))
 		defer stop()
 
 		if r.Progress().Missing != 1 {
@@ -354,11 +357,11 @@ func TestKnownDamageMarksNothingAsLost(t *testing.T) {
 	})
 }
 
-func TestKnownDamagePostponesSweeps(t *testing.T) {
+func TestKnownCorruptionPostponesSweeps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, stop := newDisk(t, 1).open()
 		defer stop()
-		r.HasKnownDamage = true
+		r.HasKnownCorruption = true
 		unneeded := contentID(7)
 		store(t, r.Content, unneeded)
 		r.Content.Seal()

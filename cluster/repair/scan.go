@@ -12,50 +12,54 @@ import (
 	"mailraft/store/content"
 )
 
-// This file finds the content that this member lacks, by comparing the messages in the state with the disk. Missing content is
-// queued for fetching. The scan also yields the log index up to which nothing is missing. The leader relies on that index before
-// it gives this member messages or a vote, so the index must never pass a message that was not checked.
+// The scan compares the messages in the replicated state with the content on
+// disk, and queues anything that's missing to be fetched.
 //
-// There are two such indexes: completeTo for all messages, and activeCompleteTo for the active ones, which are still
-// to be delivered. The ID of a message contains the log index at which it was accepted.
+// It also computes the log index up to which nothing is missing, using the fact
+// that a message's ID contains the index at which it was accepted. completeTo
+// covers all messages, and activeCompleteTo only the active (undelivered) ones.
+// The leader relies on these indexes before giving this member messages or a
+// vote, so they must never advance past an unchecked message.
 
-// scan records which messages were already checked for missing content.
+// scan tracks which messages have been checked for missing content.
 //
-// Message IDs are ordered by the time of acceptance, so new messages always have
-// higher IDs. They are checked as they arrive. After a start, when the state was
-// replaced, and after each scrub, all older messages are checked as well, because a file can vanish without
-// a trace. This backlog is checked from the newest message to the oldest.
+// Message IDs increase in order of acceptance, so new messages can be checked
+// as they arrive. Because a file can disappear without a trace, we also recheck
+// all existing messages at startup, when the state is replaced and after each
+// scrub. This backlog is processed from newest to oldest.
 type scan struct {
-	next      mail.ID    // messages with lower IDs were checked, or are in the backlog
-	seenIndex uint64     // log index at which there were no messages from next on
-	backlog   mail.ID    // messages with lower IDs are not checked yet
-	active    activeScan // checks undelivered messages before the backlog
-	isCounted bool       // countBacklog has run
-	damages   int64      // damaged places that the content store had found at the last scan
+	next        mail.ID    // messages with lower IDs have been checked or are in the backlog
+	seenIndex   uint64     // applied log index when scanNew last caught up
+	backlog     mail.ID    // messages with lower IDs are still unchecked; zero when done
+	active      activeScan // checks undelivered messages ahead of the backlog
+	isCounted   bool       // countBacklog has run
+	corruptions int64      // the content store's corruption count when we last looked
 }
 
 const (
-	scanEvery = 250 * time.Millisecond
-	restTime  = 750 * time.Millisecond // is added while the state is unchanged, and only damage can be found
-	scanMax   = 20_000                 // messages checked in one view, because an open view keeps disk space from being freed
+	scanInterval = 250 * time.Millisecond
+	idleDelay    = 750 * time.Millisecond // extra delay while the state is unchanged, when only corruption can turn up
+	maxScan      = 20_000                 // messages per view, since an open view prevents disk space from being freed
 )
 
-// addBacklog makes the backlog of all messages that exist now.
-func (r *Repairer) addBacklog() {
+// resetBacklog restarts the scan with all existing messages in the backlog.
+func (r *Repairer) resetBacklog() {
 	v := r.State.View()
 	defer v.Close()
-	r.scan = scan{damages: r.scan.damages}
+	r.scan = scan{corruptions: r.scan.corruptions}
 	r.mu.Lock()
 	r.survey = survey{round: r.survey.round + 1}
 	r.mu.Unlock()
-	// Only the newest message is read, because its ID is the end of the range.
+	// The backlog ends just after the newest message, so that's the only one we
+	// need to read.
 	for m := range v.MessagesBack(mail.ID{}, mail.ID{}) {
 		r.scan.backlog, r.scan.next = nextID(m.ID), nextID(m.ID)
 		break
 	}
 }
 
-// countBacklog ends the backlog at once if no content is missing. Otherwise it has the missing content counted.
+// countBacklog clears the backlog if a quick check shows that no content is
+// missing. Otherwise it starts a survey to count what's missing.
 func (r *Repairer) countBacklog() {
 	v := r.State.View()
 	defer v.Close()
@@ -67,8 +71,9 @@ func (r *Repairer) countBacklog() {
 	}
 }
 
-// hasAllContent reports whether this member has all content that the state refers to,
-// as after most restarts if there is one shard. This takes a tenth of the time of checking each message.
+// hasAllContent reports whether this member has all the content that the state
+// refers to, which is usually the case after a restart in a single-shard
+// cluster. It's about ten times faster than checking each message.
 func (r *Repairer) hasAllContent(v *tables.View) bool {
 	contents := r.Content.Lookup()
 	throttle := newThrottle(r.ctx)
@@ -77,78 +82,81 @@ func (r *Repairer) hasAllContent(v *tables.View) bool {
 		if _, ok := contents.Stat(c.ID); !ok || r.ctx.Err() != nil {
 			return false
 		}
-		throttle.pause()
+		throttle.yield()
 	}
 	return true
 }
 
 // runScan scans for missing content until the member stops.
 func (r *Repairer) runScan() {
-	for !r.isInState() { // until then, this member does not know its shard
-		if !await.Sleep(r.ctx, scanEvery) {
+	for !r.isInState() { // we don't know our shard until then
+		if !await.Sleep(r.ctx, scanInterval) {
 			return
 		}
 	}
 
-	r.addBacklog()
-	for await.Sleep(r.ctx, scanEvery) {
+	r.resetBacklog()
+	for await.Sleep(r.ctx, scanInterval) {
 		changed := r.Changed()
 		for r.scanSome() && r.ctx.Err() == nil {
-			r.updateProgress()
+			r.updateComplete()
 		}
-		r.updateProgress()
+		r.updateComplete()
 
 		if r.completeTo.Load() == r.scan.seenIndex { // nothing is missing
 			select {
 			case <-changed:
-			case <-time.After(restTime):
+			case <-time.After(idleDelay):
 			case <-r.ctx.Done():
 			}
 		}
 	}
 }
 
-// scanSome checks some messages. It returns true if more can be checked at once.
+// scanSome checks one batch of messages and reports whether it should be called
+// again right away.
 //
-//  1. If the store has found new damage or the state was replaced, all earlier progress is void.
-//  2. New messages are checked first, then the older active messages, then the rest of the backlog.
-//  3. The scan pauses while many contents wait to be fetched (isFull).
-//  4. With known damage the rest of the backlog stays unchecked, so completeTo stays 0.
+// New messages come first, then older active messages, then the rest of the
+// backlog. The scan starts over if a rescan was requested or the content store
+// has found new corruption, and pauses while the fetch queues are full.
+//
+// If HasKnownCorruption is set, the rest of the backlog is never checked, so
+// completeTo remains 0.
 func (r *Repairer) scanSome() (more bool) {
-	if n := r.Content.Stats().Damages; n > r.scan.damages {
-		r.scrub.recordDamage(fmt.Errorf("%d corrupt regions in content segments", n-r.scan.damages))
-		r.scan.damages = n
+	if n := r.Content.Stats().Corruptions; n > r.scan.corruptions {
+		r.scrub.recordCorruption(fmt.Errorf("%d corrupt regions in content segments", n-r.scan.corruptions))
+		r.scan.corruptions = n
 		r.Rescan()
 	}
-	if r.rescan.Swap(false) { // before a view is opened, so that the view contains the new state
-		r.completeTo.Store(0) // until the scan ends, the leader must not rely on this member
+	if r.rescan.Swap(false) { // clear the flag before opening a view, so the view sees the new state
+		r.completeTo.Store(0) // the leader mustn't rely on us until the scan finishes
 		r.activeCompleteTo.Store(0)
-		r.addBacklog()
+		r.resetBacklog()
 	}
 
-	if r.isFull(2 * queuedMax) { // new messages get more room in the queues than the backlog
+	if r.isFull(2 * maxQueued) { // new messages get a higher limit than the backlog
 		return false
 	}
 	if r.scanNew() {
 		return true
 	}
 
-	hasRoom := !r.isFull(queuedMax) // new messages are checked even without room, otherwise completeTo would not rise
+	hasSpace := !r.isFull(maxQueued) // new messages were checked regardless of this limit, or completeTo would stall
 	switch {
-	case hasRoom && !r.scan.active.done:
+	case hasSpace && !r.scan.active.done:
 		r.scanActive()
 		return true
-	case r.HasKnownDamage:
+	case r.HasKnownCorruption:
 		return false
 	case !r.scan.isCounted:
-		r.updateProgress() // takeovers need not wait for the count
+		r.updateComplete() // publish now, so takeovers don't have to wait for the count
 		r.countBacklog()
 	}
-	return hasRoom && r.scanBacklog()
+	return hasSpace && r.scanBacklog()
 }
 
-// scanNew checks messages that were accepted since the last call. It returns true if
-// there are more.
+// scanNew checks a batch of messages accepted since the previous call, and
+// reports whether more remain.
 func (r *Repairer) scanNew() (more bool) {
 	v := r.State.View()
 	defer v.Close()
@@ -159,13 +167,13 @@ func (r *Repairer) scanNew() (more bool) {
 
 	n := 0
 	contents := r.Content.Lookup()
-	for id, c := range v.MessageContents(r.scan.next) {
-		if n++; n > scanMax {
+	for id, c := range v.Placements(r.scan.next) {
+		if n++; n > maxScan {
 			return true
 		}
 		r.scan.next = nextID(id)
-		if item := r.findMissing(v, contents, id, c); item != nil {
-			item.since = time.Now() // the fetch waits a little, because the upload may still be running
+		if item := r.checkMessage(v, contents, id, c); item != nil {
+			item.since = time.Now() // delay the fetch in case the upload is still in progress
 			r.addMissing([]*missingContent{item})
 		}
 	}
@@ -174,8 +182,8 @@ func (r *Repairer) scanNew() (more bool) {
 	return false
 }
 
-// scanBacklog checks the newest messages in the backlog. It returns true if more can
-// be checked at once.
+// scanBacklog checks a batch of the newest messages in the backlog, and reports
+// whether it should be called again right away.
 func (r *Repairer) scanBacklog() (more bool) {
 	if r.scan.backlog.IsZero() {
 		return false
@@ -187,15 +195,15 @@ func (r *Repairer) scanBacklog() (more bool) {
 	n := 0
 	contents := r.Content.Lookup()
 	throttle := newThrottle(r.ctx)
-	for id, c := range v.MessageContentsBack(mail.ID{}, r.scan.backlog) {
+	for id, c := range v.PlacementsBack(mail.ID{}, r.scan.backlog) {
 		n++
-		if n > scanMax || len(found) >= queuedMax {
+		if n > maxScan || len(found) >= maxQueued {
 			r.addMissing(found)
-			return !r.isFull(queuedMax)
+			return !r.isFull(maxQueued)
 		}
-		throttle.pause()
+		throttle.yield()
 		r.scan.backlog = id
-		if item := r.findMissing(v, contents, id, c); item != nil {
+		if item := r.checkMessage(v, contents, id, c); item != nil {
 			found = append(found, item)
 		}
 	}
@@ -205,9 +213,13 @@ func (r *Repairer) scanBacklog() (more bool) {
 	return false
 }
 
-// findMissing returns the content of a message if this member keeps it but lacks it, and nil
-// otherwise. It also returns nil if the content is marked as lost; see checkLost.
-func (r *Repairer) findMissing(v *tables.View, contents *content.Lookup, id mail.ID, c tables.Placement) *missingContent {
+// checkMessage returns an item to fetch if this member should have message id's
+// content but doesn't, and nil otherwise. Messages marked as lost are left to
+// checkLost.
+//
+// The first time it finds that content we had before startup has disappeared,
+// it triggers an urgent scrub.
+func (r *Repairer) checkMessage(v *tables.View, contents *content.Lookup, id mail.ID, c tables.Placement) *missingContent {
 	r.checked.Add(1)
 	if !r.keeps(c) {
 		return nil
@@ -220,15 +232,15 @@ func (r *Repairer) findMissing(v *tables.View, contents *content.Lookup, id mail
 		return nil
 	}
 	self := r.State.Settings().Member(r.Self)
-	wasStored := id.Index() <= r.startIndex && self != nil && self.Has(m)
+	wasStored := id.Index() <= r.startIndex && self != nil && self.HasContent(m)
 	if wasStored && !r.hasVanished.Swap(true) {
-		r.scrub.recordDamage(fmt.Errorf("previously stored content of %s is missing", id))
+		r.scrub.recordCorruption(fmt.Errorf("previously stored content of %s is missing", id))
 	}
 	return &missingContent{content: c.Content, message: id, active: m.Active(), holders: len(m.Holders)}
 }
 
-// addMissing adds contents to the queues, and sorts the queue of finished messages:
-// fewest holders first, then newest first.
+// addMissing queues the items in found, merging any that are already known. It
+// keeps finishedQueue sorted by fewest holders first, then newest first.
 func (r *Repairer) addMissing(found []*missingContent) {
 	if len(found) == 0 {
 		return
@@ -243,12 +255,13 @@ func (r *Repairer) addMissing(found []*missingContent) {
 			continue
 		}
 
-		// Another message has the same content.
+		// Several messages share this content. Track the oldest, and move the
+		// item to the active queue if any of them is undelivered.
 		if item.message.Index() < old.message.Index() {
 			old.message = item.message
 		}
 		old.active = old.active || item.active
-		i := slices.Index(r.finishedQueue, old) // not found while the content is being fetched
+		i := slices.Index(r.finishedQueue, old) // -1 while it's being fetched
 		if i >= 0 && old.active {
 			r.finishedQueue = slices.Delete(r.finishedQueue, i, i+1)
 			r.activeQueue = append(r.activeQueue, old)
@@ -260,8 +273,9 @@ func (r *Repairer) addMissing(found []*missingContent) {
 	})
 }
 
-// updateProgress computes up to which log index content is complete.
-func (r *Repairer) updateProgress() {
+// updateComplete recomputes completeTo and activeCompleteTo, the indexes
+// returned by Complete.
+func (r *Repairer) updateComplete() {
 	completeTo, activeCompleteTo := r.scan.seenIndex, r.scan.seenIndex
 	if !r.scan.backlog.IsZero() {
 		completeTo = 0
@@ -272,7 +286,7 @@ func (r *Repairer) updateProgress() {
 
 	r.mu.Lock()
 	for _, item := range r.missing {
-		if item.lost { // no member had it, so it must not hold the indexes back
+		if item.lost { // content marked as lost mustn't hold back the indexes
 			continue
 		}
 		completeTo = min(completeTo, indexBefore(item.message))
@@ -280,18 +294,19 @@ func (r *Repairer) updateProgress() {
 			activeCompleteTo = min(activeCompleteTo, indexBefore(item.message))
 		}
 	}
-	// With full queues, the scan may have paused before it has found all missing content.
-	r.survey.exact = r.scan.backlog.IsZero() && len(r.missing) < queuedMax
+	// If the queues are full, the scan may have paused before finding everything.
+	r.survey.exact = r.scan.backlog.IsZero() && len(r.missing) < maxQueued
 	r.mu.Unlock()
 
 	r.completeTo.Store(completeTo)
 	r.activeCompleteTo.Store(activeCompleteTo)
 }
 
-// indexBefore returns the last log index before a message was accepted.
+// indexBefore returns the log index just before the one at which message id was
+// accepted.
 func indexBefore(id mail.ID) uint64 { return max(id.Index(), 1) - 1 }
 
-// nextID returns the ID that follows id.
+// nextID returns the smallest ID greater than id.
 func nextID(id mail.ID) mail.ID {
 	for i := len(id) - 1; i >= 0; i-- {
 		if id[i]++; id[i] != 0 {

@@ -7,38 +7,40 @@ import (
 	"mailraft/internal/mail"
 )
 
-// activeScan looks for missing content in the active messages: those that are still to be
-// delivered. After a start it runs before the scan of all messages, which can take long, because
-// this member cannot take over or deliver a message without its content.
+// activeScan tracks the search for missing content among active (undelivered)
+// messages. A member can't deliver or take over a message without its content,
+// so this runs ahead of the full scan, which can take a long time.
 //
-// The state lists active messages by their primary server. The scan takes several steps, and must not miss a message that moves
-// in between from a server not yet checked to a server already checked. Messages move away from servers that are down, so those
-// servers are checked first. If another server goes down or hands over its messages, the scan starts again.
+// The state indexes active messages by primary server, and we check them in
+// batches. A message could be missed if, between batches, it moved from a
+// server we haven't checked to one we have. Messages move away from servers
+// that are down, so we check those first, and start over if another server goes
+// down or hands over its messages.
 type activeScan struct {
-	done    bool
-	servers []serverState   // when the scan started
-	left    []mail.MemberID // primary servers still to be checked, in this order
-	next    mail.ID         // where to continue with the first server in left
+	done      bool
+	servers   []serverState   // as of the start of the scan
+	remaining []mail.MemberID // primary servers still to be checked, in order
+	next      mail.ID         // where to resume within remaining[0]
 }
 
-// serverState contains what changes in the state of a member before its messages can
+// serverState holds the member fields that must change before its messages can
 // move to another member.
 type serverState struct {
-	id     mail.MemberID
-	up     bool
-	since  mail.Time // when up last changed
-	handed uint64    // grows each time that the member hands over messages
+	id        mail.MemberID
+	up        bool
+	since     mail.Time // when up last changed
+	handOvers uint64    // increases each time the member hands over messages
 }
 
 func serverStates(v *tables.View) (all []serverState) {
 	for m := range v.Members() {
-		all = append(all, serverState{id: m.ID, up: m.Up, since: m.Since, handed: m.HandOverNumber})
+		all = append(all, serverState{id: m.ID, up: m.Up, since: m.Since, handOvers: m.HandOverNumber})
 	}
 	return all
 }
 
-// startOver begins the scan again: with servers that are down, then with this member,
-// then with the others.
+// startOver resets the scan. It will check servers that are down first, then
+// this member, then the rest.
 func (a *activeScan) startOver(servers []serverState, self mail.MemberID) {
 	*a = activeScan{servers: servers}
 	for _, want := range []func(serverState) bool{
@@ -48,37 +50,38 @@ func (a *activeScan) startOver(servers []serverState, self mail.MemberID) {
 	} {
 		for _, s := range servers {
 			if want(s) {
-				a.left = append(a.left, s.id)
+				a.remaining = append(a.remaining, s.id)
 			}
 		}
 	}
 }
 
-// scanActive checks the next active messages.
+// scanActive checks the next batch of active messages, starting over if any
+// server's state has changed. It sets r.scan.active.done after the last batch.
 func (r *Repairer) scanActive() {
 	v := r.State.View()
 	defer v.Close()
 
 	a := &r.scan.active
-	if now := serverStates(v); !slices.Equal(now, a.servers) {
-		a.startOver(now, r.Self)
+	if current := serverStates(v); !slices.Equal(current, a.servers) {
+		a.startOver(current, r.Self)
 	}
 
 	var found []*missingContent
 	contents := r.Content.Lookup()
-	for n := 0; len(a.left) > 0; {
-		for m := range v.ActiveFrom(a.left[0], a.next) {
+	for n := 0; len(a.remaining) > 0; {
+		for m := range v.ActiveFrom(a.remaining[0], a.next) {
 			n++
-			if n > scanMax || len(found) >= queuedMax {
+			if n > maxScan || len(found) >= maxQueued {
 				r.addMissing(found)
 				return
 			}
 			a.next = nextID(m.ID)
-			if lacks := r.findMissing(v, contents, m.ID, m.Placement()); lacks != nil {
-				found = append(found, lacks)
+			if item := r.checkMessage(v, contents, m.ID, m.Placement()); item != nil {
+				found = append(found, item)
 			}
 		}
-		a.left, a.next = a.left[1:], mail.ID{}
+		a.remaining, a.next = a.remaining[1:], mail.ID{}
 	}
 
 	r.addMissing(found)

@@ -15,72 +15,77 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// scrub slowly reads everything that is stored on this member, pass after pass. It
-// finds damage while other members still have the content intact. Damaged content is
-// fetched again from another member. Damage in the log or in the state stops the
-// process, so that the next one can replace them.
+// scrub slowly reads everything this member has stored, to detect corruption
+// while other members still have intact copies. Corrupt content is fetched
+// again. A corrupt log or state stops the process, so that it can be replaced
+// on restart.
 //
-// A pass reads the content (in numbered files called segments), then the Raft log, then the rows of the replicated state. Then it
-// has the scan look for content that is missing. Only the position in the segments is saved for a restart.
+// Each pass reads the content (stored in numbered files called segments), the
+// Raft log and the replicated state, then triggers a rescan for missing
+// content. Only the position within the segments survives a restart.
 //
-// A disk that has damaged one place has often damaged its neighbours too. So any damage makes the scrub urgent: it
-// reads as fast as a refill, even if it is switched off, until it has read all content without finding new damage.
+// Disks tend to corrupt neighboring blocks together, so any corruption makes
+// the scrub urgent. It then runs at FetchRate or faster, even if routine scrubs
+// are disabled, until it has read all content without finding anything new.
 //
-// A segment that cannot be checked, for example because of its permissions, does not hold up the pass. It is reported,
-// and tried again until the check succeeds.
+// A segment that can't be checked, for example because of its permissions,
+// doesn't block the pass. It's reported, and retried until the check succeeds.
 type scrub struct {
-	r             *Repairer
-	limiter       rateLimiter
-	urgentLimiter rateLimiter
-	unpaid        int64         // bytes read since the last pause; owned by run
-	wake          chan struct{} // ends the pause between two passes
-	saving        sync.Mutex    // keeps an older row from replacing a newer one; unlike mu, it may wait for the disk
+	r              *Repairer
+	limiter        rateLimiter
+	urgentLimiter  rateLimiter
+	unchargedBytes int64         // bytes read but not yet charged to a limiter; owned by run
+	wake           chan struct{} // interrupts the wait between passes
+	saving         sync.Mutex    // keeps saves in order; unlike mu, may be held during disk I/O
 
 	mu sync.Mutex
-	// All below are guarded by mu.
-	at           savedScrub       // how far the pass is
-	out          ScrubProgress    // the damage that was found
-	hasNewDamage bool             // damage was found since the last pass began, so another pass must follow
-	isFollowUp   bool             // the pass began because of damage, and has not read all content yet
-	unchecked    map[uint32]error // why the last check of a segment has failed, by its number
+	// The remaining fields are guarded by mu.
+	saved            savedScrub       // position in the current pass
+	stats            ScrubProgress    // only the corruption statistics are set
+	hasNewCorruption bool             // found since this pass started, so another pass is needed
+	isFollowUp       bool             // this pass was triggered by corruption and hasn't read all content yet
+	unchecked        map[uint32]error // errors for segments that couldn't be checked, by segment number
 }
 
-// ScrubProgress is the progress of a member's check of its stored content.
+// ScrubProgress reports the status of the scrub, a member's background check
+// for corruption.
 type ScrubProgress struct {
-	Pass           int64     // number of the current pass, or of the last one
-	Bytes          int64     // read in this pass
-	TotalBytes     int64     // about how many bytes the current pass will read
-	Finished       mail.Time // end of the last pass; zero while a pass is running
-	Damaged        int64     // damaged contents since the member was started
-	LastDamage     string    // error of the last damage, also if it was not found by a check
+	Pass           int64     // number of the current or most recent pass
+	Bytes          int64     // bytes read in this pass
+	TotalBytes     int64     // estimated size of the current pass
+	Finished       mail.Time // when the last pass finished; zero while one is running
+	Damaged        int64     // corrupt content items found since startup
+	LastDamage     string    // most recent corruption error, whether or not the scrub found it
 	LastDamageTime mail.Time
-	Urgent         bool   // damage was found, and not all content was checked since
-	Unchecked      int    // number of segments whose check has failed
-	Error          string // why the check of the oldest of these segments has failed
+	Urgent         bool   // corruption was found, and not all content has been checked since
+	Unchecked      int    // number of segments that couldn't be checked
+	Error          string // error for the oldest unchecked segment
 }
 
-// ScrubProgress returns the progress of the check for damage.
+// ScrubProgress returns the current status of the scrub.
 func (r *Repairer) ScrubProgress() ScrubProgress { return r.scrub.progress() }
 
-// savedScrub is the saved progress. After a restart, the pass continues from there.
+// savedScrub is the scrub state that is persisted so that a pass can resume
+// after a restart.
 type savedScrub struct {
 	Pass    int64     `json:"pass"`
 	Segment uint32    `json:"segment"` // next segment to read
-	Last    uint32    `json:"last"`    // newest segment when the pass began; newer ones belong to the next pass
+	Last    uint32    `json:"last"`    // newest segment when the pass started; later ones wait for the next pass
 	Bytes   int64     `json:"bytes"`
-	Done    mail.Time `json:"done"` // end of the last pass by the wall clock; zero while a pass is running
-	// FoundDamage makes the next process begin an urgent pass. It stays set until the damaged contents are
-	// replaced and the unchecked segments are checked, because a restart forgets both.
-	FoundDamage bool `json:"found_damage,omitempty"`
+	Done    mail.Time `json:"done"` // wall clock time when the last pass finished; zero while one is running
+	// FoundCorruption triggers an urgent pass after a restart. It remains set
+	// until all corrupt content has been replaced and all unchecked segments
+	// have been checked, because both are only tracked in memory.
+	FoundCorruption bool `json:"found_damage,omitempty"`
 }
 
 const (
-	keyScrub   = "scrub"
-	scrubCheck = 10 * time.Second // between two checks whether a pass is due
-	scrubBatch = 1000             // log entries or rows between two pauses
-	scrubPiece = 256 << 10        // bytes of content between two pauses; a pause after each content would cost too much
-	entryBytes = 4 << 10          // a log entry takes as long to read as so many bytes of content
-	rowBytes   = 1 << 10          // a row takes as long to read as so many bytes of content
+	keyScrub          = "scrub"
+	scrubPollInterval = 10 * time.Second // how often to check whether a pass is due
+	scrubBatch        = 1000             // log entries or rows to read between rate limit checks
+	scrubBatchBytes   = 256 << 10        // bytes to read between rate limit checks; checking every item is too costly
+	entryBytes        = 4 << 10          // cost of reading a log entry, in equivalent bytes of content
+	rowBytes          = 1 << 10          // cost of reading a row, in equivalent bytes of content
 )
 
 func newScrub(r *Repairer) *scrub {
@@ -92,51 +97,57 @@ func newScrub(r *Repairer) *scrub {
 		unchecked:     map[uint32]error{},
 	}
 
-	if b, ok := r.Rows.Own(keyScrub); ok {
-		if err := json.Unmarshal(b, &s.at); err != nil {
+	if b, ok := r.Rows.LocalRow(keyScrub); ok {
+		if err := json.Unmarshal(b, &s.saved); err != nil {
 			r.Logger.Warn("cannot read the saved scrub position, starting over", "error", err)
 		}
 	}
-	if s.at.FoundDamage {
+	if s.saved.FoundCorruption {
 		s.requestUrgentPass()
 	}
 	return s
 }
 
-// run starts a pass when one is due, until the member stops.
+// run starts passes as they become due or are requested, and retries unchecked
+// segments in between. It returns when the member stops.
 func (s *scrub) run() {
 	for {
 		select {
 		case <-s.wake:
-		case <-time.After(min(scrubCheck, s.r.ScrubEvery)):
+		case <-time.After(min(scrubPollInterval, s.r.ScrubInterval)):
 		case <-s.r.ctx.Done():
 			return
 		}
 
-		s.forgetRepairedDamage()
-		isDue := s.r.ScrubRate > 0 && !s.endedRecently()
+		s.clearRepairedCorruption()
+		isDue := s.r.ScrubRate > 0 && !s.finishedRecently()
 		if isDue || s.isPassRequested() {
-			s.readAll()
+			s.runPass()
 		} else {
 			s.retryUnchecked()
 		}
 	}
 }
 
-// isPassRequested reports whether damage was found since the last pass began.
+// isPassRequested reports whether corruption has been found since the last pass
+// started.
 func (s *scrub) isPassRequested() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.hasNewDamage
+	return s.hasNewCorruption
 }
 
-// requestUrgentPass has all content checked at once, also by the next process if this one ends first. A running pass
-// speeds up and continues, because a pass that began again after each damage might never reach the last segment.
+// requestUrgentPass schedules an immediate check of all content. The request is
+// persisted, so it survives a restart.
+//
+// If a pass is already running, it speeds up and another follows it. Starting
+// over after every error could keep the scrub from ever reaching the last
+// segment.
 func (s *scrub) requestUrgentPass() {
 	isSaved := false
 	s.updateRow(func(row *savedScrub) {
-		isSaved = row.FoundDamage
-		row.FoundDamage, s.hasNewDamage = true, true
+		isSaved = row.FoundCorruption
+		row.FoundCorruption, s.hasNewCorruption = true, true
 	})
 	if !isSaved {
 		s.r.Rows.Sync()
@@ -144,51 +155,55 @@ func (s *scrub) requestUrgentPass() {
 
 	select {
 	case s.wake <- struct{}{}:
-	default: // run will wake up already
+	default: // a wakeup is already pending
 	}
 }
 
-// isUrgent reports whether damage was found, and not all content was checked since.
+// isUrgent reports whether corruption has been found and not all content has
+// been checked since.
 func (s *scrub) isUrgent() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.hasNewDamage || s.isFollowUp
+	return s.hasNewCorruption || s.isFollowUp
 }
 
-// forgetRepairedDamage spares the next process the urgent pass, when this one has checked and replaced everything.
-func (s *scrub) forgetRepairedDamage() {
+// clearRepairedCorruption clears the saved FoundCorruption flag once everything
+// has been checked and replaced, so that a restart doesn't trigger a needless
+// urgent pass.
+func (s *scrub) clearRepairedCorruption() {
 	isChecked := !s.isUrgent() && len(s.listUnchecked()) == 0
-	if !s.row().FoundDamage || !isChecked || s.r.Progress().Missing > 0 {
+	if !s.row().FoundCorruption || !isChecked || s.r.Progress().Missing > 0 {
 		return
 	}
-	s.updateRow(func(row *savedScrub) { row.FoundDamage = s.hasNewDamage }) // more may have been found just now
+	s.updateRow(func(row *savedScrub) { row.FoundCorruption = s.hasNewCorruption }) // more may have just been found
 }
 
-// endedRecently reports whether no new pass is due yet. It ignores an end in the
-// future, because the clock was wrong then.
-func (s *scrub) endedRecently() bool {
+// finishedRecently reports whether the last pass finished less than
+// ScrubInterval ago. A finish time in the future means that the clock was
+// wrong, and doesn't count.
+func (s *scrub) finishedRecently() bool {
 	row := s.row()
 	age := cluster.WallNow().Sub(row.Done)
-	return row.Done != 0 && age >= 0 && age < s.r.ScrubEvery
+	return row.Done != 0 && age >= 0 && age < s.r.ScrubInterval
 }
 
 func (s *scrub) row() savedScrub {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.at
+	return s.saved
 }
 
-// readAll continues the current pass, or begins a new one. It returns when the pass
-// has ended or the member stops.
-func (s *scrub) readAll() {
+// runPass resumes an interrupted pass or starts a new one. It returns when the
+// pass finishes or the member stops.
+func (s *scrub) runPass() {
 	s.r.Content.Seal() // only sealed segments are read
 	s.updateRow(func(r *savedScrub) {
 		isUnfinished := r.Done == 0 && r.Last != 0
-		if isUnfinished && !s.hasNewDamage {
+		if isUnfinished && !s.hasNewCorruption {
 			return
 		}
-		*r = savedScrub{Pass: r.Pass + 1, Last: s.r.Content.Newest(), FoundDamage: r.FoundDamage}
-		s.isFollowUp, s.hasNewDamage = s.isFollowUp || s.hasNewDamage, false
+		*r = savedScrub{Pass: r.Pass + 1, Last: s.r.Content.NewestSegment(), FoundCorruption: r.FoundCorruption}
+		s.isFollowUp, s.hasNewCorruption = s.isFollowUp || s.hasNewCorruption, false
 	})
 
 	for at := s.row(); at.Segment <= at.Last; at = s.row() {
@@ -197,14 +212,15 @@ func (s *scrub) readAll() {
 			return
 		}
 		if next == 0 {
-			break // there is no further segment
+			break // no more segments
 		}
 		s.updateRow(func(r *savedScrub) { r.Segment = next })
 	}
 	s.endFollowUp()
 
-	// Reading known damage again would only stop a member that the others still need.
-	if s.r.ScrubRate > 0 && !s.r.HasKnownDamage {
+	// Skip the log and state if they're known to be corrupt. Reading them would
+	// only stop a member that the cluster still needs.
+	if s.r.ScrubRate > 0 && !s.r.HasKnownCorruption {
 		if !s.readLog() || !s.readState() {
 			return // the member is stopping
 		}
@@ -217,10 +233,11 @@ func (s *scrub) readAll() {
 	}
 }
 
-// readSegment checks the first segment whose number is at least from, and records whether the check has failed. It returns
-// the number to continue with, or 0 if there is no such segment.
+// readSegment verifies the first segment numbered from or higher, and updates
+// s.unchecked with the outcome. It returns the segment number to continue from,
+// or 0 if there is no such segment.
 func (s *scrub) readSegment(from uint32) (next uint32) {
-	next, err := s.r.Content.ReadThrough(from, s.limitRead, s.reportDamage)
+	next, err := s.r.Content.VerifySegment(from, s.limitRead, s.handleCorruptContent)
 	if s.r.ctx.Err() != nil {
 		return next
 	}
@@ -237,12 +254,12 @@ func (s *scrub) readSegment(from uint32) (next uint32) {
 
 	if isNewFailure {
 		s.r.Logger.Error("cannot check stored content for corruption, will retry", "error", err)
-		s.updateRow(func(r *savedScrub) { r.FoundDamage = true })
+		s.updateRow(func(r *savedScrub) { r.FoundCorruption = true })
 	}
 	return next
 }
 
-// retryUnchecked reads the segments again whose check has failed.
+// retryUnchecked retries the segments that couldn't be checked.
 func (s *scrub) retryUnchecked() {
 	for _, number := range s.listUnchecked() {
 		s.readSegment(number)
@@ -250,57 +267,62 @@ func (s *scrub) retryUnchecked() {
 	}
 }
 
-// listUnchecked returns the numbers of the segments whose check has failed, in ascending order.
+// listUnchecked returns the numbers of the segments that couldn't be checked,
+// in ascending order.
 func (s *scrub) listUnchecked() []uint32 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Sorted(maps.Keys(s.unchecked))
 }
 
-// endFollowUp ends the urgency after a pass has reached its last segment, unless some segments are still unchecked.
+// endFollowUp clears isFollowUp unless some segments are still unchecked. Call
+// it only after a pass has reached its last segment.
 func (s *scrub) endFollowUp() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.isFollowUp = s.isFollowUp && len(s.unchecked) > 0
 }
 
-// limitRead counts bytes that are read, and pauses to keep to the configured rate. It
-// returns false if the member is stopping.
+// limitRead accounts for size bytes read, sleeping as needed to stay within the
+// rate limit. It returns false if the member is stopping.
 func (s *scrub) limitRead(size int64) bool {
 	s.mu.Lock()
-	s.at.Bytes += size
+	s.saved.Bytes += size
 	s.mu.Unlock()
-	s.unpaid += size
-	if s.unpaid < scrubPiece {
+	s.unchargedBytes += size
+	if s.unchargedBytes < scrubBatchBytes {
 		return s.r.ctx.Err() == nil
 	}
-	size, s.unpaid = s.unpaid, 0
+	size, s.unchargedBytes = s.unchargedBytes, 0
 	if s.isUrgent() {
 		return s.urgentLimiter.wait(s.r.ctx, size)
 	}
 	return s.limiter.wait(s.r.ctx, size)
 }
 
-// reportDamage counts a damaged content, and has it fetched again.
-func (s *scrub) reportDamage(c mail.Content, err error) {
+// handleCorruptContent counts corrupt content found by the scrub and has it
+// fetched again.
+func (s *scrub) handleCorruptContent(c mail.Content, err error) {
 	s.mu.Lock()
-	s.out.Damaged++
+	s.stats.Damaged++
 	s.mu.Unlock()
 	s.r.Refetch(err)
 }
 
-// recordDamage records the last damage that was found, by a check or when the content was needed. It has all
-// other content checked.
-func (s *scrub) recordDamage(err error) {
+// recordCorruption saves err as the most recent corruption error and requests
+// an urgent pass. It's called for corruption found by any means, not just by
+// the scrub.
+func (s *scrub) recordCorruption(err error) {
 	s.requestUrgentPass()
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.out.LastDamage, s.out.LastDamageTime = err.Error(), cluster.WallNow()
+	s.stats.LastDamage, s.stats.LastDamageTime = err.Error(), cluster.WallNow()
 }
 
-// readLog reads the entries that are in the log when it is called. The store stops
-// the process if an entry is damaged. It returns false if the member is stopping.
+// readLog reads every entry currently in the Raft log, relying on the store to
+// stop the process if one is corrupt. It returns false if the member is
+// stopping.
 func (s *scrub) readLog() bool {
 	i, firstErr := s.r.Log.FirstIndex() // 0 if the log is empty
 	last, lastErr := s.r.Log.LastIndex()
@@ -311,12 +333,12 @@ func (s *scrub) readLog() bool {
 		if err := s.r.Log.GetLog(i, &l); errors.Is(err, raft.ErrLogNotFound) {
 			first, _ := s.r.Log.FirstIndex()
 			if first <= i {
-				break // the end of the log was reached
+				break // reached the end of the log
 			}
-			i = first // old entries were deleted meanwhile
+			i = first // the log was compacted while we were reading
 			continue
 		} else if err != nil {
-			break // the store has reported the damage, and the process stops
+			break // the store has reported the corruption and is stopping the process
 		}
 
 		i++
@@ -327,8 +349,9 @@ func (s *scrub) readLog() bool {
 	return s.r.ctx.Err() == nil
 }
 
-// readState reads every row of the state, in several views. The store stops the
-// process if a row is damaged. It returns false if the member is stopping.
+// readState reads every row of the replicated state, relying on the store to
+// stop the process if one is corrupt. It opens a new view for each batch. It
+// returns false if the member is stopping.
 func (s *scrub) readState() bool {
 	low := tables.ReplicatedLow
 	for low != nil {
@@ -350,31 +373,32 @@ func (s *scrub) readState() bool {
 	return true
 }
 
-// updateRow changes the progress and saves it. It holds mu while it calls f.
+// updateRow calls f with s.mu held to modify the saved state, then writes it
+// without syncing.
 func (s *scrub) updateRow(f func(*savedScrub)) {
 	s.saving.Lock()
 	defer s.saving.Unlock()
 
 	s.mu.Lock()
-	f(&s.at)
-	b, _ := json.Marshal(s.at) // cannot fail for this type
+	f(&s.saved)
+	b, _ := json.Marshal(s.saved) // can't fail for this type
 	s.mu.Unlock()
 
-	s.r.Rows.SetOwn(keyScrub, b)
+	s.r.Rows.SetLocalRow(keyScrub, b)
 }
 
-// progress returns the progress for administrators.
+// progress returns a snapshot of the scrub's status.
 func (s *scrub) progress() ScrubProgress {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	out := s.out
-	out.Pass, out.Bytes, out.Finished = s.at.Pass, s.at.Bytes, s.at.Done
-	out.Urgent = s.hasNewDamage || s.isFollowUp
+	out := s.stats
+	out.Pass, out.Bytes, out.Finished = s.saved.Pass, s.saved.Bytes, s.saved.Done
+	out.Urgent = s.hasNewCorruption || s.isFollowUp
 	if out.Unchecked = len(s.unchecked); out.Unchecked > 0 {
 		oldest := slices.Min(slices.Collect(maps.Keys(s.unchecked)))
 		out.Error = s.unchecked[oldest].Error()
 	}
-	if s.at.Done == 0 {
+	if s.saved.Done == 0 {
 		out.TotalBytes = s.r.Content.Stats().Bytes
 	}
 	return out

@@ -14,8 +14,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A pass ends with the segment that was the newest when it began. Otherwise it might
-// never end if mail arrives faster than it is checked.
+// A pass stops at the segment that was newest when it started. Otherwise it
+// might never finish if mail arrives faster than it can be scrubbed.
 func TestScrubPassEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDisk(t, 0)
@@ -28,7 +28,7 @@ func TestScrubPassEnds(t *testing.T) {
 		defer stop()
 		for last, next := range map[uint32]uint32{1: 2, 3: 4, 9: 5} {
 			r.scrub.updateRow(func(r *savedScrub) { *r = savedScrub{Pass: 1, Last: last} })
-			r.scrub.readAll()
+			r.scrub.runPass()
 			if at := r.scrub.row(); at.Segment != next || at.Done == 0 {
 				t.Errorf("a pass up to segment %d ended at %+v", last, at)
 			}
@@ -38,9 +38,9 @@ func TestScrubPassEnds(t *testing.T) {
 
 const neighbours = 5
 
-// openDamaged returns a running Repairer whose regular check has ended, and whose contents were all damaged afterwards.
-// The other member lacks the contents in except.
-func openDamaged(t *testing.T, scrubRate int64, except ...mail.ContentID) (d disk, r *Repairer, stop func()) {
+// openCorrupted returns a running Repairer whose content was all corrupted
+// after its regular scrub finished. The peer is missing the content in except.
+func openCorrupted(t *testing.T, scrubRate int64, except ...mail.ContentID) (d disk, r *Repairer, stop func()) {
 	d = newDisk(t, neighbours)
 	r, stop = d.open()
 	r.ScrubRate = scrubRate
@@ -66,7 +66,7 @@ func checkIntact(t *testing.T, r *Repairer) {
 	}
 }
 
-func TestDamageStartsCheckOfAllContent(t *testing.T) {
+func TestCorruptionTriggersFullScrub(t *testing.T) {
 	readOne := func(r *Repairer) { r.Refetch(r.Content.Verify(contentID(2))) }
 	for name, tt := range map[string]struct {
 		scrubRate int64
@@ -74,11 +74,11 @@ func TestDamageStartsCheckOfAllContent(t *testing.T) {
 	}{
 		"a reader finds it":        {scrubRate: 1 << 30, find: readOne},
 		"the regular check is off": {scrubRate: 0, find: readOne},
-		"the log is damaged":       {scrubRate: 1 << 30, find: (*Repairer).CheckContent},
+		"the log is damaged":       {scrubRate: 1 << 30, find: (*Repairer).RequestUrgentScrub},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				_, r, stop := openDamaged(t, tt.scrubRate)
+				_, r, stop := openCorrupted(t, tt.scrubRate)
 				defer stop()
 
 				tt.find(r)
@@ -93,9 +93,9 @@ func TestDamageStartsCheckOfAllContent(t *testing.T) {
 	}
 }
 
-func TestUrgentCheckOutlastsRestart(t *testing.T) {
+func TestUrgentScrubSurvivesRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d, _, stop := openDamaged(t, 1<<30)
+		d, _, stop := openCorrupted(t, 1<<30)
 		stop()
 		r, stop := d.open()
 		r.Refetch(r.Content.Verify(contentID(2)))
@@ -113,12 +113,12 @@ func TestUrgentCheckOutlastsRestart(t *testing.T) {
 	})
 }
 
-func TestUrgentCheckEndsAlthoughContentCannotBeReplaced(t *testing.T) {
+func TestUrgentScrubFinishesDespiteUnrepairableContent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, r, stop := openDamaged(t, 1<<30, contentID(2))
+		_, r, stop := openCorrupted(t, 1<<30, contentID(2))
 		defer stop()
 
-		r.CheckContent()
+		r.RequestUrgentScrub()
 		time.Sleep(time.Minute)
 
 		if p := r.ScrubProgress(); p.Urgent {
@@ -127,10 +127,10 @@ func TestUrgentCheckEndsAlthoughContentCannotBeReplaced(t *testing.T) {
 	})
 }
 
-func TestRepairedDamageStartsNoCheckAfterRestart(t *testing.T) {
+func TestRepairedCorruptionDoesNotTriggerScrubAfterRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d, r, stop := openDamaged(t, 1<<30)
-		r.CheckContent()
+		d, r, stop := openCorrupted(t, 1<<30)
+		r.RequestUrgentScrub()
 		time.Sleep(time.Minute)
 		stop()
 
@@ -142,8 +142,9 @@ func TestRepairedDamageStartsNoCheckAfterRestart(t *testing.T) {
 	})
 }
 
-// The status would otherwise say until the next restart that the content still has to be replaced.
-func TestContentThatADeliveryHasReplacedCountsAsRepaired(t *testing.T) {
+// Otherwise, the status would show the content as awaiting repair until the
+// next restart.
+func TestContentReplacedByDeliveryCountsAsRepaired(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDisk(t, 1)
 		r, stop := d.open()
@@ -163,7 +164,7 @@ func TestContentThatADeliveryHasReplacedCountsAsRepaired(t *testing.T) {
 	})
 }
 
-// countingLog is a log that counts how many entries were read.
+// countingLog is a Raft log that counts entry reads.
 type countingLog struct {
 	*raft.InmemStore
 	reads int
@@ -174,8 +175,9 @@ func (l *countingLog) GetLog(index uint64, entry *raft.Log) error {
 	return l.InmemStore.GetLog(index, entry)
 }
 
-// Reading a damaged entry stops the process, and the member may be the last server.
-func TestScrubReadsTheLogOnlyWithoutKnownDamage(t *testing.T) {
+// Reading a corrupt entry stops the process, and this member may be the last
+// server left.
+func TestScrubSkipsLogWithKnownCorruption(t *testing.T) {
 	for hasKnownDamage, want := range map[bool]int{false: 1, true: 0} {
 		synctest.Test(t, func(t *testing.T) {
 			r, stop := newDisk(t, 0).open()
@@ -184,9 +186,9 @@ func TestScrubReadsTheLogOnlyWithoutKnownDamage(t *testing.T) {
 			if err := log.StoreLog(&raft.Log{Index: 1}); err != nil {
 				t.Fatal(err)
 			}
-			r.Log, r.HasKnownDamage = log, hasKnownDamage
+			r.Log, r.HasKnownCorruption = log, hasKnownDamage
 
-			r.scrub.readAll()
+			r.scrub.runPass()
 
 			if log.reads != want {
 				t.Errorf("known damage: %v; %d entries were read, want %d", hasKnownDamage, log.reads, want)
@@ -195,7 +197,8 @@ func TestScrubReadsTheLogOnlyWithoutKnownDamage(t *testing.T) {
 	}
 }
 
-// firstSegmentFS is a file system on which the first segment cannot be opened while fails is set.
+// firstSegmentFS is a file system that fails to open the first segment while
+// fails is set.
 type firstSegmentFS struct {
 	vfs.FS
 	err   error
@@ -210,14 +213,15 @@ func (f *firstSegmentFS) Open(name string, o ...vfs.OpenOption) (vfs.File, error
 	return f.FS.Open(name, o...)
 }
 
-// checkUnopenable returns a Repairer after an urgent pass over one segment for each content. Opening the first segment
-// fails with err, and the last segment is damaged.
-func checkUnopenable(t *testing.T, err error) (fs *firstSegmentFS, r *Repairer, stop func()) {
+// scrubUnopenable returns a Repairer that has made an urgent scrub pass over a
+// store with one message per segment. Opening the first segment fails with err,
+// and the last segment is corrupt.
+func scrubUnopenable(t *testing.T, err error) (fs *firstSegmentFS, r *Repairer, stop func()) {
 	d := newDisk(t, neighbours)
 	fs = &firstSegmentFS{FS: d.fs, err: err}
 	d.fs = fs
 	r, stop = d.open()
-	r.ScrubEvery = 10 * time.Minute
+	r.ScrubInterval = 10 * time.Minute
 	for n := range neighbours {
 		store(t, r.Content, contentID(n))
 		r.Content.Seal()
@@ -225,7 +229,7 @@ func checkUnopenable(t *testing.T, err error) (fs *firstSegmentFS, r *Repairer, 
 	fs.fails.Store(true)
 	d.flip(body(contentID(neighbours - 1)))
 
-	r.CheckContent()
+	r.RequestUrgentScrub()
 	r.Start(&peers{t: t, to: r.Content}, make(proposals, 1), spawn)
 	time.Sleep(time.Minute)
 	return fs, r, stop
@@ -233,7 +237,7 @@ func checkUnopenable(t *testing.T, err error) (fs *firstSegmentFS, r *Repairer, 
 
 func TestContentOfAnUnreadableSegmentIsFetchedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, r, stop := checkUnopenable(t, syscall.EIO)
+		_, r, stop := scrubUnopenable(t, syscall.EIO)
 		defer stop()
 
 		checkIntact(t, r)
@@ -245,7 +249,7 @@ func TestContentOfAnUnreadableSegmentIsFetchedAgain(t *testing.T) {
 
 func TestUncheckedSegmentDoesNotHoldUpTheOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, r, stop := checkUnopenable(t, syscall.EACCES)
+		_, r, stop := scrubUnopenable(t, syscall.EACCES)
 		defer stop()
 
 		if err := r.Content.Verify(contentID(neighbours - 1)); err != nil {
@@ -262,7 +266,7 @@ func TestUncheckedSegmentDoesNotHoldUpTheOthers(t *testing.T) {
 
 func TestUncheckedSegmentIsReportedUntilItIsChecked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fs, r, stop := checkUnopenable(t, syscall.EMFILE)
+		fs, r, stop := scrubUnopenable(t, syscall.EMFILE)
 		defer stop()
 
 		p := r.ScrubProgress()

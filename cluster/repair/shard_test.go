@@ -13,8 +13,8 @@ import (
 
 const otherShard = tables.FirstShard + 1
 
-// inTwoShards puts the messages 0 and 1 into the first shard, and the later ones into another. This member has stood
-// in for message 2.
+// inTwoShards assigns messages 0 and 1 to the first shard and the rest to
+// another. This member is a stand-in for message 2.
 func inTwoShards(n int, m *tables.Message) {
 	if n >= 2 {
 		m.Shard = otherShard
@@ -24,7 +24,8 @@ func inTwoShards(n int, m *tables.Message) {
 	}
 }
 
-// withRow is a state in which the row of this member is the given one, or missing.
+// withRow is a State that replaces this member's row with row, or omits it if
+// row is nil.
 type withRow struct {
 	State
 	row atomic.Pointer[tables.Member]
@@ -37,7 +38,7 @@ func (s *withRow) Settings() *tables.Settings {
 	return &tables.Settings{}
 }
 
-// listStored returns the numbers of those of the first messages whose content is on the disk.
+// listStored returns the message numbers in [0, messages) whose content is on disk.
 func listStored(r *Repairer, messages int) (stored []int) {
 	for n := range messages {
 		if _, ok := r.Content.Stat(contentID(n)); ok {
@@ -111,7 +112,7 @@ func TestFoundContentIsFetchedByAPrimaryServerOfAnotherShard(t *testing.T) {
 	})
 }
 
-func TestRemovalEndangersOnlyWhatTheMemberKeeps(t *testing.T) {
+func TestRemovalOnlyRisksContentAssignedToTheMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, stop := newDisk(t, 5, inTwoShards).open()
 		defer stop()

@@ -10,27 +10,32 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A content may be only on a disk that no member uses any more. "mailraft salvage" reads such a disk,
-// and gives this member each content that it lacks. From there the content takes the usual way: findLost reports
-// it if it was marked as lost, and the other members fetch it.
+// This file supports "mailraft salvage", which recovers content from a disk
+// that no member uses anymore. The command gets a list of missing content from
+// ListMissing and passes whatever it finds to Supply. Normal repair takes over
+// from there: findLost reports the content if it was marked as lost, and the
+// other members fetch it.
 
-// ListAbsent returns the content of each message that this member keeps, and whose content is not on its disk. It does
-// not rely on the marks of lost content, because they come late, and not at all while a member is down.
+// ListMissing returns the IDs of content that this member should have but
+// doesn't, keyed by message ID. It checks the disk rather than relying on
+// messages being marked as lost, which happens late, and not at all while a
+// member is down.
 //
-// It also lists the content of other shards that no running member has. Otherwise a salvage on the wrong member
-// would find nothing, and the operator would erase that disk.
-func (r *Repairer) ListAbsent() map[mail.ID]mail.ContentID {
+// The result also includes other shards' content if no running member has it.
+// Otherwise, salvaging to the wrong member would find nothing to recover, and
+// the administrator might erase the old disk.
+func (r *Repairer) ListMissing() map[mail.ID]mail.ContentID {
 	v := r.State.View()
 	defer v.Close()
 	absent := map[mail.ID]mail.ContentID{}
 	contents := r.Content.Lookup()
 	s := v.Settings()
 	self, _ := v.Member(r.Self)
-	for id, c := range v.MessageContents(mail.ID{}) {
+	for id, c := range v.Placements(mail.ID{}) {
 		_, isPresent := contents.Stat(c.ID)
-		if !c.KeptBy(&self) {
+		if !c.MustBeStoredBy(&self) {
 			m, _ := v.Message(id)
-			canSend := func(other tables.Member) bool { return other.Up && other.Retired == 0 && other.Has(m) }
+			canSend := func(other tables.Member) bool { return other.Up && other.Retired == 0 && other.HasContent(m) }
 			isPresent = slices.ContainsFunc(s.Members, canSend)
 		}
 		if !isPresent {
@@ -40,15 +45,18 @@ func (r *Repairer) ListAbsent() map[mail.ID]mail.ContentID {
 	return absent
 }
 
-// Supply stores the content of a message, and returns when it is on disk. It returns an error if the bytes are
-// not those that were accepted. It does nothing if the message does not exist any more.
+// Supply stores the content of message id, read from the given reader, and
+// returns once it's on disk. It fails if the size or checksum differs from that
+// of the accepted message, and does nothing if the message no longer exists.
 //
-// For a message of another shard, this member becomes a stand-in. Otherwise no member would know that it can deliver it.
+// If the message belongs to another shard, this member also registers as a
+// stand-in for it. Otherwise the cluster wouldn't know that the content is
+// available here.
 func (r *Repairer) Supply(id mail.ID, from io.Reader) error {
 	v := r.State.View()
-	m, isWanted := v.Message(id)
+	m, exists := v.Message(id)
 	v.Close()
-	if !isWanted {
+	if !exists {
 		return nil
 	}
 	if err := r.storeSupplied(m, from); err != nil || r.keeps(m.Placement()) {
@@ -58,9 +66,9 @@ func (r *Repairer) Supply(id mail.ID, from io.Reader) error {
 	return err
 }
 
-// storeSupplied writes the content of a message to the disk, unless it is there.
+// storeSupplied verifies and stores m's content, unless it's already on disk.
 func (r *Repairer) storeSupplied(m *tables.Message, from io.Reader) error {
-	if _, isHere := r.Content.Stat(m.Content.ID); isHere {
+	if _, isLocal := r.Content.Stat(m.Content.ID); isLocal {
 		return nil
 	}
 	w, err := r.Content.Create(m.Content.ID)

@@ -6,13 +6,14 @@ import (
 	"testing/synctest"
 )
 
-// Content is absent although nothing is marked as lost, and only the accepted bytes can supply it.
+// Missing content can be supplied even if it isn't marked as lost, but only
+// with the exact bytes that were originally accepted.
 func TestSupply(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, stop := newDisk(t, 3).open()
 		defer stop()
 		store(t, r.Content, contentID(1))
-		absent := r.ListAbsent()
+		absent := r.ListMissing()
 		if len(absent) != 2 {
 			t.Fatalf("absent: %v", absent)
 		}
@@ -29,7 +30,7 @@ func TestSupply(t *testing.T) {
 				}
 			}
 		}
-		if absent := r.ListAbsent(); len(absent) != 0 {
+		if absent := r.ListMissing(); len(absent) != 0 {
 			t.Errorf("still absent: %v", absent)
 		}
 	})

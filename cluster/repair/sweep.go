@@ -10,92 +10,103 @@ import (
 	"mailraft/store/content"
 )
 
-// runSweeps frees disk space. When a message is removed from the state, its content stays on the disk. A sweep deletes
-// content that no message refers to, and that no command can refer to any more.
+// runSweeps garbage collects content until the member stops. Removing a message
+// from the state leaves its content on disk, so a periodic sweep deletes
+// content that no message refers to and no future command can refer to.
 //
-// A sweep looks up most of the stored content in the state, which takes ten seconds
-// for a million messages. So it runs only if messages have given up content since the
-// last sweep, or if the last sweep deleted something and may have left more to
-// delete. It also runs once an hour, because uploads that were never accepted are not
-// counted as given up. It may take 1/16 of the time. While disk space is short, it runs
-// after each check, and may take half of the time. With known damage it runs only then.
+// Sweeps are expensive. They look up most stored content in the state, which
+// takes ten seconds per million messages. We therefore spend at most about 1/16
+// of the time sweeping, and only start a sweep if:
+//
+//   - content has been freed since the last sweep;
+//   - the last sweep deleted something or failed, so there may be more to do;
+//     or
+//   - an hour has passed, since uploads that were never accepted aren't counted
+//     as freed.
+//
+// When disk space is low, we sweep after every check and may spend up to half
+// the time doing so. If HasKnownCorruption is set, we only sweep when space is
+// low.
 func (r *Repairer) runSweeps() {
 	const (
-		checkEvery = 5 * time.Second
-		sweepEvery = time.Minute
-		sweepIdle  = time.Hour
-		sweepShare = 16 // the pause after a sweep is this many times as long as the sweep
+		checkInterval    = 5 * time.Second
+		minSweepInterval = time.Minute
+		maxSweepInterval = time.Hour
+		delayFactor      = 16 // wait at least this many times the duration of the last sweep
 	)
 
 	mayHaveMore := true   // the last sweep may have left something to delete
-	var freedBefore int64 // State.Freed before the last sweep
-	ended := time.Now()
+	var freedBefore int64 // State.Freed at the start of the last sweep
+	finished := time.Now()
 	var took time.Duration
 
-	for await.Sleep(r.ctx, checkEvery) {
-		freed := r.State.Freed() // before the sweep, so that content given up meanwhile is swept next time
-		idle := time.Since(ended)
-		pause := max(sweepEvery, sweepShare*took)
+	for await.Sleep(r.ctx, checkInterval) {
+		freed := r.State.Freed() // read first, so content freed during the sweep triggers another
+		idle := time.Since(finished)
+		delay := max(minSweepInterval, delayFactor*took)
 		free := r.Content.Stats().Free // negative if unknown
-		isShort := free >= 0 && free < r.SpaceShort
-		if r.HasKnownDamage && !isShort {
+		isLowOnSpace := free >= 0 && free < r.LowSpace
+		if r.HasKnownCorruption && !isLowOnSpace {
 			continue
 		}
-		if isShort { // clients wait for space
-			pause = took
-			mayHaveMore = true // a client may fill the disk with uploads that it never ends
+		if isLowOnSpace { // clients are waiting for space
+			delay = took
+			mayHaveMore = true // a client could be filling the disk with unfinished uploads
 		}
 
-		tooSoon := idle < pause
-		nothingToDelete := !mayHaveMore && freed == freedBefore && idle < sweepIdle
-		// A state from before this member joined is too old to know which content is needed.
+		tooSoon := idle < delay
+		nothingToDelete := !mayHaveMore && freed == freedBefore && idle < maxSweepInterval
+		// Until we've applied our own join entry, the state is too old to show
+		// which content is needed.
 		if tooSoon || nothingToDelete || !r.isInState() {
 			continue
 		}
 
-		began := time.Now()
+		started := time.Now()
 		stats, err := r.sweepNow()
 		if err != nil && r.ctx.Err() == nil {
 			r.Logger.Error("cannot delete old content, will retry", "error", err)
 		}
 
-		ended = time.Now()
-		took = ended.Sub(began)
+		finished = time.Now()
+		took = finished.Sub(started)
 		freedBefore = freed
-		mayHaveMore = err != nil || stats.Removed > 0 || stats.Ended
+		mayHaveMore = err != nil || stats.Removed > 0 || stats.Rolled
 	}
 }
 
 func (r *Repairer) sweepNow() (content.SweepStats, error) {
-	v := r.State.View() // time and messages must be from the same state
+	v := r.State.View() // the time and the messages must come from the same view
 	defer v.Close()
 	return r.Sweep(v, v.Applied().Time)
 }
 
-// Sweep deletes content that is not needed in the state v at the given time. Start calls
-// it regularly.
+// Sweep deletes content that isn't needed according to the view v at time now.
+// It runs automatically after [Repairer.Start].
 //
-// A content is kept if a message refers to it, if a running backup needs it, or if its message may still be accepted.
+// Content is kept if a message refers to it, a running backup has pinned it, or
+// its message could still be accepted.
 func (r *Repairer) Sweep(v *tables.View, now mail.Time) (content.SweepStats, error) {
-	r.pins.mu.RLock() // during the whole sweep: a backup must not pin content that is being deleted
+	r.pins.mu.RLock() // held throughout, so a backup can't pin content that we're deleting
 	defer r.pins.mu.RUnlock()
 
 	throttle := newThrottle(r.ctx)
 	live := func(c mail.Content) bool {
-		throttle.pause()
+		throttle.yield()
 		if r.ctx.Err() != nil {
 			return true // the member is stopping, so keep everything
 		}
-		if _, ok := v.HasContent(c.ID); ok || r.pins.contains(c.ID) {
+		if _, ok := v.LookupContent(c.ID); ok || r.pins.contains(c.ID) {
 			return true
 		}
-		// A content is uploaded before its message is proposed. The state machine accepts the
-		// message only until NotAfter, and answers each submission only once.
-		_, answered := v.Submitted(c.ID)
-		return !answered && now < c.NotAfter
+		// Content is uploaded before its message is proposed, so keep it while
+		// that could still succeed. The state machine decides each submission
+		// only once, and won't accept it after NotAfter.
+		_, decided := v.Submitted(c.ID)
+		return !decided && now < c.NotAfter
 	}
 
-	syncState := func() error { // so that a crash does not bring back messages whose content is deleted
+	syncState := func() error { // otherwise a crash could restore messages whose content we've deleted
 		r.Rows.Sync()
 		return nil
 	}
@@ -110,15 +121,16 @@ func (r *Repairer) Sweep(v *tables.View, now mail.Time) (content.SweepStats, err
 	return stats, err
 }
 
-// pins are the states that are being written to backups. Their content must not be
-// deleted.
+// pins tracks the views that backups are reading. Content referenced by these
+// views must not be deleted.
 type pins struct {
-	mu    sync.RWMutex // held for reading during a whole sweep
+	mu    sync.RWMutex // read-locked for the duration of a sweep
 	views map[*tables.View]struct{}
 }
 
-// Pin opens a view of the state, and keeps its content from being deleted until unpin is
-// called. Both wait for a running sweep.
+// Pin opens a view of the state for a backup and protects the content it refers
+// to from deletion. The caller must call unpin to release the content and close
+// the view. Both Pin and unpin block while a sweep is running.
 func (r *Repairer) Pin() (v *tables.View, unpin func()) {
 	p := &r.pins
 	p.mu.Lock()
@@ -136,11 +148,10 @@ func (r *Repairer) Pin() (v *tables.View, unpin func()) {
 	}
 }
 
-// contains reports whether a backup that is being written needs a content. The caller
-// holds mu for reading.
+// contains reports whether any pinned view refers to id. p.mu must be held for reading.
 func (p *pins) contains(id mail.ContentID) bool {
 	for v := range p.views {
-		if _, ok := v.HasContent(id); ok {
+		if _, ok := v.LookupContent(id); ok {
 			return true
 		}
 	}

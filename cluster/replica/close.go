@@ -12,40 +12,44 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file ends an upload, and decides whether the message is safe enough to be accepted: enough
-// voters must be holders, which means that they have synced the whole content.
+// This file finishes an upload and decides whether the content is durable
+// enough for the message to be accepted. A member that has synced the entire
+// content is called a holder. This member must always be one, and Config
+// supplies the remaining rules:
 //
-// Three functions of Config state the exact rule, in which this member always must be a holder:
+//   - MinHolders is the number of voters that must be holders, normally a
+//     majority of the shard and at least two.
+//   - Acceptable constrains who they are. For example, one of them must be able
+//     to take over the message.
+//   - Preferred is a best-effort goal, such as having a holder at another site.
+//     We wait at most StragglerWait for it.
 //
-//   - Need is the number of voters that must be holders, normally a majority of the shard, and at least two.
-//   - Enough is a further condition for the holders, for example that one can take the message over.
-//   - Extra is only a wish, for example a holder at another site. The upload waits for it for ExtraWait at most.
-//
-// A peer is "streaming" if it got every frame and has not answered. It is "left out" if it missed a part, and can get
-// the content again. A peer that has "refused" is not asked again. A "spare" peer can still stand in (standin.go).
+// See targetState for the states that a peer can be in during an upload.
 
-// ErrNoMajority reports that too few voters have a content.
+// ErrNoMajority indicates that too few voters have stored an upload. Use
+// errors.As with *NoMajority for the details.
 var ErrNoMajority = errors.New("too few voters have the content")
 
-var errRefused = errors.New("too many voters rejected the content")
+var errRejected = errors.New("too many voters rejected the content")
 
-// NoMajority is the error of an upload that too few voters have confirmed. It
-// wraps ErrNoMajority and the cause. The content may stay on the disks of the
-// holders. It is removed there after the time that was passed to Close, unless a log
-// entry refers to it.
+// NoMajority is the error returned when too few voters confirm an upload. It
+// wraps both ErrNoMajority and Cause.
+//
+// The content may remain on the holders' disks. Unless a log entry refers to
+// it, it's deleted after the notAfter time passed to Upload.Close.
 type NoMajority struct {
 	Holders []mail.MemberID
 	Missing []Missing
 	Cause   error
 }
 
-// Missing is a voter that does not have the content.
+// Missing identifies a voter that doesn't have the content, and why.
 type Missing struct {
-	Name string
-	Why  error
+	Name   string
+	Reason error
 }
 
-// Error names the voters that do not have the content, with the reasons.
+// Error lists the missing voters and the reason for each.
 func (e *NoMajority) Error() string {
 	var b strings.Builder
 	b.WriteString(ErrNoMajority.Error())
@@ -54,12 +58,12 @@ func (e *NoMajority) Error() string {
 		if i == 0 {
 			sep = "; missing: "
 		}
-		fmt.Fprintf(&b, "%s%s (%v)", sep, m.Name, m.Why)
+		fmt.Fprintf(&b, "%s%s (%v)", sep, m.Name, m.Reason)
 	}
 	return b.String()
 }
 
-// Unwrap returns ErrNoMajority and the cause.
+// Unwrap returns ErrNoMajority and e.Cause.
 func (e *NoMajority) Unwrap() []error { return []error{ErrNoMajority, e.Cause} }
 
 func (u *Upload) noMajority(cause error) error {
@@ -67,7 +71,7 @@ func (u *Upload) noMajority(cause error) error {
 	defer u.mu.Unlock()
 	e := &NoMajority{Holders: u.holdersLocked(), Cause: cause}
 	if u.sealed && !u.stored {
-		e.Missing = append(e.Missing, Missing{Name: "this member", Why: errNoAnswer})
+		e.Missing = append(e.Missing, Missing{Name: "this member", Reason: errNoResponse})
 	}
 	for _, t := range u.targets {
 		if !t.peer.Voter || t.state == confirmed {
@@ -75,21 +79,24 @@ func (u *Upload) noMajority(cause error) error {
 		}
 		reason := t.err
 		if t.state == streaming {
-			reason = errNoAnswer
+			reason = errNoResponse
 		}
-		e.Missing = append(e.Missing, Missing{Name: t.peer.Name, Why: reason})
+		e.Missing = append(e.Missing, Missing{Name: t.peer.Name, Reason: reason})
 	}
 	return e
 }
 
-// Close ends the content. It returns the holders as soon as enough of the
-// current voters, including this member, have synced the content and confirmed its
-// size and checksum. notAfter is stored on every holder: after that time, the content
-// may be deleted if no message refers to it.
+// Close finishes the upload and waits until enough of the current voters,
+// including this member, have synced the content and confirmed its size and
+// checksum. It returns the content's metadata and its holders. If a required
+// voter missed some of the data, Close resends the entire content to it.
 //
-// If a voter that is needed has missed a part, Close sends it the whole content
-// again. Close returns a *NoMajority when ctx ends or too many voters have refused,
-// and the error of the own disk if that fails.
+// Each holder stores notAfter, the time after which it may delete the content
+// if no message refers to it.
+//
+// The error wraps a *NoMajority if ctx is done, the Replica is closed or too
+// many voters reject the upload. If the local disk fails, it wraps the disk
+// error.
 func (u *Upload) Close(ctx context.Context, notAfter mail.Time) (mail.Content, []mail.MemberID, error) {
 	if err := u.checkOpen(); err != nil {
 		return mail.Content{}, nil, err
@@ -98,7 +105,7 @@ func (u *Upload) Close(ctx context.Context, notAfter mail.Time) (mail.Content, [
 	if err := u.sendEnd(ctx, notAfter); err != nil {
 		return mail.Content{}, nil, u.fail(err)
 	}
-	u.own.Commit(notAfter, u.recordOwnCommit)
+	u.local.Commit(notAfter, u.recordLocalCommit)
 	holders, err := u.waitForMajority(ctx)
 	if err != nil {
 		return u.content, holders, fmt.Errorf("upload content %s: %w", u.id, err)
@@ -106,8 +113,9 @@ func (u *Upload) Close(ctx context.Context, notAfter mail.Time) (mail.Content, [
 	return u.content, holders, nil
 }
 
-// sendEnd sends the last bytes and END, or the whole content as one PUT. The own
-// commit starts only afterwards, so that all members sync at the same time.
+// sendEnd sends any buffered data followed by END, or the entire content as a
+// single PUT. Call it before starting the local commit, so that all members
+// sync in parallel.
 func (u *Upload) sendEnd(ctx context.Context, notAfter mail.Time) error {
 	if u.begun && u.buf != nil {
 		if err := u.sendBuffer(ctx); err != nil {
@@ -120,14 +128,14 @@ func (u *Upload) sendEnd(ctx context.Context, notAfter mail.Time) error {
 		return nil
 	}
 
-	// No frame has been sent yet, so the whole content is in one buffer, or is empty.
+	// Nothing has been sent yet, so the content is either empty or all in u.buf.
 	b := u.buf
 	u.buf = nil
 	if b == nil {
 		b = newTinyBuffer()
 	}
-	defer b.free()
-	if _, err := u.own.Write(b.payload()); err != nil {
+	defer b.release()
+	if _, err := u.local.Write(b.payload()); err != nil {
 		return fmt.Errorf("write to local disk: %w", err)
 	}
 
@@ -137,81 +145,82 @@ func (u *Upload) sendEnd(ctx context.Context, notAfter mail.Time) error {
 	return u.offer(ctx, b)
 }
 
-// seal records size and checksum of the complete content, which the peers must confirm.
+// seal records the final size and checksum, which the peers must confirm.
 func (u *Upload) seal(notAfter mail.Time) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.content = mail.Content{ID: u.id, Size: u.own.Size(), Sum: u.own.Sum(), NotAfter: notAfter}
+	u.content = mail.Content{ID: u.id, Size: u.local.Size(), Sum: u.local.Sum(), NotAfter: notAfter}
 	u.sealed = true
 }
 
-// recordOwnCommit is called by the own disk when the commit has ended. The claim
-// is freed only now, because Stat may have reported the content before it was
-// synced.
-// The claim is the exclusive right to write this content, and Disk.Stat is how others check whether it is stored.
-func (u *Upload) recordOwnCommit(err error) {
+// recordLocalCommit is the callback for the local commit. The claim on the
+// content (see claimContent) can't be released any earlier, because Disk.Stat
+// may report content that hasn't been synced yet.
+func (u *Upload) recordLocalCommit(err error) {
 	u.mu.Lock()
-	u.stored, u.ownErr = err == nil, err
+	u.stored, u.localErr = err == nil, err
 	u.mu.Unlock()
-	u.r.endClaim(u.id)
+	u.r.releaseClaim(u.id)
 	await.Signal(u.wake)
 }
 
-// recheckTime is how often an upload is checked again while its holders do not satisfy
-// Config.Enough, or a stand-in is missing. Neither a change of the replicated state nor
-// a new connection wakes the upload.
-const recheckTime = time.Second
+// recheckInterval is how often Close polls while it waits for acceptable
+// holders or a stand-in. Polling is necessary because neither a change to the
+// replicated state nor a new connection wakes the upload.
+const recheckInterval = time.Second
 
-// awayTime is longer than a running peer needs to connect again.
-const awayTime = 3 * time.Second
+// downThreshold is how long a peer must be disconnected before we assume it's
+// down. A running peer reconnects sooner than this.
+const downThreshold = 3 * time.Second
 
-// waitForMajority returns the holders when they are enough, or an error when they
-// cannot become enough.
+// waitForMajority blocks until the upload has enough holders, and returns them.
+// It fails early if it's clear that there won't be enough.
 func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 	u.updateVoters(u.r.Peers())
-	var again resends
-	defer again.stopAll()
-	var patience <-chan time.Time // begins when the own disk has synced the content
-	isImpatient := false
+	var retry resender
+	defer retry.stopAll()
+	var stragglerTimer <-chan time.Time // the timer starts after the local sync
+	waitExpired := false
 
 	for {
-		v := u.countVotes()
-		need := u.r.Need(v.voters)
+		v := u.tallyVoters()
+		need := u.r.MinHolders(v.voters)
 		hasMajority := v.confirmed >= need
 
 		var recheck <-chan time.Time
 		switch {
-		case v.ownErr != nil:
-			return nil, fmt.Errorf("commit to local disk: %w", v.ownErr)
-		case !v.stored: // wait for the own disk
-		case hasMajority && u.r.Enough(u.Holders()):
-			// The content is safe. Wait a little longer only if a peer may still fulfil Extra.
+		case v.localErr != nil:
+			return nil, fmt.Errorf("commit to local disk: %w", v.localErr)
+		case !v.stored: // wait for the local sync
+		case hasMajority && u.r.Acceptable(u.Holders()):
+			// The content is durable. Keep waiting only if an outstanding
+			// response could still satisfy Preferred.
 			holders := u.Holders()
-			if v.unanswered == 0 || isImpatient || u.r.Extra(holders) {
+			if v.pending == 0 || waitExpired || u.r.Preferred(holders) {
 				return holders, nil
 			}
-		case v.confirmed+v.possible < need, // a majority is out of reach
-			hasMajority && v.possible+v.unanswered == 0: // no peer is left that could satisfy Enough
-			return u.Holders(), u.noMajority(errRefused)
-		case v.refused > 0 && v.confirmed+v.possible-v.away < need: // to wait for a member that is down would take the whole timeout
-			return u.Holders(), u.noMajority(errRefused)
-		case v.confirmed+v.streaming < need, // a majority needs voters that were left out, or stand-ins
-			hasMajority && v.streaming == 0: // Enough needs them
-			again.start(ctx, u)
+		case v.confirmed+v.possible < need, // a majority is no longer possible
+			hasMajority && v.possible+v.pending == 0: // no remaining peer could satisfy Acceptable
+			return u.Holders(), u.noMajority(errRejected)
+		case v.rejected > 0 && v.confirmed+v.possible-v.down < need: // don't spend the whole timeout on a peer that's down
+			return u.Holders(), u.noMajority(errRejected)
+		case v.confirmed+v.streaming < need, // a majority requires dropped voters or stand-ins
+			hasMajority && v.streaming == 0: // Acceptable requires dropped voters or stand-ins
+			retry.start(ctx, u)
 		}
 
-		if v.stored && (hasMajority || again.u != nil) {
-			recheck = time.After(recheckTime)
+		if v.stored && (hasMajority || retry.u != nil) {
+			recheck = time.After(recheckInterval)
 		}
-		if v.stored && patience == nil {
-			patience = time.After(u.r.ExtraWait)
+		if v.stored && stragglerTimer == nil {
+			stragglerTimer = time.After(u.r.StragglerWait)
 		}
 
 		select {
 		case <-u.wake:
 		case <-recheck:
-		case <-patience:
-			isImpatient = true
+		case <-stragglerTimer:
+			waitExpired = true
 			u.markOverdue()
 		case <-ctx.Done():
 			return u.Holders(), u.noMajority(context.Cause(ctx))
@@ -221,8 +230,9 @@ func (u *Upload) waitForMajority(ctx context.Context) ([]mail.MemberID, error) {
 	}
 }
 
-// updateVoters replaces the voters of Begin by the current ones. A peer that has
-// joined since then is added as one that has missed everything so far.
+// updateVoters applies any membership changes since Begin. A new peer is added
+// as dropped, since it has missed all the data, or as a spare if it's outside
+// the shard.
 func (u *Upload) updateVoters(peers []Peer) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -235,7 +245,7 @@ func (u *Upload) updateVoters(peers []Peer) {
 			u.targets[i].peer.Voter = p.Voter
 			continue
 		}
-		t := &target{upload: u, peer: p, link: u.r.linkTo(p), wake: u.wake, state: leftOut, err: errNotConnected}
+		t := &target{upload: u, peer: p, link: u.r.linkTo(p), wake: u.wake, state: dropped, err: errNotConnected}
 		if p.Rank != OwnShard {
 			t.state = spare
 		}
@@ -243,32 +253,33 @@ func (u *Upload) updateVoters(peers []Peer) {
 	}
 }
 
-// votes counts the voters by what they have answered. It includes this member.
-type votes struct {
+// tally summarizes an upload's progress. Unless noted, the counts are of
+// voters, and voters and confirmed include this member.
+type tally struct {
 	voters    int
 	confirmed int
-	streaming int  // voters that got every frame, have not answered yet, and are not overdue
-	possible  int  // voters that may still confirm: those streaming, left out or spare
-	away      int  // those of possible that have had no connection for awayTime
-	refused   int  // voters that are not asked again
-	stored    bool // the own disk has synced the content
-	ownErr    error
+	streaming int  // sent every frame; the response is outstanding but not overdue
+	possible  int  // may still confirm (streaming, dropped or spare)
+	down      int  // subset of possible that's been disconnected for over downThreshold
+	rejected  int  // won't be retried
+	stored    bool // the local disk has synced the content
+	localErr  error
 
-	unanswered int // peers that have not answered yet, including those that do not vote
+	pending int // peers with a response outstanding, including non-voters
 }
 
-func (u *Upload) countVotes() votes {
+func (u *Upload) tallyVoters() tally {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 
-	v := votes{voters: 1, stored: u.stored, ownErr: u.ownErr}
+	v := tally{voters: 1, stored: u.stored, localErr: u.localErr}
 	if u.stored {
 		v.confirmed++
 	}
 
 	for _, t := range u.targets {
 		if t.state == streaming {
-			v.unanswered++
+			v.pending++
 		}
 		if !t.peer.Voter {
 			continue
@@ -283,13 +294,13 @@ func (u *Upload) countVotes() votes {
 				v.streaming++
 			}
 			v.possible++
-		case leftOut, spare:
+		case dropped, spare:
 			v.possible++
-			if t.link.away() > awayTime {
-				v.away++
+			if t.link.downtime() > downThreshold {
+				v.down++
 			}
 		default:
-			v.refused++
+			v.rejected++
 		}
 	}
 	return v

@@ -19,10 +19,10 @@ import (
 	"mailraft/store/content"
 )
 
-// dialHook may wrap the connection that one member dials to another, or refuse it.
+// dialHook can wrap or refuse a connection from one member to another.
 type dialHook func(from, to string, c net.Conn) (net.Conn, error)
 
-// pipeNetwork connects members by net.Pipe, which works in virtual time.
+// pipeNetwork connects members using net.Pipe, which works in virtual time.
 type pipeNetwork struct {
 	mu       sync.Mutex
 	accepted map[string]chan net.Conn // by address
@@ -63,7 +63,7 @@ func (n *pipeNetwork) setHook(h dialHook) {
 	n.hook = h
 }
 
-// unplug returns a hook that refuses all connections from and to the given members.
+// unplug returns a hook that refuses all connections to and from the named members.
 func unplug(names ...string) dialHook {
 	return func(from, to string, c net.Conn) (net.Conn, error) {
 		for _, name := range names {
@@ -92,8 +92,8 @@ func (l *pipeListener) Accept() (net.Conn, error) {
 func (l *pipeListener) Close() error   { l.once.Do(func() { close(l.done) }); return nil }
 func (l *pipeListener) Addr() net.Addr { return &net.UnixAddr{} }
 
-// testCluster is a few members in one process. Their names and addresses are a, b,
-// c and so on, and their ids 1, 2, 3 and so on.
+// testCluster is an in-process cluster. Its members have the names and
+// addresses a, b, c and so on, and IDs starting at 1.
 type testCluster struct {
 	t        testing.TB
 	net      *pipeNetwork
@@ -125,23 +125,24 @@ func newTestCluster(t testing.TB, members int, hook dialHook, options ...func(*C
 	return tc
 }
 
-// newReplica creates a Replica. Unless the test says otherwise, it has the default limits, and needs only a majority.
+// newReplica creates a Replica. Unless c overrides them, it uses the default
+// limits and only requires a majority.
 func newReplica(c Config) *Replica {
 	c.Logger = cmp.Or(c.Logger, hclog.NewNullLogger())
-	if c.Need == nil {
-		c.Need = func(voters int) int { return voters/2 + 1 }
+	if c.MinHolders == nil {
+		c.MinHolders = func(voters int) int { return voters/2 + 1 }
 	}
-	if c.Enough == nil {
-		c.Enough = func([]mail.MemberID) bool { return true }
+	if c.Acceptable == nil {
+		c.Acceptable = func([]mail.MemberID) bool { return true }
 	}
-	if c.Extra == nil {
-		c.Extra = func([]mail.MemberID) bool { return true }
+	if c.Preferred == nil {
+		c.Preferred = func([]mail.MemberID) bool { return true }
 	}
 	if c.IsFull == nil {
 		c.IsFull = func() bool { return false }
 	}
-	if c.Damaged == nil {
-		c.Damaged = func(mail.ContentID, error) {}
+	if c.OnCorruption == nil {
+		c.OnCorruption = func(mail.ContentID, error) {}
 	}
 	for field, value := range reflect.ValueOf(&c.Limits).Elem().Fields() {
 		if value.IsZero() {
@@ -179,7 +180,8 @@ func (tc *testCluster) setVoter(i int, voter bool) {
 	tc.peers[i].Voter = voter
 }
 
-// checkContent fails the test if any member has other bytes than want under id.
+// checkContent fails the test if any member has stored something other than
+// want under id.
 func (tc *testCluster) checkContent(id mail.ContentID, want []byte) {
 	tc.t.Helper()
 	for i, d := range tc.disks {
@@ -201,7 +203,7 @@ func (tc *testCluster) checkHolders(id mail.ContentID, holders []mail.MemberID) 
 	}
 }
 
-// checkNoWriters fails the test if any member still writes a content.
+// checkNoWriters fails the test if any member still has an open writer.
 func (tc *testCluster) checkNoWriters() {
 	tc.t.Helper()
 	for i, d := range tc.disks {
@@ -221,7 +223,7 @@ func newID() (id mail.ContentID) {
 	return id
 }
 
-// randomBytes returns n bytes, always the same ones for the same n.
+// randomBytes returns n pseudorandom bytes, which are deterministic for a given n.
 func randomBytes(n int) []byte {
 	b := make([]byte, n)
 	r := rand.NewChaCha8([32]byte{byte(n)})

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// cutConn ends the connection after a number of bytes was written or read.
+// cutConn drops the connection after a given number of bytes have been written or read.
 type cutConn struct {
 	net.Conn
 	mu          sync.Mutex
@@ -81,8 +81,9 @@ func cutAfterReading(n int) dialHook {
 
 var helloSize = len(hello{}.frame().append(nil))
 
-// cutPositions returns positions in the bytes that a peer is sent for an upload of
-// the given size: the ends of all frames, the bytes next to them, and random ones.
+// cutPositions returns offsets into the stream that a peer receives for an
+// upload of the given size: every frame boundary, the adjacent bytes, and some
+// random offsets.
 func cutPositions(size int) []int {
 	at := []int{0}
 	total := helloSize
@@ -98,21 +99,21 @@ func cutPositions(size int) []int {
 }
 
 func frameSizes(size int) []int {
-	if size < smallSize-headMax {
-		return []int{headMax + size}
+	if size < smallSize-maxHeaderSize {
+		return []int{maxHeaderSize + size}
 	}
-	sizes := []int{headSize + idSize, headSize + idSize + smallSize - headMax}
-	size -= smallSize - headMax
+	sizes := []int{headerSize + idSize, headerSize + idSize + smallSize - maxHeaderSize}
+	size -= smallSize - maxHeaderSize
 	for size > 0 {
-		n := min(size, largeSize-headMax)
-		sizes = append(sizes, headSize+idSize+n)
+		n := min(size, largeSize-maxHeaderSize)
+		sizes = append(sizes, headerSize+idSize+n)
 		size -= n
 	}
-	return append(sizes, headSize+idSize+24)
+	return append(sizes, headerSize+idSize+24)
 }
 
-// The connection to one peer is cut at every position. The upload must succeed with
-// the other peer, and no member may commit a part of the content.
+// Wherever the connection to one peer is cut, the upload must succeed using the
+// other peer, and no member may commit partial content.
 func TestUploadSucceedsWhereverOneConnectionIsCut(t *testing.T) {
 	for _, size := range []int{1000, 150_000} {
 		b := randomBytes(size)
@@ -137,22 +138,23 @@ func TestUploadSucceedsWhereverOneConnectionIsCut(t *testing.T) {
 	}
 }
 
-// Without the third member the second one is needed. It must get the whole content
-// again after its connection was cut, even if only its answer was lost.
-func TestContentIsSentAgainWhereverTheConnectionIsCut(t *testing.T) {
+// With no third member, the upload depends on the second. After a dropped
+// connection, the content must be resent in full, even if only the
+// acknowledgment was lost.
+func TestContentIsResentWhereverTheConnectionIsCut(t *testing.T) {
 	for _, size := range []int{1000, 150_000} {
 		b := randomBytes(size)
 		for _, at := range cutPositions(size) {
-			testSentAgain(t, b, cutAfterWriting(at))
+			testResend(t, b, cutAfterWriting(at))
 		}
 		ackSize := len(frame{kind: kindAck}.append(nil))
 		for at := range helloSize + ackSize {
-			testSentAgain(t, b, cutAfterReading(at))
+			testResend(t, b, cutAfterReading(at))
 		}
 	}
 }
 
-func testSentAgain(t *testing.T, b []byte, cut dialHook) {
+func testResend(t *testing.T, b []byte, cut dialHook) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, 3, func(from, to string, c net.Conn) (net.Conn, error) {
 			if to == "c" || from == "c" {
@@ -171,7 +173,7 @@ func testSentAgain(t *testing.T, b []byte, cut dialHook) {
 	})
 }
 
-// flipConn changes one bit of the byte at a position.
+// flipConn flips one bit in the written byte at the given offset.
 type flipConn struct {
 	net.Conn
 	at int

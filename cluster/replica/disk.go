@@ -7,37 +7,38 @@ import (
 	"mailraft/store/content"
 )
 
-// Disk is where this member stores content. It is an interface so that tests can use a disk that is slow, full or
-// failing. OnStore returns the real one.
+// Disk is this member's local content storage. NewDisk returns the real
+// implementation; tests substitute disks that are slow, full or failing.
 type Disk interface {
-	Create(mail.ContentID) (Sink, error) // ErrExists, ErrFull
-	Open(mail.ContentID) (Reader, error) // ErrNotFound
+	Create(mail.ContentID) (Sink, error) // may return ErrExists or ErrFull
+	Open(mail.ContentID) (Reader, error) // may return ErrNotFound
 
-	// Stat returns a complete content. It may do so before the content is synced:
-	// this package does not rely on Stat while one of its own commits of the same
-	// content is running.
+	// Stat returns the metadata for completely written content, and reports
+	// whether it exists. It may find content that hasn't been synced yet, so
+	// this package doesn't trust it while committing the same content.
 	Stat(mail.ContentID) (mail.Content, bool)
 }
 
-// Sink writes one content. Write does not keep p.
+// Sink writes one message's content to disk. Write must not retain p. Size and
+// Sum return the byte count and checksum of the data written so far.
 type Sink interface {
 	io.Writer
 	Size() int64
 	Sum() uint64
-	// Commit calls done once, when the content is synced or has failed. done must
-	// not block. The Sink cannot be used after Commit.
+	// Commit starts syncing the content and calls done exactly once with the
+	// result. done must not block. The Sink must not be used afterwards.
 	Commit(notAfter mail.Time, done func(error))
 	Abort()
 }
 
-// Reader reads one content. It verifies the checksum of each record and returns
-// ErrDamaged if one is wrong.
+// Reader reads one message's content from disk. Read verifies each record's
+// checksum and returns ErrDamaged on a mismatch.
 type Reader interface {
 	io.ReadCloser
 	Content() mail.Content
 }
 
-// Errors of a Disk.
+// Errors returned by a Disk.
 var (
 	ErrExists   = content.ErrExists
 	ErrFull     = content.ErrFull
@@ -45,13 +46,13 @@ var (
 	ErrDamaged  = content.ErrDamaged
 )
 
-// OnStore returns a Disk that uses the given content store.
-func OnStore(s *content.Store) Disk { return storeDisk{s} }
+// NewDisk returns a Disk backed by s.
+func NewDisk(s *content.Store) Disk { return storeDisk{s} }
 
 type storeDisk struct{ *content.Store }
 
-// Create returns a nil interface with an error, not an interface with a nil
-// pointer. Open does the same.
+// Create implements Disk. Like Open, it checks the error explicitly to avoid
+// returning a non-nil interface that holds a nil pointer.
 func (s storeDisk) Create(id mail.ContentID) (Sink, error) {
 	w, err := s.Store.Create(id)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// memoryDisk is a Disk in memory that can be slow or fail.
+// memoryDisk is an in-memory Disk that can be made to stall or fail.
 type memoryDisk struct {
 	mu         sync.Mutex
 	contents   map[mail.ContentID]storedContent
@@ -70,7 +70,7 @@ func (d *memoryDisk) Open(id mail.ContentID) (Reader, error) {
 	return r, nil
 }
 
-// set changes fields while the disk is in use.
+// set runs change under the lock, so that tests can modify a disk that is in use.
 func (d *memoryDisk) set(change func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

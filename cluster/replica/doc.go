@@ -1,14 +1,21 @@
-// Package replica does quorum writes: it copies content to the other members of the cluster, and fetches content that is
-// missing here. Content is too large for the Raft log, so it needs this way of its own to reach enough disks before the
-// message is accepted.
+// Package replica replicates message content between cluster members. Content
+// is too large for the Raft log, so this package uses quorum writes to get it
+// onto enough disks before a message is accepted.
 //
-// An Upload writes to the own disk and sends to the peers of its shard while the client is
-// still sending. It succeeds when enough voters, including this member, have synced the whole
-// content and confirmed its size and checksum. A peer that does not keep up is left out as
-// long as the others are enough. If they are not, a member outside of the shard stands in.
-// Pull fetches one content from any peer that has it.
+// Each member runs one [Replica]. [Replica.Begin] starts an [Upload], which
+// writes to the local disk and streams to the other members of the shard while
+// the SMTP client is still sending. The upload succeeds once enough voters,
+// including this member, have synced the content and confirmed its size and
+// checksum. These members are its holders. A slow peer is dropped if the upload
+// can succeed without it, and if too few of the shard's members are available,
+// a member outside the shard stands in.
 //
-// The package does not know about messages, log entries or Raft. Content that
-// was uploaded but is never referenced by a log entry is removed elsewhere.
-// DESIGN.md describes the protocol and why it is safe.
+// [Replica.Serve] handles the receiving side, and [Replica.Pull] fetches
+// missing content from any peer that has it.
+//
+// The package knows nothing about messages, log entries or Raft, and doesn't
+// clean up content that no log entry ends up referring to.
+//
+// Start with upload.go and close.go. DESIGN.md describes the protocol and
+// explains why a successful upload is durable.
 package replica

@@ -11,8 +11,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Member 3 is the only one that can be the shadow server. The others store every
-// content at once.
+// Only member 3 is eligible to be the shadow server, so the upload must wait
+// for it even though the others store the content immediately.
 func TestUploadWaitsForAPossibleShadowServer(t *testing.T) {
 	commitAfter := func(wait time.Duration) func(*memoryDisk) {
 		return func(d *memoryDisk) {
@@ -43,7 +43,7 @@ func TestUploadWaitsForAPossibleShadowServer(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var notNeeded atomic.Bool
 				tc := newTestCluster(t, 3, nil, smallQueues, func(cfg *Config) {
-					cfg.Enough = func(holders []mail.MemberID) bool { return notNeeded.Load() || slices.Contains(holders, 3) }
+					cfg.Acceptable = func(holders []mail.MemberID) bool { return notNeeded.Load() || slices.Contains(holders, 3) }
 				})
 				synctest.Wait()
 				c.delay(tc.disks[2])

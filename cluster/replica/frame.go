@@ -10,53 +10,60 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file is the wire format in which members send each other content. A small content is one PUT. A larger one is
-// BEGIN, DATA frames and END, so that it can be sent while it still arrives, and many contents can share a connection.
-// The receiver answers with ACK or NACK. PULL asks a peer to send a content. "sum" is the checksum of the content, and
-// "not-after" the time after which a content may be deleted if no message refers to it.
+// This file implements the wire format for transferring content between
+// members.
+//
+// Small content is sent as a single PUT frame. Anything larger is sent as
+// BEGIN, DATA frames and END, so that it can be streamed as it arrives and
+// interleaved with other uploads. The receiver responds with ACK or NACK. PULL
+// requests content from a peer.
 
-// Kinds of frames. A frame has four bytes for the length of the rest, one byte for
-// the kind, and the body. The comments list the fields of the body with their sizes in
-// bytes. Integers are big endian. The numbers are part of the protocol and must not change.
+// Frame kinds. The values are part of the protocol and must not change.
+//
+// A frame consists of a 4-byte length (of the rest of the frame), a 1-byte kind
+// and a body. Integers are big-endian. The body's fields are listed below with
+// their sizes in bytes. "sum" is the content's checksum, and "not-after" is the
+// time after which it may be deleted if no message refers to it.
 const (
 	kindHello = 1  // magic 4, version 2, role 1, from 8, to 8
 	kindBegin = 2  // id
-	kindData  = 3  // id, 1 to dataMax bytes
+	kindData  = 3  // id, 1 to maxData bytes
 	kindEnd   = 4  // id, size 8, sum 8, not-after 8
 	kindAbort = 5  // id
-	kindPut   = 6  // a whole content: id, sum 8, not-after 8, 0 to dataMax bytes
-	kindAck   = 7  // the content is synced: id, size 8, sum 8
+	kindPut   = 6  // entire content: id, sum 8, not-after 8, 0 to maxData bytes
+	kindAck   = 7  // content has been synced: id, size 8, sum 8
 	kindNack  = 8  // id, reason 1
 	kindPull  = 9  // id, size 8, sum 8
-	kindPing  = 10 // nothing
-	kindFull  = 11 // nothing; the receiver of uploads sends it instead of a ping while its disk is full
+	kindPing  = 10 // empty
+	kindFull  = 11 // empty; an upload receiver sends this instead of PING while its disk is full
 )
 
 const (
-	version    = 1
-	magic      = 0x4d524354 // "MRCT"
-	dataMax    = 256 << 10
-	idSize     = 16
-	lengthSize = 4
-	headSize   = lengthSize + 1         // length and kind
-	headMax    = headSize + idSize + 16 // of a PUT, which has the longest header
-	frameMax   = headMax + dataMax
+	version       = 1
+	magic         = 0x4d524354 // "MRCT"
+	maxData       = 256 << 10
+	idSize        = 16
+	lengthSize    = 4
+	headerSize    = lengthSize + 1           // length and kind
+	maxHeaderSize = headerSize + idSize + 16 // PUT has the longest header
+	maxFrame      = maxHeaderSize + maxData
 )
 
-// Reasons of a NACK. The numbers are part of the protocol.
+// NACK reasons. The values are part of the protocol and must not change.
 const (
-	reasonFull     = 1 // the disk is too full
-	reasonBusy     = 2 // the content is being written, or too many uploads are open; a retry may succeed
-	reasonMismatch = 3 // the received bytes, or a stored content with this id, have another size or checksum
-	reasonError    = 4 // any other failure of the disk
+	reasonFull     = 1 // not enough disk space
+	reasonBusy     = 2 // content is already being written, or too many uploads are open; worth retrying
+	reasonMismatch = 3 // size or checksum doesn't match the received data or existing content with this ID
+	reasonError    = 4 // any other disk error
 	reasonNotFound = 5
 	reasonDamaged  = 6
 )
 
-// ErrProtocol reports invalid or unexpected frames. The connection is closed.
+// ErrProtocol indicates that a peer sent an invalid or unexpected frame. The
+// connection is closed when this happens.
 var ErrProtocol = errors.New("content protocol violation")
 
-// frame is a frame of any kind. The kind determines which fields are used.
+// frame is a decoded frame. Which fields are used depends on kind.
 type frame struct {
 	kind     byte
 	id       mail.ContentID
@@ -64,29 +71,30 @@ type frame struct {
 	sum      uint64
 	notAfter mail.Time
 	reason   byte
-	data     []byte // valid until the next frame is read
+	data     []byte // valid only until the next frame is read
 }
 
-// decoder reads frames without copying them. Its buffer has the size of the longest
-// frame that may arrive and never grows, whatever length a peer announces.
+// decoder reads frames without copying them. Its buffer is sized for the
+// largest permitted frame and never grows, so a peer can't force a large
+// allocation.
 type decoder struct {
-	br   *bufio.Reader
-	used int // size of the frame that next has returned last; it is still in br
+	br       *bufio.Reader
+	lastSize int // size of the last frame returned, which is still buffered in br
 }
 
-func newDecoder(r io.Reader, frameSizeMax int) *decoder {
-	return &decoder{br: bufio.NewReaderSize(r, frameSizeMax)}
+func newDecoder(r io.Reader, maxFrameSize int) *decoder {
+	return &decoder{br: bufio.NewReaderSize(r, maxFrameSize)}
 }
 
-// next returns the next frame. It returns io.EOF if the connection ends between two
-// frames, and io.ErrUnexpectedEOF if it ends within one.
+// next returns the next frame. It returns io.EOF if the stream ends between
+// frames, and io.ErrUnexpectedEOF if it ends in the middle of one.
 func (d *decoder) next() (frame, error) {
-	if _, err := d.br.Discard(d.used); err != nil {
+	if _, err := d.br.Discard(d.lastSize); err != nil {
 		return frame{}, err
 	}
-	d.used = 0
+	d.lastSize = 0
 
-	head, err := d.br.Peek(headSize)
+	head, err := d.br.Peek(headerSize)
 	if err != nil {
 		if err == io.EOF && len(head) > 0 {
 			err = io.ErrUnexpectedEOF
@@ -98,8 +106,8 @@ func (d *decoder) next() (frame, error) {
 	kind := head[lengthSize]
 	bodySize := length - 1
 	frameSize := length + lengthSize
-	least, most := bodySizes(kind)
-	if bodySize < least || bodySize > most || frameSize > int64(d.br.Size()) {
+	minSize, maxSize := bodySizeRange(kind)
+	if bodySize < minSize || bodySize > maxSize || frameSize > int64(d.br.Size()) {
 		return frame{}, fmt.Errorf("%w: frame of kind %d with length %d", ErrProtocol, kind, length)
 	}
 
@@ -110,24 +118,24 @@ func (d *decoder) next() (frame, error) {
 		}
 		return frame{}, err
 	}
-	d.used = len(b)
-	return parseFrame(kind, b[headSize:])
+	d.lastSize = len(b)
+	return parseFrame(kind, b[headerSize:])
 }
 
-// bodySizes returns the shortest and the longest valid body of a kind. For an
-// unknown kind, no body is valid.
-func bodySizes(kind byte) (least, most int64) {
+// bodySizeRange returns the minimum and maximum body size for a frame kind. For
+// an unknown kind, it returns an empty range.
+func bodySizeRange(kind byte) (minSize, maxSize int64) {
 	switch kind {
 	case kindHello:
 		return 23, 23
 	case kindBegin, kindAbort:
 		return idSize, idSize
 	case kindData:
-		return idSize + 1, idSize + dataMax
+		return idSize + 1, idSize + maxData
 	case kindEnd:
 		return idSize + 24, idSize + 24
 	case kindPut:
-		return idSize + 16, idSize + 16 + dataMax
+		return idSize + 16, idSize + 16 + maxData
 	case kindAck, kindPull:
 		return idSize + 16, idSize + 16
 	case kindNack:
@@ -175,11 +183,11 @@ func parseFrame(kind byte, b []byte) (frame, error) {
 	return f, nil
 }
 
-// append appends the encoded frame to b. For DATA and PUT only tests use it with a
-// payload: buffer.seal avoids the copy.
+// append appends the encoded frame to b. Outside of tests, DATA and PUT
+// payloads go through buffer.seal instead, which avoids copying them.
 func (f frame) append(b []byte) []byte {
 	start := len(b)
-	b = append(b, 0, 0, 0, 0, f.kind) // the length is set at the end
+	b = append(b, 0, 0, 0, 0, f.kind) // the length is filled in below
 	if hasID(f.kind) {
 		b = append(b, f.id[:]...)
 	}
@@ -205,37 +213,37 @@ func (f frame) append(b []byte) []byte {
 	return b
 }
 
-// seal encodes the frame f in b. For DATA and PUT, the payload of b stays where it
-// is, and the header is written directly before it.
+// seal encodes f into b. For DATA and PUT, it leaves b's payload in place and
+// writes the header immediately before it.
 func (b *buffer) seal(f frame) {
 	if f.kind != kindData && f.kind != kindPut {
 		b.b, b.start = f.append(b.b[:0]), 0
 		return
 	}
-	var head [headMax]byte
+	var head [maxHeaderSize]byte
 	h := f.append(head[:0])
 	binary.BigEndian.PutUint32(h, uint32(len(h)-lengthSize+len(b.payload())))
-	b.start = headMax - len(h)
+	b.start = maxHeaderSize - len(h)
 	copy(b.b[b.start:], h)
 }
 
-// newControlBuffer returns a sealed buffer for a frame without a payload.
+// newControlBuffer returns a sealed buffer containing f, which must have no payload.
 func newControlBuffer(f frame) *buffer {
 	b := newTinyBuffer()
 	b.seal(f)
 	return b
 }
 
-// hello is the first frame in both directions. It has both member ids, because a
-// member that lost its disk returns under the same address with a new id. Its
-// answers must not count for the old id.
+// hello is the first frame that each side sends. It carries both member IDs
+// because a member that loses its disk rejoins at the same address with a new
+// ID, and its ACKs must not be credited to the old one.
 type hello struct {
 	version  uint16
 	role     byte
 	from, to mail.MemberID
 }
 
-// Roles of a connection.
+// Connection roles, chosen by the dialer in its hello.
 const (
 	roleUpload = 1
 	rolePull   = 2
@@ -248,7 +256,7 @@ func (h hello) frame() frame {
 	return frame{kind: kindHello, data: binary.BigEndian.AppendUint64(b, uint64(h.to))}
 }
 
-func (d *decoder) hello() (hello, error) {
+func (d *decoder) readHello() (hello, error) {
 	f, err := d.next()
 	if err != nil {
 		return hello{}, err

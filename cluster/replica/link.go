@@ -14,58 +14,58 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// link has the connections over which this member exchanges message content with one peer.
-// One connection carries all uploads of new mail. It is kept open, and dialled again whenever it
-// ends, so that no message waits for a handshake. Pulls of missing content use other connections,
-// so that they do not delay new mail.
+// link manages this member's outgoing connections to one peer.
 //
-// An upload sends a new message to the peer, and a pull fetches an older one from it. A session is one connection for
-// uploads. Config.Silence is how long a peer may send or accept nothing before its connection counts as failed.
+// All uploads share a single connection, the session. It's kept open and
+// redialed whenever it fails, so that new mail doesn't have to wait for a
+// handshake. Pulls use a separate pool of connections, so that fetching missing
+// content doesn't delay new mail.
 type link struct {
 	r    *Replica
 	id   mail.MemberID
 	ctx  context.Context
 	stop context.CancelFunc
 
-	mu      sync.Mutex
-	addr    string
-	sess    *session      // nil while there is no connection for uploads
-	lostAt  time.Time     // when the last session ended, or the link was created
-	changed chan struct{} // closed when sess changes
-	idle    []pullConn    // kept for the next pulls
+	mu             sync.Mutex
+	addr           string
+	sess           *session      // upload connection; nil while disconnected
+	disconnectedAt time.Time     // when the last session ended, or else when the link was created
+	changed        chan struct{} // closed and replaced whenever sess changes
+	idle           []pullConn    // pull connections available for reuse
 }
 
 func newLink(r *Replica, p Peer) *link {
-	l := &link{r: r, id: p.ID, addr: p.Addr, lostAt: time.Now(), changed: make(chan struct{})}
+	l := &link{r: r, id: p.ID, addr: p.Addr, disconnectedAt: time.Now(), changed: make(chan struct{})}
 	l.ctx, l.stop = context.WithCancel(r.ctx)
 	return l
 }
 
-// setAddr sets the address for later connections. Open ones stay as they are.
+// setAddr sets the address for future connections. Open connections aren't affected.
 func (l *link) setAddr(addr string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.addr = addr
 }
 
-// session returns the current session, or nil while the peer is not connected.
+// session returns the current session, or nil if the peer is disconnected.
 func (l *link) session() *session {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.sess
 }
 
-// away returns how long the peer has not been connected, or 0 if it is.
-func (l *link) away() time.Duration {
+// downtime returns how long the peer has been disconnected, or 0 if it's connected.
+func (l *link) downtime() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.sess != nil {
 		return 0
 	}
-	return max(time.Since(l.lostAt), time.Nanosecond) // never 0
+	return max(time.Since(l.disconnectedAt), time.Nanosecond) // 0 would mean connected
 }
 
-// waitSession returns the current session, and waits for one if there is none.
+// waitSession returns the current session, waiting for the peer to connect if
+// necessary.
 func (l *link) waitSession(ctx context.Context) (*session, error) {
 	for {
 		l.mu.Lock()
@@ -89,19 +89,20 @@ func (l *link) setSession(s *session) {
 	defer l.mu.Unlock()
 	l.sess = s
 	if s == nil {
-		l.lostAt = time.Now()
+		l.disconnectedAt = time.Now()
 	}
 	close(l.changed)
 	l.changed = make(chan struct{})
 }
 
-// warnInterval is how often a link repeats its warning about an unreachable peer.
+// warnInterval is the minimum time between warnings about an unreachable peer.
 const warnInterval = 10 * time.Minute
 
-// run keeps the connection for uploads open until the link is stopped.
+// run maintains the upload connection until the link is stopped, reconnecting
+// with exponential backoff.
 func (l *link) run() {
 	defer l.closeIdleConns()
-	pause := l.r.BackoffLeast
+	backoff := l.r.MinBackoff
 	var warnedAt time.Time
 	for l.ctx.Err() == nil {
 		conn, dec, err := l.dial(l.ctx, roleUpload)
@@ -110,11 +111,11 @@ func (l *link) run() {
 			l.setSession(s)
 			l.r.log.Info("content connection opened", "peer", l.id)
 			warnedAt = time.Time{}
-			begun := time.Now()
+			start := time.Now()
 			err = s.run(l.ctx)
 			l.setSession(nil)
-			if time.Since(begun) > l.r.Silence { // the connection has worked, so the pauses begin again
-				pause = l.r.BackoffLeast
+			if time.Since(start) > l.r.IdleTimeout { // the connection was healthy, so reset the backoff
+				backoff = l.r.MinBackoff
 			}
 		}
 		if l.ctx.Err() != nil {
@@ -122,30 +123,29 @@ func (l *link) run() {
 		}
 
 		l.r.count.redials.Add(1)
-		level := hclog.Info // a peer that starts or restarts is missing for a moment
+		level := hclog.Info // brief outages are normal while a peer starts or restarts
 		switch {
 		case time.Since(warnedAt) < warnInterval:
 			level = hclog.Debug
-		case l.away() > l.r.Silence:
+		case l.downtime() > l.r.IdleTimeout:
 			level, warnedAt = hclog.Warn, time.Now()
 		}
-		l.r.log.Log(level, "content connection failed, will reconnect", "peer", l.id, "error", err, "in", pause)
+		l.r.log.Log(level, "content connection failed, will reconnect", "peer", l.id, "error", err, "in", backoff)
 
-		// The jitter prevents members that lost each other from dialling at the same
-		// moments.
-		await.Sleep(l.ctx, pause/2+rand.N(pause/2+1))
-		pause = min(2*pause, l.r.BackoffMost)
+		// Add jitter so that members don't redial in lockstep.
+		await.Sleep(l.ctx, backoff/2+rand.N(backoff/2+1))
+		backoff = min(2*backoff, l.r.MaxBackoff)
 	}
 }
 
-// dial opens a connection and exchanges hellos. It fails if another member than
-// the expected one answers.
+// dial connects to the peer and exchanges hellos. It fails if the address turns
+// out to belong to a different member.
 func (l *link) dial(ctx context.Context, role byte) (net.Conn, *decoder, error) {
 	l.mu.Lock()
 	addr := l.addr
 	l.mu.Unlock()
 
-	ctx, cancel := context.WithTimeout(ctx, l.r.Silence)
+	ctx, cancel := context.WithTimeout(ctx, l.r.IdleTimeout)
 	defer cancel()
 	raw, err := l.r.Dial(ctx, addr)
 	if err != nil {
@@ -154,15 +154,15 @@ func (l *link) dial(ctx context.Context, role byte) (net.Conn, *decoder, error) 
 	stop := context.AfterFunc(ctx, func() { raw.Close() })
 	defer stop()
 
-	conn := &idleTimeoutConn{Conn: raw, read: l.r.Silence, write: l.r.Silence}
-	frameSizeMax := 4 << 10 // a peer answers uploads with short frames only
+	conn := &idleTimeoutConn{Conn: raw, readTimeout: l.r.IdleTimeout, writeTimeout: l.r.IdleTimeout}
+	maxFrameSize := 4 << 10 // responses to uploads are always small
 	if role == rolePull {
-		frameSizeMax = frameMax
+		maxFrameSize = maxFrame
 	}
-	dec := newDecoder(conn, frameSizeMax)
+	dec := newDecoder(conn, maxFrameSize)
 	h := hello{version: version, role: role, from: l.r.Self, to: l.id}
 	if _, err = conn.Write(h.frame().append(nil)); err == nil {
-		h, err = dec.hello()
+		h, err = dec.readHello()
 	}
 
 	switch {
@@ -173,7 +173,7 @@ func (l *link) dial(ctx context.Context, role byte) (net.Conn, *decoder, error) 
 		err = fmt.Errorf("%w: found member %s at %s, expected %s", ErrProtocol, h.from, addr, l.id)
 	case !l.r.matchesCertificate(raw, l.id):
 		err = fmt.Errorf("%w: the certificate at %s does not belong to member %s", ErrProtocol, addr, l.id)
-	case !stop(): // ctx has ended and closed the connection
+	case !stop(): // ctx is done and has already closed the connection
 		err = ctx.Err()
 	}
 	if err != nil {
@@ -183,8 +183,8 @@ func (l *link) dial(ctx context.Context, role byte) (net.Conn, *decoder, error) 
 	return conn, dec, nil
 }
 
-// matchesCertificate reports whether the certificate of a connection belongs to
-// the member that its hello names.
+// matchesCertificate reports whether the peer certificate on c belongs to
+// member id. It always returns true if Config.PeerOf is nil.
 func (r *Replica) matchesCertificate(c net.Conn, id mail.MemberID) bool {
 	if r.PeerOf == nil {
 		return true

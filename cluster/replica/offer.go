@@ -7,31 +7,31 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file decides how fast an upload goes. A message needs only a majority of its shard, so one
-// slow peer must not slow down all mail. But a peer that is left out must fetch the content later,
-// so an upload waits a short time even for a peer that it does not need: its grace (Config.Grace).
-//
-// Config.Need is how many voters must have the content, and Config.Enough is a further condition for which ones. Each
-// peer is a "target" of the upload. It is streaming while it has got every frame, left out after it has missed one,
-// and refused if it has answered that it will not store the content. A stand-in is spare until it is needed.
+// This file implements flow control for uploads. A message only needs a
+// majority of its shard, so one slow peer shouldn't hold up all mail. On the
+// other hand, a peer that's dropped from an upload has to pull the content
+// later. As a compromise, each upload has a short grace period
+// (Limits.GracePeriod) that it can spend waiting for peers it doesn't need.
 
-// offer queues a complete frame for every peer that takes part. A peer without room
-// in its queue is handled as follows:
+// offer queues the sealed frame b for every streaming peer. If a peer's send
+// queue is full:
 //
-//   - If the peer is needed, offer waits for it. It is needed unless there are
-//     enough other voters, by Need and Enough, whose queues are at most half full.
-//   - If the peer is not needed, offer waits for it only during the rest of the
-//     upload's grace, and then leaves it out. Without the grace, the slower of two
-//     almost equal peers would be left out of every large upload.
-//   - If an upload has used up its grace for a peer, no upload gives that peer any
-//     grace until its queue is half empty.
+//   - We wait if the peer is needed. It's needed unless the other voters whose
+//     queues are at most half full satisfy Config.MinHolders and
+//     Config.Acceptable.
+//   - Otherwise, we wait for what's left of the upload's grace period and then
+//     drop the peer. Without a grace period, the slower of two similar peers
+//     would be dropped from every large upload.
+//   - Once a peer has exhausted one upload's grace period, it gets none from
+//     other uploads until its queue is half empty.
 //
-// If too few voters take part, but enough are connected, the upload continues,
-// because Close can send them the whole content again. If too few are connected,
-// offer waits for connections, except for the last frame, after which Close waits.
+// If too few voters are streaming but enough are connected, the upload
+// continues, since Close can resend the content to them. If too few are
+// connected, offer waits for them to reconnect. For the last frame, it leaves
+// that wait to Close.
 //
-// offer returns a *NoMajority if it waited longer than WriteWait, if too many
-// voters have refused, or if ctx ends.
+// offer returns a *NoMajority if it waits longer than Limits.WriteTimeout, too
+// many voters reject the upload, ctx is done or the Replica is closed.
 func (u *Upload) offer(ctx context.Context, b *buffer) error {
 	for _, t := range u.targets {
 		t.hasFrame = false
@@ -42,19 +42,19 @@ func (u *Upload) offer(ctx context.Context, b *buffer) error {
 	}
 
 	u.r.count.waits.Add(1)
-	begun := time.Now()
+	start := time.Now()
 	for ; next != proceed; next = u.queueForAll(b) {
-		waitBegun := time.Now()
-		wait := u.r.WriteWait - waitBegun.Sub(begun)
+		waitStart := time.Now()
+		wait := u.r.WriteTimeout - waitStart.Sub(start)
 		if wait <= 0 {
 			return u.noMajority(context.DeadlineExceeded)
 		}
 		switch next {
 		case giveUp:
-			return u.noMajority(errRefused)
+			return u.noMajority(errRejected)
 		case waitSlowPeer:
-			wait = min(wait, u.r.Grace-u.graceUsed)
-		case waitConnection: // a new connection does not wake the upload
+			wait = min(wait, u.r.GracePeriod-u.graceUsed)
+		case waitConnection: // poll, since a new connection doesn't wake the upload
 			wait = min(wait, 50*time.Millisecond)
 		}
 
@@ -67,30 +67,30 @@ func (u *Upload) offer(ctx context.Context, b *buffer) error {
 			return u.noMajority(ErrClosed)
 		}
 		if next == waitSlowPeer {
-			u.graceUsed += time.Since(waitBegun)
+			u.graceUsed += time.Since(waitStart)
 		}
 	}
 	return nil
 }
 
-// nextStep is what an upload does after a frame was offered to all peers.
+// nextStep tells offer what to do after an attempt to queue a frame.
 type nextStep byte
 
 const (
 	proceed        nextStep = iota
-	waitNeededPeer          // a peer that is needed has no room
-	waitSlowPeer            // a peer that is not needed has no room, and there is grace left
+	waitNeededPeer          // a required peer's queue is full
+	waitSlowPeer            // an optional peer's queue is full, and there's grace time left
 	waitConnection          // too few voters are connected
-	giveUp                  // too many voters have refused
+	giveUp                  // too many voters have rejected the upload
 )
 
-// queueForAll queues a frame for every peer that has room and does not have the
-// frame yet. It returns the next step of the upload: to continue, or to wait.
+// queueForAll tries to queue b for each streaming peer that doesn't have it
+// yet, and returns what the upload should do next. It doesn't block.
 func (u *Upload) queueForAll(b *buffer) nextStep {
-	voters := 1    // including this member
-	reachable := 1 // voters that got the frame or can get the content again, including this member
-	blocked := 0   // peers without room for the frame
-	refusals := 0  // voters that will never take the content
+	voters := 1     // including this member
+	reachable := 1  // voters that have the frame or could take a resend, including this member
+	blocked := 0    // peers with a full queue
+	rejections := 0 // voters that will never store the content
 	keepingUp := append(make([]mail.MemberID, 0, 8), u.r.Self)
 
 	for _, t := range u.targets {
@@ -105,45 +105,45 @@ func (u *Upload) queueForAll(b *buffer) nextStep {
 		case !t.peer.Voter:
 		case state == streaming:
 			reachable++
-			if t.sess.keepsUp(t) {
+			if t.sess.isKeepingUp(t) {
 				keepingUp = append(keepingUp, t.peer.ID)
 			}
-		case state == refused:
-			refusals++
-		case t.link.session() != nil: // it is left out or spare
+		case state == rejected:
+			rejections++
+		case t.link.session() != nil: // dropped or spare, but connected
 			reachable++
 		}
 	}
 
-	need := u.r.Need(voters)
+	need := u.r.MinHolders(voters)
 	switch {
-	// u.finished means that this is the last frame. Close then waits for missing voters itself.
+	// On the last frame (u.finished), leave it to Close to wait for missing voters.
 	case blocked == 0 && (reachable >= need || u.finished):
 		return proceed
-	case voters-refusals < need:
+	case voters-rejections < need:
 		return giveUp
 	case blocked == 0:
 		return waitConnection
-	case len(keepingUp) < need || !u.r.Enough(keepingUp):
+	case len(keepingUp) < need || !u.r.Acceptable(keepingUp):
 		return waitNeededPeer
 	}
-	return u.leaveOutSlowPeers()
+	return u.dropSlowPeers()
 }
 
-// leaveOutSlowPeers leaves out the peers without room, except those that the
-// upload still waits for.
-func (u *Upload) leaveOutSlowPeers() nextStep {
+// dropSlowPeers drops the peers whose queues are full and that have no grace
+// time left. It returns waitSlowPeer if any others are still worth waiting for.
+func (u *Upload) dropSlowPeers() nextStep {
 	next := proceed
 	for _, t := range u.targets {
 		if t.hasFrame || u.stateOf(t) != streaming {
 			continue
 		}
-		usedUp := u.graceUsed >= u.r.Grace
-		if !t.sess.hasNoGrace(usedUp) {
+		exhausted := u.graceUsed >= u.r.GracePeriod
+		if !t.sess.graceExhausted(exhausted) {
 			next = waitSlowPeer
 			continue
 		}
-		u.leaveOut(t, errTooSlow)
+		u.dropTarget(t, errTooSlow)
 	}
 	return next
 }
@@ -156,6 +156,6 @@ func (u *Upload) queueFor(t *target, b *buffer) {
 	case frameQueued:
 		t.hasFrame = true
 	case sessionDead:
-		u.leaveOut(t, errNotConnected)
+		u.dropTarget(t, errNotConnected)
 	}
 }

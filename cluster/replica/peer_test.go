@@ -12,15 +12,15 @@ import (
 	"mailraft/internal/mail"
 )
 
-// replaceB closes member b and serves the next connection to it by the test. Its
-// hello has the given member id.
+// replaceB shuts down member b and impersonates it on the next connection,
+// sending a hello with the given ID and then calling serve.
 func (tc *testCluster) replaceB(id mail.MemberID, serve func(net.Conn, *decoder)) {
 	tc.replicas[1].Close()
 	go func() {
 		c := <-tc.net.accepted["b"]
 		defer c.Close()
-		d := newDecoder(c, frameMax)
-		h, err := d.hello()
+		d := newDecoder(c, maxFrame)
+		h, err := d.readHello()
 		if err != nil {
 			return
 		}
@@ -29,7 +29,7 @@ func (tc *testCluster) replaceB(id mail.MemberID, serve func(net.Conn, *decoder)
 	}()
 }
 
-func TestWrongConfirmationDoesNotCount(t *testing.T) {
+func TestInvalidAckDoesNotCount(t *testing.T) {
 	for _, test := range []struct {
 		name     string
 		tooEarly bool // the peer answers BEGIN instead of END
@@ -79,7 +79,7 @@ func TestWrongConfirmationDoesNotCount(t *testing.T) {
 	}
 }
 
-func TestAnotherMemberAtTheAddressIsRefused(t *testing.T) {
+func TestWrongMemberAtAddressIsRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, 2, nil)
 		synctest.Wait()
@@ -94,7 +94,7 @@ func TestAnotherMemberAtTheAddressIsRefused(t *testing.T) {
 	})
 }
 
-func TestMemberWithAnotherIDDoesNotTakePart(t *testing.T) {
+func TestMemberWithWrongIDIsExcluded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, 3, nil)
 		synctest.Wait()
@@ -117,7 +117,7 @@ func TestMemberWithAnotherIDDoesNotTakePart(t *testing.T) {
 	})
 }
 
-func TestPeerWithAnotherCertificateIsRefused(t *testing.T) {
+func TestPeerWithWrongCertificateIsRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, 2, nil, func(c *Config) {
 			c.PeerOf = func(net.Conn) (mail.MemberID, bool) { return 9, true }
@@ -129,8 +129,8 @@ func TestPeerWithAnotherCertificateIsRefused(t *testing.T) {
 	})
 }
 
-// bufferedConn accepts all writes at once and sends them later, as a TCP connection
-// does.
+// bufferedConn accepts writes immediately and sends them in the background,
+// like a TCP connection.
 type bufferedConn struct {
 	net.Conn
 	writes chan []byte
@@ -151,8 +151,8 @@ func newBufferedConn(c net.Conn) net.Conn {
 func (c *bufferedConn) Write(p []byte) (int, error)      { c.writes <- slices.Clone(p); return len(p), nil }
 func (c *bufferedConn) SetWriteDeadline(time.Time) error { return nil }
 
-// The connection accepts everything that is written, so only the missing pings show
-// that the disk of the peer hangs.
+// Writes to the connection never block, so missing pings are the only sign that
+// the peer's disk has hung.
 func TestPeerWithHangingDiskIsDisconnected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, 3, wrapFirst(newBufferedConn))
@@ -172,7 +172,7 @@ func TestPeerWithHangingDiskIsDisconnected(t *testing.T) {
 }
 
 func TestSlowPeerHasNoGraceUntilItsQueueIsHalfEmpty(t *testing.T) {
-	r := &Replica{Config: Config{Limits: Limits{QueueSize: 4 * smallSize, ShareSize: 1 << 30}}}
+	r := &Replica{Config: Config{Limits: Limits{MaxQueueBytes: 4 * smallSize, MaxUploadQueueBytes: 1 << 30}}}
 	s := &session{link: &link{r: r}, queued: make(chan struct{}, 1)}
 	to := &target{wake: make(chan struct{}, 1)}
 	b := newSmallBuffer()
@@ -184,16 +184,16 @@ func TestSlowPeerHasNoGraceUntilItsQueueIsHalfEmpty(t *testing.T) {
 	if s.queueData(to, b) != queueFull {
 		t.Fatal("the queue has no limit")
 	}
-	if s.hasNoGrace(false) {
+	if s.graceExhausted(false) {
 		t.Fatal("the peer has no grace before an upload has used it up")
 	}
-	if !s.hasNoGrace(true) {
+	if !s.graceExhausted(true) {
 		t.Fatal("the peer has grace after an upload has used it up")
 	}
 	items := s.takeQueue(nil)
 	for i, want := range []bool{true, false, false, false} {
-		s.freeItems(items[i : i+1])
-		if s.hasNoGrace(false) != want {
+		s.releaseFrames(items[i : i+1])
+		if s.graceExhausted(false) != want {
 			t.Errorf("%d of 4 frames written: hasNoGrace is %v", i+1, !want)
 		}
 	}

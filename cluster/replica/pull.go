@@ -13,16 +13,16 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file fetches ("pulls") the content of a message that this member lacks, because it missed
-// the upload or its content is damaged. It asks one peer after the other, and stores only bytes with
-// the expected size and checksum.
+// This file implements the client side of a pull, which fetches content that
+// this member is missing because it missed the upload or its copy was corrupt.
+// We try one peer at a time, and only commit data with the expected size and
+// checksum.
 //
-// The peer answers with one frame PUT, with BEGIN, DATA and END, or with a refusal (NACK). The bytes go into a Sink,
-// which writes one content to the own disk. NotAfter is the time after which the content may be deleted if no message
-// refers to it.
+// A peer responds to PULL with a single PUT, with BEGIN, DATA frames and END,
+// or with NACK. See serve.go for that side.
 
-// sharedPull is the transfer of one content, for all callers that wait for it. It
-// is cancelled when no caller is left.
+// sharedPull is an in-progress transfer, shared by all callers pulling the same
+// content. It's canceled when no callers remain.
 type sharedPull struct {
 	waiters int // guarded by Replica.mu
 	cancel  context.CancelFunc
@@ -30,10 +30,13 @@ type sharedPull struct {
 	err     error // set before done is closed
 }
 
-// Pull fetches one content from any peer that has it. It returns when the content
-// is synced here, with the expected size and checksum. Concurrent calls for the
-// same content share one transfer. The error is ErrNotFound only if every peer has
-// answered that it does not have the content.
+// Pull fetches content from any peer that has it, verifies it against want's
+// size and checksum, and returns once it's synced to the local disk. If
+// want.NotAfter is zero, the peer's value is used. Concurrent calls for the
+// same content share one transfer.
+//
+// The error wraps ErrNotFound only if every peer reported that it doesn't have
+// the content.
 func (r *Replica) Pull(ctx context.Context, want mail.Content) error {
 	r.mu.Lock()
 	if r.ctx.Err() != nil {
@@ -58,13 +61,13 @@ func (r *Replica) Pull(ctx context.Context, want mail.Content) error {
 	case <-ctx.Done():
 	}
 
-	// This caller gives up. The transfer ends only if no other caller waits for it.
+	// ctx is done. Cancel the transfer unless another caller is still waiting for it.
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	p.waiters--
 	if p.waiters == 0 {
 		p.cancel()
-		if r.pulls[want.ID] == p { // the next caller starts a new transfer
+		if r.pulls[want.ID] == p { // make the next caller start a new transfer
 			delete(r.pulls, want.ID)
 		}
 	}
@@ -86,8 +89,8 @@ func (r *Replica) runPull(ctx context.Context, p *sharedPull, want mail.Content)
 	close(p.done)
 }
 
-// fetchAndCommit waits for a free pull slot and for the exclusive right to write the content (its
-// claim), fetches the content from a peer, and commits it.
+// fetchAndCommit fetches content from a peer and commits it to the local disk.
+// It first waits for a pull slot and for the claim on the content.
 func (r *Replica) fetchAndCommit(ctx context.Context, want mail.Content) error {
 	select {
 	case r.pullSlots <- struct{}{}:
@@ -97,20 +100,20 @@ func (r *Replica) fetchAndCommit(ctx context.Context, want mail.Content) error {
 	}
 
 	for {
-		ended, ok := r.claimContent(want.ID)
+		released, ok := r.claimContent(want.ID)
 		if ok {
 			break
 		}
-		select { // an upload is writing the content
-		case <-ended:
+		select { // another writer, usually an upload, holds the claim
+		case <-released:
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
 	}
 
-	// The content may be here by now, for example from an upload that held the claim.
+	// The content may have arrived while we were waiting.
 	if c, ok := r.Disk.Stat(want.ID); ok {
-		r.endClaim(want.ID)
+		r.releaseClaim(want.ID)
 		if c.Size != want.Size || c.Sum != want.Sum {
 			return fmt.Errorf("%w: local content has a different size or checksum", ErrExists)
 		}
@@ -119,13 +122,13 @@ func (r *Replica) fetchAndCommit(ctx context.Context, want mail.Content) error {
 
 	sink, err := r.fetchFromPeers(ctx, &want)
 	if err != nil {
-		r.endClaim(want.ID)
+		r.releaseClaim(want.ID)
 		return err
 	}
 
 	done := make(chan error, 1)
 	sink.Commit(want.NotAfter, func(err error) {
-		r.endClaim(want.ID)
+		r.releaseClaim(want.ID)
 		done <- err
 	})
 	select {
@@ -136,9 +139,10 @@ func (r *Replica) fetchAndCommit(ctx context.Context, want mail.Content) error {
 	}
 }
 
-// fetchFromPeers tries the peers by rank and otherwise in random order, connected ones first. It returns
-// a Sink with the verified content, which the caller must commit. It sets
-// want.NotAfter if that is zero.
+// fetchFromPeers tries each peer in turn: connected peers first, then by rank,
+// with ties broken randomly. It returns a Sink holding the verified content,
+// which the caller must commit. If want.NotAfter is zero, it's set to the
+// peer's value.
 func (r *Replica) fetchFromPeers(ctx context.Context, want *mail.Content) (Sink, error) {
 	peers := slices.Clone(r.Peers())
 	rand.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
@@ -159,7 +163,7 @@ func (r *Replica) fetchFromPeers(ctx context.Context, want *mail.Content) (Sink,
 		if err == nil {
 			return sink, nil
 		}
-		if _, isOwn := errors.AsType[diskError](err); isOwn {
+		if _, isLocal := errors.AsType[diskError](err); isLocal {
 			return nil, err
 		}
 		if ctx.Err() != nil {
@@ -176,26 +180,26 @@ func (r *Replica) fetchFromPeers(ctx context.Context, want *mail.Content) (Sink,
 	return nil, errors.Join(errs...)
 }
 
-// diskError is a failure of the own disk, as opposed to a failure of the peer or the connection.
-// Trying another peer does not help.
+// diskError marks an error as coming from the local disk rather than the peer
+// or the connection. There's no point in trying another peer.
 type diskError struct{ error }
 
 func (e diskError) Unwrap() error { return e.error }
 
-// pullConn is a connection for pulls.
+// pullConn is a reusable connection that carries one pull at a time.
 type pullConn struct {
 	conn      net.Conn
 	dec       *decoder
 	idleSince time.Time
 }
 
-// idlePeriods is how long an unused connection is kept, as a multiple of Silence.
-// It must be shorter than the time that the peer waits for the next pull.
-// Config.Silence is how long a peer may be silent during a transfer.
-const idlePeriods = 6
+// pullIdleFactor is how long we keep an unused pull connection, as a multiple
+// of Limits.IdleTimeout. It must be shorter than the peer's timeout for the
+// next request, which serveConn sets to twice this.
+const pullIdleFactor = 6
 
-// fetchContent fetches a content from this peer. If an idle connection turns out to be
-// dead, it tries the next one.
+// fetchContent pulls content from this peer. If a pooled connection turns out
+// to be dead, it retries on another connection.
 func (l *link) fetchContent(ctx context.Context, want *mail.Content) (Sink, error) {
 	for {
 		c, isNew, err := l.openPullConn(ctx)
@@ -205,18 +209,19 @@ func (l *link) fetchContent(ctx context.Context, want *mail.Content) (Sink, erro
 		stop := context.AfterFunc(ctx, func() { c.conn.Close() })
 		sink, state, err := l.r.receiveContent(c, want)
 		if stop() && state == connReusable {
-			l.keepIdle(c)
+			l.putIdleConn(c)
 		} else {
 			c.conn.Close()
 		}
-		diedWhileIdle := !isNew && state == connSilent // implies an error
+		diedWhileIdle := !isNew && state == connNoResponse // implies err != nil
 		if !diedWhileIdle || ctx.Err() != nil {
 			return sink, err
 		}
 	}
 }
 
-// openPullConn returns an idle connection, or a new one if there is none.
+// openPullConn takes a connection from the idle pool, or dials one if the pool
+// is empty.
 func (l *link) openPullConn(ctx context.Context) (c pullConn, isNew bool, err error) {
 	l.mu.Lock()
 	if n := len(l.idle); n > 0 {
@@ -230,7 +235,7 @@ func (l *link) openPullConn(ctx context.Context) (c pullConn, isNew bool, err er
 	return c, true, err
 }
 
-func (l *link) keepIdle(c pullConn) {
+func (l *link) putIdleConn(c pullConn) {
 	c.idleSince = time.Now()
 	l.mu.Lock()
 	l.idle = append(l.idle, c)
@@ -240,14 +245,14 @@ func (l *link) keepIdle(c pullConn) {
 	}
 }
 
-// closeIdleConns closes the connections that were not used for a while, or all if
-// the link is stopped. It does so without holding mu, because closing may wait for
-// the network.
+// closeIdleConns closes pull connections that have been idle for too long, or
+// all idle ones if the link has stopped. Closing can block on the network, so
+// it's done without holding l.mu.
 func (l *link) closeIdleConns() {
 	var expired []pullConn
 	l.mu.Lock()
 	l.idle = slices.DeleteFunc(l.idle, func(c pullConn) bool {
-		isExpired := l.ctx.Err() != nil || time.Since(c.idleSince) > idlePeriods*l.r.Silence
+		isExpired := l.ctx.Err() != nil || time.Since(c.idleSince) > pullIdleFactor*l.r.IdleTimeout
 		if isExpired {
 			expired = append(expired, c)
 		}
@@ -263,16 +268,18 @@ func (l *link) closeIdleConns() {
 type connState byte
 
 const (
-	connSilent   connState = iota // it failed before the peer had sent a frame
-	connBroken                    // it failed later, or unread frames may follow
-	connReusable                  // it can be used for another pull
+	connNoResponse connState = iota // failed before the first frame arrived
+	connBroken                      // failed later, or may still have unread frames
+	connReusable                    // ready for another pull
 )
 
-// receiveContent requests one content and writes it to a Sink of the own disk.
+// receiveContent sends a PULL request on c and writes the response to a new
+// Sink, which the caller must commit. On error, it aborts the Sink and returns
+// nil.
 func (r *Replica) receiveContent(c pullConn, want *mail.Content) (sink Sink, state connState, err error) {
 	request := frame{kind: kindPull, id: want.ID, size: want.Size, sum: want.Sum}
 	if _, err := c.conn.Write(request.append(nil)); err != nil {
-		return nil, connSilent, fmt.Errorf("request content: %w", err)
+		return nil, connNoResponse, fmt.Errorf("request content: %w", err)
 	}
 
 	defer func() {
@@ -287,8 +294,8 @@ func (r *Replica) receiveContent(c pullConn, want *mail.Content) (sink Sink, sta
 		if err != nil {
 			return sink, state, fmt.Errorf("read from peer: %w", err)
 		}
-		state = connBroken // until the answer is complete
-		r.count.received.Add(int64(c.dec.used))
+		state = connBroken // until we've read the whole response
+		r.count.received.Add(int64(c.dec.lastSize))
 
 		if f.kind == kindNack && f.id == want.ID {
 			return sink, connReusable, pullError(f.reason)
@@ -302,8 +309,8 @@ func (r *Replica) receiveContent(c pullConn, want *mail.Content) (sink Sink, sta
 	}
 }
 
-// writeFrame writes the data of one frame, and creates the Sink for the first one.
-// It never writes more bytes than the content should have.
+// writeFrame writes f's payload to sink and returns the sink, creating it on
+// the first frame. It never writes more than want.Size bytes in total.
 func (r *Replica) writeFrame(sink Sink, f frame, want *mail.Content) (Sink, error) {
 	isFirst := f.kind == kindBegin || f.kind == kindPut
 	switch {
@@ -330,8 +337,8 @@ func (r *Replica) writeFrame(sink Sink, f frame, want *mail.Content) (Sink, erro
 	return sink, nil
 }
 
-// verifyContent compares the received bytes and the last frame with the expected
-// content.
+// verifyContent checks both the received data and the final frame against
+// want's size and checksum. If want.NotAfter is zero, it's set from the frame.
 func verifyContent(sink Sink, last frame, want *mail.Content) error {
 	bytesMatch := sink.Size() == want.Size && sink.Sum() == want.Sum
 	frameMatches := last.size == want.Size && last.sum == want.Sum

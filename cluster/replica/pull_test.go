@@ -18,7 +18,7 @@ import (
 	"mailraft/store/content"
 )
 
-// store puts a content on the disk of a member, without an upload.
+// store writes b directly to a member's disk, bypassing the upload.
 func (tc *testCluster) store(member int, b []byte) mail.Content {
 	c := mail.Content{ID: newID(), Size: int64(len(b)), Sum: xxhash.Sum64(b), NotAfter: 77}
 	tc.storeAs(member, c, b)
@@ -30,7 +30,7 @@ func (tc *testCluster) storeAs(member int, c mail.Content, b []byte) {
 	d.set(func() { d.contents[c.ID] = storedContent{c, b} })
 }
 
-// idleConns returns how many idle connections a has for pulls from b.
+// idleConns returns the number of idle pull connections from member a to member b.
 func (tc *testCluster) idleConns() int {
 	l := tc.replicas[0].linkTo(tc.peers[1])
 	l.mu.Lock()
@@ -39,7 +39,7 @@ func (tc *testCluster) idleConns() int {
 }
 
 func TestPullStoresTheContent(t *testing.T) {
-	first := largeSize - headMax
+	first := largeSize - maxHeaderSize
 	for _, size := range []int{0, 1, first - 1, first, first + 1, 3 * first, 1 << 20} {
 		synctest.Test(t, func(t *testing.T) {
 			tc := newTestCluster(t, 3, nil)
@@ -97,7 +97,7 @@ func TestPullTriesTheNextPeer(t *testing.T) {
 				tc := newTestCluster(t, 3, nil)
 				synctest.Wait()
 				var reported sync.Map
-				tc.replicas[1].Damaged = func(id mail.ContentID, err error) { reported.Store(id, err) }
+				tc.replicas[1].OnCorruption = func(id mail.ContentID, err error) { reported.Store(id, err) }
 				c := tc.store(2, b)
 				test.prepare(tc, c)
 				own := tc.disks[0]
@@ -217,7 +217,7 @@ func TestPullAfterACancelledOne(t *testing.T) {
 	})
 }
 
-// A log entry may arrive before the upload of its content has ended here.
+// A log entry can reach this member before the upload of its content has finished.
 func TestPullWaitsForARunningUpload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, 3, nil)
@@ -248,7 +248,7 @@ func TestPullWaitsForARunningUpload(t *testing.T) {
 
 func TestNumberOfPullsIsLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tc := newTestCluster(t, 2, nil, func(c *Config) { c.PullsMax = 3 })
+		tc := newTestCluster(t, 2, nil, func(c *Config) { c.MaxPulls = 3 })
 		synctest.Wait()
 		gate := make(chan struct{})
 		tc.disks[0].set(func() { tc.disks[0].writeGate = gate })
@@ -311,7 +311,7 @@ func TestPullToContentStore(t *testing.T) {
 		defer s.Close()
 		tc := newTestCluster(t, 2, nil)
 		synctest.Wait()
-		r := newReplica(Config{Self: 1, Disk: OnStore(s), Dial: tc.net.dialFrom("a"), Peers: func() []Peer { return tc.peersOf(0) }})
+		r := newReplica(Config{Self: 1, Disk: NewDisk(s), Dial: tc.net.dialFrom("a"), Peers: func() []Peer { return tc.peersOf(0) }})
 		defer r.Close()
 		for _, size := range []int{0, 100, 700_000} {
 			b := randomBytes(size)
@@ -327,7 +327,7 @@ func TestPullToContentStore(t *testing.T) {
 // checkStored fails the test unless the store has this content.
 func checkStored(t *testing.T, s *content.Store, c mail.Content, want []byte) {
 	t.Helper()
-	r, err := OnStore(s).Open(c.ID)
+	r, err := NewDisk(s).Open(c.ID)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -344,7 +344,7 @@ func checkStored(t *testing.T, s *content.Store, c mail.Content, want []byte) {
 	}
 }
 
-func TestCloseEndsUploadsAndPulls(t *testing.T) {
+func TestCloseAbortsUploadsAndPulls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, 3, nil)
 		synctest.Wait()
@@ -371,6 +371,6 @@ func TestCloseEndsUploadsAndPulls(t *testing.T) {
 }
 
 func ExampleNoMajority() {
-	fmt.Println(&NoMajority{Missing: []Missing{{Name: "b.example.com", Why: ErrFull}}})
+	fmt.Println(&NoMajority{Missing: []Missing{{Name: "b.example.com", Reason: ErrFull}}})
 	// Output: too few voters have the content; missing: b.example.com (not enough free space for content)
 }

@@ -13,17 +13,19 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file is the receiving side of uploads: it stores the content of messages that other members are accepting. The sender
-// acknowledges a message to its SMTP client on the strength of our ACK. So an ACK is sent only when the whole content is synced
-// and its size and checksum match. Anything else is answered with a NACK, or dropped when the connection ends.
+// This file implements the receiving side of uploads. The sender relies on our
+// ACK when it accepts a message from its SMTP client, so we only send one after
+// the entire content is synced and its size and checksum match. Any other
+// upload gets a NACK, or is discarded when the connection closes.
 //
-// A small content arrives as one frame PUT. A larger one arrives as BEGIN, DATA frames and END, and is an "open
-// upload" in between. It is written to a Sink of the own disk, under a claim: the exclusive right to write this
-// content. If the content is stored here already, there is no Sink: the bytes are ignored, and the stored content is
-// confirmed.
+// Small content arrives as a single PUT. Larger content arrives as BEGIN, DATA
+// frames and END, and is "open" between the first and the last. Either way, we
+// write it to a Sink while holding the claim on it (see claimContent). If we
+// already have the content, the Sink is nil: we ignore the incoming data and
+// acknowledge the stored copy if it matches.
 
-// Serve accepts connections from peers, receives their uploads, and answers their
-// pulls (requests for content that they lack). It returns when l or the Replica is closed.
+// Serve accepts connections from peers on l, and handles their uploads and pull
+// requests. It blocks until l or the Replica is closed.
 func (r *Replica) Serve(l net.Listener) {
 	stop := context.AfterFunc(r.ctx, func() { l.Close() })
 	defer stop()
@@ -34,18 +36,17 @@ func (r *Replica) Serve(l net.Listener) {
 			r.startConn(c)
 		case r.ctx.Err() != nil || errors.Is(err, net.ErrClosed):
 			return
-		default: // a temporary error, for example too many open files
+		default: // assume it's temporary, such as running out of file descriptors
 			r.log.Warn("cannot accept a content connection, will retry", "error", err)
 			await.Sleep(r.ctx, 100*time.Millisecond)
 		}
 	}
 }
 
-// startConn serves a connection in a goroutine, or closes it if there are too
-// many.
+// startConn serves c in a new goroutine, or closes it if we're at the connection limit.
 func (r *Replica) startConn(c net.Conn) {
 	if !r.conns.TryAcquire(1) {
-		r.log.Warn("too many content connections, rejecting new connection", "limit", r.ConnectsMax)
+		r.log.Warn("too many content connections, rejecting new connection", "limit", r.MaxConns)
 		c.Close()
 		return
 	}
@@ -64,19 +65,19 @@ func (r *Replica) startConn(c net.Conn) {
 	}
 }
 
-// serveConn answers the hello of a peer and serves the connection in the role that
-// the peer has chosen.
+// serveConn exchanges hellos with a peer, then serves uploads or pulls,
+// depending on the role it requested.
 func (r *Replica) serveConn(raw net.Conn) error {
-	conn := &idleTimeoutConn{Conn: raw, read: r.Silence, write: r.Silence}
-	dec := newDecoder(conn, frameMax)
-	h, err := dec.hello()
+	conn := &idleTimeoutConn{Conn: raw, readTimeout: r.IdleTimeout, writeTimeout: r.IdleTimeout}
+	dec := newDecoder(conn, maxFrame)
+	h, err := dec.readHello()
 	if err != nil {
 		return fmt.Errorf("read hello: %w", err)
 	}
 
-	// The answer comes before the checks, so that the peer can log the difference.
-	answer := hello{version: version, role: h.role, from: r.Self, to: h.from}
-	if _, err := conn.Write(answer.frame().append(nil)); err != nil {
+	// Respond before validating, so that the peer can log any mismatch too.
+	resp := hello{version: version, role: h.role, from: r.Self, to: h.from}
+	if _, err := conn.Write(resp.frame().append(nil)); err != nil {
 		return fmt.Errorf("write hello: %w", err)
 	}
 
@@ -90,34 +91,34 @@ func (r *Replica) serveConn(raw net.Conn) error {
 	case h.role == roleUpload:
 		return r.receiveUploads(conn, dec, h.from)
 	case h.role == rolePull:
-		conn.read = 2 * idlePeriods * r.Silence // the peer keeps the connection for its next pull
+		conn.readTimeout = 2 * pullIdleFactor * r.IdleTimeout // the peer keeps the connection open between pulls
 		return r.servePulls(conn, dec)
 	}
 	return fmt.Errorf("%w: unknown role %d", ErrProtocol, h.role)
 }
 
-// receiver receives the uploads of one connection. It writes to the disk while it
-// reads, so a slow disk slows down only this connection.
+// receiver handles the uploads on one connection. It writes to disk from the
+// read loop, so a slow disk applies backpressure to this connection only.
 type receiver struct {
 	r    *Replica
 	conn net.Conn
 	from mail.MemberID
 
 	open       map[mail.ContentID]*openUpload
-	dataFrames int // received so far
+	dataFrames int // DATA frames received so far; serves as a logical clock
 
-	commits   chan struct{} // one element per commit that waits for the disk
-	busySince atomic.Int64  // Unix time in ns when the current frame arrived; 0 between frames
+	commits   chan struct{} // semaphore for commits waiting on the disk
+	busySince atomic.Int64  // when the current frame arrived, in Unix nanoseconds; 0 between frames
 
-	mu      sync.Mutex
-	answers []byte        // these bytes are not written to the peer yet
-	queued  chan struct{} // signalled when there are answers
+	mu        sync.Mutex
+	responses []byte        // encoded ACKs and NACKs waiting to be written
+	queued    chan struct{} // signaled when a response is queued
 }
 
-// openUpload is an upload of which the end was not received yet.
+// openUpload is an incoming upload that's still waiting for its END frame.
 type openUpload struct {
-	sink     Sink // nil if the content exists here already
-	lastData int  // receiver.dataFrames had this value at the last data of the upload
+	sink     Sink // nil if we already have the content
+	lastData int  // value of receiver.dataFrames when this upload was last active
 }
 
 func (r *Replica) receiveUploads(conn net.Conn, dec *decoder, from mail.MemberID) error {
@@ -126,20 +127,20 @@ func (r *Replica) receiveUploads(conn net.Conn, dec *decoder, from mail.MemberID
 		conn:    conn,
 		from:    from,
 		open:    map[mail.ContentID]*openUpload{},
-		commits: make(chan struct{}, r.CommitsMax),
+		commits: make(chan struct{}, r.MaxCommits),
 		queued:  make(chan struct{}, 1),
 	}
 
 	done := make(chan struct{})
 	var writer sync.WaitGroup
 	writer.Go(func() {
-		rc.writeAnswers(done)
+		rc.writeResponses(done)
 		conn.Close()
 	})
 
 	err := rc.readFrames(dec)
 	for id, u := range rc.open {
-		rc.dropUpload(id, u.sink)
+		rc.abortUpload(id, u.sink)
 	}
 
 	close(done)
@@ -154,7 +155,7 @@ func (rc *receiver) readFrames(dec *decoder) error {
 		if err != nil {
 			return fmt.Errorf("read from %s: %w", rc.from, err)
 		}
-		rc.r.count.received.Add(int64(dec.used))
+		rc.r.count.received.Add(int64(dec.lastSize))
 		if f.kind == kindPing {
 			continue
 		}
@@ -167,9 +168,8 @@ func (rc *receiver) readFrames(dec *decoder) error {
 	}
 }
 
-// handleFrame handles one frame of an upload. It ignores DATA, END and ABORT for
-// uploads that are not open: the peer may have sent them before it received the
-// NACK.
+// handleFrame processes one frame. It ignores DATA, END and ABORT for uploads
+// that aren't open, because the peer may have sent them before it saw our NACK.
 func (rc *receiver) handleFrame(f frame) error {
 	u, isOpen := rc.open[f.id]
 	if isOpen && (f.kind == kindBegin || f.kind == kindPut) {
@@ -178,7 +178,7 @@ func (rc *receiver) handleFrame(f frame) error {
 
 	switch f.kind {
 	case kindBegin:
-		if !rc.makeRoom() {
+		if !rc.ensureUploadSlot() {
 			rc.sendNack(f.id, reasonBusy)
 		} else if sink, ok := rc.beginUpload(f.id); ok {
 			rc.open[f.id] = &openUpload{sink: sink, lastData: rc.dataFrames}
@@ -205,7 +205,7 @@ func (rc *receiver) handleFrame(f frame) error {
 	case kindAbort:
 		if isOpen {
 			delete(rc.open, f.id)
-			rc.dropUpload(f.id, u.sink)
+			rc.abortUpload(f.id, u.sink)
 		}
 	default:
 		return fmt.Errorf("%w: frame of kind %d in an upload", ErrProtocol, f.kind)
@@ -213,12 +213,12 @@ func (rc *receiver) handleFrame(f frame) error {
 	return nil
 }
 
-// makeRoom makes room for one more open upload. If there are too many, it drops the
-// one of this connection that has received no data for the longest time. So clients
-// that send large messages slowly cannot block the mail of others. The peer sends a
-// dropped content again when it is complete. makeRoom returns false if this
-// connection has no open upload.
-func (rc *receiver) makeRoom() bool {
+// ensureUploadSlot reports whether another upload can be opened. At the limit,
+// it evicts this connection's least recently active upload, so that clients
+// trickling in large messages can't block everyone else's mail. The sender can
+// resend the evicted content once it's complete. The result is false only if
+// this connection has nothing to evict.
+func (rc *receiver) ensureUploadSlot() bool {
 	if rc.r.canOpenUpload(len(rc.open)) {
 		return true
 	}
@@ -233,14 +233,17 @@ func (rc *receiver) makeRoom() bool {
 		return false
 	}
 	delete(rc.open, idlest)
-	rc.dropUpload(idlest, u.sink)
+	rc.abortUpload(idlest, u.sink)
 	rc.sendNack(idlest, reasonBusy)
 	return true
 }
 
-// beginUpload creates a content on the own disk. The Sink is nil if the content
-// exists already. If beginUpload returns false, it has sent a NACK. It claims the content first, so
-// that a content that Stat finds is not in the middle of a commit, and can be confirmed.
+// beginUpload claims the content and creates it on the local disk. It returns a
+// nil Sink if we already have the content. On failure, it sends a NACK and
+// returns false.
+//
+// The claim must be taken before calling Stat. Otherwise we might acknowledge
+// content that another writer is still committing.
 func (rc *receiver) beginUpload(id mail.ContentID) (Sink, bool) {
 	rc.r.openUploads.Add(1)
 	if _, ok := rc.r.claimContent(id); !ok {
@@ -250,7 +253,7 @@ func (rc *receiver) beginUpload(id mail.ContentID) (Sink, bool) {
 	}
 
 	if _, ok := rc.r.Disk.Stat(id); ok {
-		rc.r.endClaim(id)
+		rc.r.releaseClaim(id)
 		return nil, true
 	}
 
@@ -259,7 +262,7 @@ func (rc *receiver) beginUpload(id mail.ContentID) (Sink, bool) {
 		return sink, true
 	}
 
-	rc.r.endClaim(id)
+	rc.r.releaseClaim(id)
 	rc.r.openUploads.Add(-1)
 	rc.r.log.Warn("cannot store content from a peer", "content", id, "peer", rc.from, "error", err)
 	rc.sendNack(id, nackReason(err))
@@ -270,7 +273,7 @@ func nackReason(err error) byte {
 	switch {
 	case errors.Is(err, ErrFull):
 		return reasonFull
-	case errors.Is(err, ErrExists): // Stat did not find it, so it is being written
+	case errors.Is(err, ErrExists): // Stat didn't find it, so it's still being written
 		return reasonBusy
 	case errors.Is(err, ErrNotFound):
 		return reasonNotFound
@@ -280,33 +283,34 @@ func nackReason(err error) byte {
 	return reasonError
 }
 
-// writeData writes to a Sink. If that fails, it drops the upload, sends a NACK, and
-// returns false.
+// writeData writes p to sink, unless sink is nil. On failure, it aborts the
+// upload, sends a NACK and returns false.
 func (rc *receiver) writeData(id mail.ContentID, sink Sink, p []byte) bool {
 	if sink == nil {
 		return true
 	}
 	if _, err := sink.Write(p); err != nil {
 		rc.r.log.Error("cannot write content from a peer", "content", id, "peer", rc.from, "error", err)
-		rc.dropUpload(id, sink)
+		rc.abortUpload(id, sink)
 		rc.sendNack(id, nackReason(err))
 		return false
 	}
 	return true
 }
 
-func (rc *receiver) dropUpload(id mail.ContentID, sink Sink) {
+func (rc *receiver) abortUpload(id mail.ContentID, sink Sink) {
 	rc.r.openUploads.Add(-1)
 	if sink != nil {
 		sink.Abort()
-		rc.r.endClaim(id)
+		rc.r.releaseClaim(id)
 	}
 }
 
-// endUpload compares the received content with the last frame, and commits it. It
-// sends the ACK only when the content is synced.
+// endUpload verifies the received content against the size and checksum in the
+// final frame, and starts the commit. The ACK is sent from the commit callback,
+// after the content is synced.
 func (rc *receiver) endUpload(last frame, sink Sink) {
-	if sink == nil { // the content was here before
+	if sink == nil { // we already had the content
 		rc.r.openUploads.Add(-1)
 		c, ok := rc.r.Disk.Stat(last.id)
 		if ok && c.Size == last.size && c.Sum == last.sum {
@@ -320,16 +324,16 @@ func (rc *receiver) endUpload(last frame, sink Sink) {
 	c := mail.Content{ID: last.id, Size: sink.Size(), Sum: sink.Sum()}
 	if c.Size != last.size || c.Sum != last.sum {
 		rc.r.log.Error("size or checksum mismatch in content from a peer", "content", last.id, "peer", rc.from)
-		rc.dropUpload(last.id, sink)
+		rc.abortUpload(last.id, sink)
 		rc.sendNack(last.id, reasonMismatch)
 		return
 	}
 
-	// A place in rc.commits limits the commits of this connection that run at once.
+	// Block if this connection already has MaxCommits commits in progress.
 	rc.commits <- struct{}{}
 	sink.Commit(last.notAfter, func(err error) {
 		rc.r.openUploads.Add(-1)
-		rc.r.endClaim(c.ID)
+		rc.r.releaseClaim(c.ID)
 		if err != nil {
 			rc.sendNack(c.ID, nackReason(err))
 		} else {
@@ -339,42 +343,45 @@ func (rc *receiver) endUpload(last frame, sink Sink) {
 	})
 }
 
-// canOpenUpload reports whether a connection with n open uploads may begin another
-// one. It is not asked for a PUT, which does not stay open.
-// One connection may have half of OpenMax, so that one peer cannot lock out the others.
+// canOpenUpload reports whether a connection with n open uploads may open
+// another. Each connection is limited to half of MaxOpenUploads, so that one
+// peer can't lock out the rest. A PUT doesn't stay open, so it skips this
+// check.
 func (r *Replica) canOpenUpload(n int) bool {
-	return int(r.openUploads.Load()) < r.OpenMax && n < (r.OpenMax+1)/2
+	return int(r.openUploads.Load()) < r.MaxOpenUploads && n < (r.MaxOpenUploads+1)/2
 }
 
 func (rc *receiver) sendAck(c mail.Content) {
-	rc.queueAnswer(frame{kind: kindAck, id: c.ID, size: c.Size, sum: c.Sum})
+	rc.queueResponse(frame{kind: kindAck, id: c.ID, size: c.Size, sum: c.Sum})
 }
 
 func (rc *receiver) sendNack(id mail.ContentID, reason byte) {
-	rc.queueAnswer(frame{kind: kindNack, id: id, reason: reason})
+	rc.queueResponse(frame{kind: kindNack, id: id, reason: reason})
 }
 
-// queueAnswer never blocks, because the disk calls it when a commit has ended.
-func (rc *receiver) queueAnswer(f frame) {
+// queueResponse queues f for writeResponses. It must not block, because it's
+// called from commit callbacks.
+func (rc *receiver) queueResponse(f frame) {
 	rc.mu.Lock()
 	defer rc.mu.Unlock()
-	rc.answers = f.append(rc.answers)
+	rc.responses = f.append(rc.responses)
 	await.Signal(rc.queued)
 }
 
-// writeAnswers writes all queued answers in one call, and a ping when there were
-// none for a while. It sends no ping while the disk blocks the reader, so that the
-// peer treats this member as unreachable.
-func (rc *receiver) writeAnswers(done <-chan struct{}) {
-	pingInterval := rc.r.Silence / 5
+// writeResponses writes queued responses in batches until done is closed or a
+// write fails. While idle, it sends periodic pings. It withholds them if the
+// read loop is stuck on the disk, so that the peer treats this member as
+// unreachable.
+func (rc *receiver) writeResponses(done <-chan struct{}) {
+	pingInterval := rc.r.IdleTimeout / 5
 	ping := time.NewTicker(pingInterval)
 	defer ping.Stop()
 	var spare []byte
 
 	for {
 		rc.mu.Lock()
-		b := rc.answers
-		rc.answers = spare[:0]
+		b := rc.responses
+		rc.responses = spare[:0]
 		rc.mu.Unlock()
 		spare = b
 

@@ -10,7 +10,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// testPeer is a peer of a receiving member, played by the test.
+// testPeer lets a test act as the peer of a receiving member.
 type testPeer struct {
 	t    *testing.T
 	conn net.Conn
@@ -24,8 +24,8 @@ func dialAsPeer(t *testing.T, tc *testCluster) *testPeer {
 		t.Fatal(err)
 	}
 	c.Write(hello{version: version, role: roleUpload, from: 9, to: 1}.frame().append(nil))
-	p := &testPeer{t, c, newDecoder(c, frameMax)}
-	h, err := p.dec.hello()
+	p := &testPeer{t, c, newDecoder(c, maxFrame)}
+	h, err := p.dec.readHello()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,8 +44,8 @@ func (p *testPeer) send(frames ...frame) {
 	}
 }
 
-// answer returns the next frame that is not a ping.
-func (p *testPeer) answer() frame {
+// nextResponse returns the next frame, skipping pings.
+func (p *testPeer) nextResponse() frame {
 	p.t.Helper()
 	for {
 		f, err := p.dec.next()
@@ -70,7 +70,7 @@ func putFrame(id mail.ContentID, c mail.Content, b []byte) frame {
 	return frame{kind: kindPut, id: id, sum: c.Sum, data: b}
 }
 
-func TestReceiverAnswers(t *testing.T) {
+func TestReceiverResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, 1, nil)
 		b := randomBytes(300)
@@ -99,7 +99,7 @@ func TestReceiverAnswers(t *testing.T) {
 				beginFrame(id), dataFrame(id, b), endFrame(id, c)}, kindAck, 0},
 		} {
 			p.send(test.frames...)
-			if f := p.answer(); f.kind != test.kind || f.reason != test.reason {
+			if f := p.nextResponse(); f.kind != test.kind || f.reason != test.reason {
 				t.Errorf("%s: the answer is %+v, expected kind %d and reason %d", test.name, f, test.kind, test.reason)
 			}
 		}
@@ -108,7 +108,7 @@ func TestReceiverAnswers(t *testing.T) {
 
 func TestReceiverDropsTheIdlestOfTooManyUploads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tc := newTestCluster(t, 1, nil, func(c *Config) { c.OpenMax = 4 })
+		tc := newTestCluster(t, 1, nil, func(c *Config) { c.MaxOpenUploads = 4 })
 		b := randomBytes(300)
 		c, _, _, err := uploadContent(tc.replicas[0], newID(), b, 300)
 		if err != nil {
@@ -118,11 +118,11 @@ func TestReceiverDropsTheIdlestOfTooManyUploads(t *testing.T) {
 		defer p.conn.Close()
 		active, idle, last := newID(), newID(), newID()
 		p.send(beginFrame(active), beginFrame(idle), dataFrame(active, b), beginFrame(last))
-		if f := p.answer(); f.kind != kindNack || f.reason != reasonBusy || f.id != idle {
+		if f := p.nextResponse(); f.kind != kindNack || f.reason != reasonBusy || f.id != idle {
 			t.Errorf("the answer is %+v, expected that %s is busy", f, idle)
 		}
 		p.send(putFrame(newID(), c, b))
-		if f := p.answer(); f.kind != kindAck {
+		if f := p.nextResponse(); f.kind != kindAck {
 			t.Errorf("a PUT is not accepted while too many uploads are open: %+v", f)
 		}
 		p.send(dataFrame(idle, b), endFrame(idle, c)) // late frames, which must be ignored
@@ -142,7 +142,7 @@ func TestReceiverDropsTheIdlestOfTooManyUploads(t *testing.T) {
 	})
 }
 
-func TestInvalidFramesEndTheConnection(t *testing.T) {
+func TestInvalidFramesCloseTheConnection(t *testing.T) {
 	id := newID()
 	for name, b := range map[string][]byte{
 		"length 0":         {0, 0, 0, 0, 0},
@@ -170,7 +170,7 @@ func TestInvalidFramesEndTheConnection(t *testing.T) {
 	}
 }
 
-func TestWrongHelloIsAnsweredAndRefused(t *testing.T) {
+func TestWrongHelloIsRejectedAfterResponse(t *testing.T) {
 	for name, h := range map[string]hello{
 		"other version": {version: 2, role: roleUpload, from: 9, to: 1},
 		"other member":  {version: 1, role: roleUpload, from: 9, to: 5},
@@ -185,8 +185,8 @@ func TestWrongHelloIsAnsweredAndRefused(t *testing.T) {
 				}
 				defer c.Close()
 				c.Write(h.frame().append(nil))
-				d := newDecoder(c, frameMax)
-				answer, err := d.hello()
+				d := newDecoder(c, maxFrame)
+				answer, err := d.readHello()
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -214,14 +214,14 @@ func FuzzDecoder(f *testing.F) {
 	}
 	f.Add(binary.BigEndian.AppendUint32(nil, 1<<31))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		d := newDecoder(bytes.NewReader(b), frameMax)
+		d := newDecoder(bytes.NewReader(b), maxFrame)
 		var encoded []byte
 		for {
 			fr, err := d.next()
 			if err != nil {
 				break
 			}
-			if len(fr.data) > dataMax {
+			if len(fr.data) > maxData {
 				t.Fatalf("a frame has %d bytes of data", len(fr.data))
 			}
 			if fr.size < 0 {

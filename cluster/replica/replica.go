@@ -16,7 +16,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Peer is another member.
+// Peer describes another member of the cluster.
 type Peer struct {
 	ID    mail.MemberID
 	Name  string
@@ -25,85 +25,94 @@ type Peer struct {
 	Rank  Rank
 }
 
-// Config configures a Replica. A holder is a member that has synced a content to its disk.
+// Config configures a Replica. Several of its callbacks evaluate a set of
+// holders, the members that have synced an upload's content to disk.
 type Config struct {
 	Self   mail.MemberID
 	Disk   Disk
-	Peers  func() []Peer // all other members, from the replicated state
+	Peers  func() []Peer // returns all other members, according to the replicated state
 	Dial   func(ctx context.Context, addr string) (net.Conn, error)
 	Logger hclog.Logger
 
-	// PeerOf returns the member that the connection's certificate belongs to. If
-	// it is nil, the id in the peer's hello is trusted.
+	// PeerOf identifies the member at the other end of a connection from its
+	// certificate. If PeerOf is nil, the ID in the peer's hello is trusted.
 	PeerOf func(net.Conn) (mail.MemberID, bool)
 
-	// Need returns how many voters, including this member, must have a content
-	// before its upload succeeds. That is a majority. Fewer are needed
-	// only if the operator has turned redundancy off.
-	Need func(voters int) int
+	// MinHolders returns how many voters, including this member, must have the
+	// content for an upload to succeed. This is normally a majority of the
+	// shard and at least two, but can be lower if the administrator has turned
+	// off redundancy.
+	MinHolders func(voters int) int
 
-	// Enough is a further condition for the holders, for example that one of them can be the
-	// shadow server, which takes the message over if this member fails.
-	Enough func(holders []mail.MemberID) bool
+	// Acceptable reports whether the holders meet any requirements beyond their
+	// number. For example, one must be eligible to be the shadow server, which
+	// takes over the message if this member fails.
+	Acceptable func(holders []mail.MemberID) bool
 
-	// Suffice reports whether an upload to these voters needs no further stand-in (standin.go). It must be
-	// set if a peer is outside of the shard, and it must be false unless Need and Enough are met.
-	Suffice func(voters []mail.MemberID) bool
+	// NeedsNoStandIn reports whether an upload to these voters can do without
+	// another stand-in (see standin.go). It must return false unless MinHolders
+	// and Acceptable are satisfied. It's required if any peer is outside the
+	// shard.
+	NeedsNoStandIn func(voters []mail.MemberID) bool
 
-	// Extra is a wish for the holders, for example that one is at another site.
-	// Upload.Close waits for it until ExtraWait after the own disk has synced the content.
-	Extra func(holders []mail.MemberID) bool
+	// Preferred reports whether the holders meet an optional goal, such as
+	// including a member at another site. Upload.Close waits for this for up to
+	// StragglerWait after the local sync.
+	Preferred func(holders []mail.MemberID) bool
 
-	// IsFull reports whether the own disk has no room for new content. The peers learn it within a second.
+	// IsFull reports whether the local disk is too full for new content. Peers
+	// are notified with the next ping, within a second by default.
 	IsFull func() bool
 
-	// Damaged is called when the own content turns out to be damaged while it is sent
-	// to a peer.
-	Damaged func(mail.ContentID, error)
+	// OnCorruption is called if local content turns out to be corrupt while
+	// it's being sent to a peer.
+	OnCorruption func(mail.ContentID, error)
 
 	Limits // DefaultLimits, except in tests
 }
 
-// Limits bound the memory that replication uses, and how long it waits.
+// Limits bounds a Replica's memory use and wait times.
 type Limits struct {
-	ExtraWait    time.Duration // longest time that an upload waits for Config.Extra
-	QueueSize    int64         // most bytes queued for one peer
-	ShareSize    int64         // most bytes of one upload in that queue
-	Grace        time.Duration // total time that one upload waits for peers it does not need
-	WriteWait    time.Duration // longest time that one Upload.Write waits for a majority to keep up
-	Silence      time.Duration // a connection fails if the peer sends or accepts nothing for this time
-	OpenMax      int           // most open uploads from peers; one connection may have half of them
-	PullsMax     int           // most pulls at once
-	ConnectsMax  int64         // most connections from peers
-	InFlightMax  int           // most uploads per peer that wait for an answer
-	CommitsMax   int           // most commits per connection that wait for the disk
-	BackoffLeast time.Duration // first pause before reconnecting
-	BackoffMost  time.Duration // longest pause before reconnecting
+	StragglerWait       time.Duration // wait after the local sync for Config.Preferred, or before replacing a slow peer
+	MaxQueueBytes       int64         // bytes queued per peer
+	MaxUploadQueueBytes int64         // bytes queued per peer by any one upload
+	GracePeriod         time.Duration // total time an upload waits for peers it doesn't need
+	WriteTimeout        time.Duration // how long Upload.Write waits for a majority to take each frame
+	IdleTimeout         time.Duration // a connection fails if the peer doesn't send or accept data for this long
+	MaxOpenUploads      int           // open incoming uploads; at most half on one connection
+	MaxPulls            int           // concurrent outgoing pulls
+	MaxConns            int64         // incoming connections
+	MaxInFlight         int           // uploads awaiting a response, per peer
+	MaxCommits          int           // commits waiting on the disk, per connection
+	MinBackoff          time.Duration // initial reconnect delay
+	MaxBackoff          time.Duration // maximum reconnect delay
 }
 
-// DefaultLimits are the limits of a member.
+// DefaultLimits holds the limits used in production.
 var DefaultLimits = Limits{
-	ExtraWait:    2 * time.Second,
-	QueueSize:    8 << 20,
-	ShareSize:    1 << 20,
-	Grace:        500 * time.Millisecond,
-	WriteWait:    30 * time.Second,
-	Silence:      5 * time.Second,
-	OpenMax:      1024,
-	PullsMax:     32,
-	ConnectsMax:  256,
-	InFlightMax:  8192,
-	CommitsMax:   1024,
-	BackoffLeast: 50 * time.Millisecond,
-	BackoffMost:  3 * time.Second,
+	StragglerWait:       2 * time.Second,
+	MaxQueueBytes:       8 << 20,
+	MaxUploadQueueBytes: 1 << 20,
+	GracePeriod:         500 * time.Millisecond,
+	WriteTimeout:        30 * time.Second,
+	IdleTimeout:         5 * time.Second,
+	MaxOpenUploads:      1024,
+	MaxPulls:            32,
+	MaxConns:            256,
+	MaxInFlight:         8192,
+	MaxCommits:          1024,
+	MinBackoff:          50 * time.Millisecond,
+	MaxBackoff:          3 * time.Second,
 }
 
-// ErrClosed reports that the Replica was closed.
+// ErrClosed is returned by operations on a closed Replica.
 var ErrClosed = errors.New("replication closed")
 
-// Replica copies content between this member and its peers, so that a message survives the
-// loss of a member. It keeps a link to each peer. Begin sends new content, Serve receives the
-// content of peers, and Pull fetches content that is missing here.
+// Replica replicates content between this member and its peers, so that a
+// message survives the loss of a member. Use Begin to upload new content, Serve
+// to receive content from peers, and Pull to fetch missing content.
+//
+// A Replica is safe for concurrent use.
 type Replica struct {
 	Config
 	log   hclog.Logger
@@ -112,18 +121,18 @@ type Replica struct {
 	wg    sync.WaitGroup
 	count counters
 
-	conns       *semaphore.Weighted // one unit per connection from a peer
-	pullSlots   chan struct{}       // one element per running pull
-	openUploads atomic.Int64        // from peers
+	conns       *semaphore.Weighted // limits incoming connections
+	pullSlots   chan struct{}       // semaphore for running pulls
+	openUploads atomic.Int64        // incoming uploads, including those being committed
 
-	mu     sync.Mutex // Close holds it to end ctx, so that no goroutine is added to wg afterwards
+	mu     sync.Mutex // also held while canceling ctx, so that nothing is added to wg after Close
 	links  map[mail.MemberID]*link
-	claims map[mail.ContentID]chan struct{} // closed when the claim ends; nil until there is a waiter
+	claims map[mail.ContentID]chan struct{} // closed on release; nil until someone needs to wait
 	pulls  map[mail.ContentID]*sharedPull
 }
 
-// New returns a Replica that connects to the peers. It receives nothing before
-// Serve is called.
+// New returns a Replica and starts connecting to its peers in the background.
+// Call Serve to accept incoming connections.
 func New(c Config) *Replica {
 	r := &Replica{
 		Config:    c,
@@ -131,17 +140,17 @@ func New(c Config) *Replica {
 		links:     map[mail.MemberID]*link{},
 		claims:    map[mail.ContentID]chan struct{}{},
 		pulls:     map[mail.ContentID]*sharedPull{},
-		conns:     semaphore.NewWeighted(c.ConnectsMax),
-		pullSlots: make(chan struct{}, c.PullsMax),
+		conns:     semaphore.NewWeighted(c.MaxConns),
+		pullSlots: make(chan struct{}, c.MaxPulls),
 	}
 	r.ctx, r.stop = context.WithCancelCause(context.Background())
 	r.updateLinks(r.Peers())
-	r.startTask(r.followMembers)
+	r.startTask(r.maintainLinks)
 	return r
 }
 
-// Close ends all connections and waits for all goroutines of the Replica.
-// Running uploads and pulls fail with ErrClosed.
+// Close closes all connections and waits for the Replica's goroutines to exit.
+// Uploads and pulls in progress fail with ErrClosed.
 func (r *Replica) Close() {
 	r.mu.Lock()
 	r.stop(ErrClosed)
@@ -149,10 +158,12 @@ func (r *Replica) Close() {
 	r.wg.Wait()
 }
 
-// LacksRoom reports whether uploads must fail because of full disks: a voter has said that its disk is full, and the
-// other connected voters are not enough. Clients can then be refused before they send their messages.
-func (r *Replica) LacksRoom() bool {
-	able := []mail.MemberID{r.Self}
+// PeersOutOfSpace reports whether uploads are bound to fail because of full
+// disks: at least one voter has reported a full disk, and the other connected
+// voters aren't enough. It lets the caller turn clients away before they
+// transmit a message.
+func (r *Replica) PeersOutOfSpace() bool {
+	writable := []mail.MemberID{r.Self}
 	voters, isAnyFull := 1, false
 	for _, p := range r.Peers() {
 		if !p.Voter {
@@ -164,14 +175,14 @@ func (r *Replica) LacksRoom() bool {
 		case s.isFull.Load():
 			isAnyFull = true
 		default:
-			able = append(able, p.ID)
+			writable = append(writable, p.ID)
 		}
 	}
-	return isAnyFull && (len(able) < r.Need(voters) || !r.Enough(able))
+	return isAnyFull && (len(writable) < r.MinHolders(voters) || !r.Acceptable(writable))
 }
 
-// startTask runs f in a goroutine that Close waits for. It returns false if the
-// Replica is closed already.
+// startTask runs f in a goroutine that Close will wait for. If the Replica is
+// already closed, it returns false without running f.
 func (r *Replica) startTask(f func()) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -182,9 +193,9 @@ func (r *Replica) startTask(f func()) bool {
 	return true
 }
 
-// followMembers updates the links every second, so that a new member is connected
-// before the first upload needs it.
-func (r *Replica) followMembers() {
+// maintainLinks polls the membership every second, so that a new member is
+// connected before an upload needs it. It also closes expired pull connections.
+func (r *Replica) maintainLinks() {
 	for await.Sleep(r.ctx, time.Second) {
 		for _, l := range r.updateLinks(r.Peers()) {
 			l.closeIdleConns()
@@ -192,8 +203,8 @@ func (r *Replica) followMembers() {
 	}
 }
 
-// updateLinks opens links to new peers, closes those to removed peers, and
-// returns the current ones.
+// updateLinks starts links to new peers, stops links to removed peers, and
+// returns the links that remain.
 func (r *Replica) updateLinks(peers []Peer) []*link {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -210,7 +221,7 @@ func (r *Replica) updateLinks(peers []Peer) []*link {
 	return links
 }
 
-// linkTo returns the link to a peer, and opens it if there is none.
+// linkTo returns the link to p, starting one if necessary.
 func (r *Replica) linkTo(p Peer) *link {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -221,7 +232,7 @@ func (r *Replica) linkToLocked(p Peer) *link {
 	l := r.links[p.ID]
 	if l == nil {
 		l = newLink(r, p)
-		if r.ctx.Err() == nil { // otherwise the link is stopped already
+		if r.ctx.Err() == nil { // after Close, the new link is already stopped
 			r.links[p.ID] = l
 			r.wg.Go(l.run)
 		}
@@ -230,14 +241,15 @@ func (r *Replica) linkToLocked(p Peer) *link {
 	return l
 }
 
-// claimContent claims a content. If it is claimed already, claimContent returns
-// false and a channel that is closed when the claim ends.
+// claimContent tries to take the claim on id. If someone else holds it,
+// claimContent returns false and a channel that's closed when the claim is
+// released.
 //
-// A claim is the exclusive right to write one content to the own disk, because an upload and a
-// pull can bring the same content at once. A claim lasts until the commit has ended. Disk.Stat
-// can report a content before it is synced, but not to the owner of the claim, because then no
-// commit of that content is running.
-func (r *Replica) claimContent(id mail.ContentID) (ended <-chan struct{}, ok bool) {
+// A claim is an exclusive lock on writing that content to the local disk. It's
+// needed because an upload and a pull can deliver the same content
+// concurrently. Writers hold the claim until their commit finishes, so although
+// Disk.Stat can report unsynced content, whoever has the claim can trust it.
+func (r *Replica) claimContent(id mail.ContentID) (released <-chan struct{}, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	c, isClaimed := r.claims[id]
@@ -248,7 +260,7 @@ func (r *Replica) claimContent(id mail.ContentID) (ended <-chan struct{}, ok boo
 	return c, !isClaimed
 }
 
-func (r *Replica) endClaim(id mail.ContentID) {
+func (r *Replica) releaseClaim(id mail.ContentID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if c := r.claims[id]; c != nil {

@@ -11,32 +11,33 @@ import (
 	"mailraft/internal/await"
 )
 
-// resends keeps a short interruption of a connection from making a message fail. If an upload
-// cannot reach a majority without voters that have missed a part of it, resends sends them the
-// whole content again, from the own disk. Since this is rare, each voter gets a goroutine.
+// resender lets an upload survive a brief connection failure. If the upload
+// can't succeed without voters that missed some of its data, resender sends
+// them the entire content again from the local disk. This is rare, so it simply
+// uses one goroutine per voter.
 //
-// The zero value is ready, and costs nothing until start is called.
-//
-// Each peer is a target of the upload. A target is "streaming" while it has got every frame, and "left out" after it
-// has missed one. A session is one connection to the peer.
-type resends struct {
+// The zero value is ready to use, and allocates nothing until start is called.
+type resender struct {
 	u    *Upload
 	ctx  context.Context
 	stop context.CancelFunc
 
-	running map[int]bool // by index in u.targets; guarded by u.mu
+	running map[int]bool // keyed by index in u.targets; guarded by u.mu
 }
 
-// ResendTime returns the time that Close needs for a content of this size, in addition to that for a small content. If a
-// peer fails during an upload, its stand-in gets the whole content after the last byte, perhaps over a slow link.
+// ResendTime returns the extra time that callers should allow Upload.Close for
+// content of the given size in bytes. If a peer fails during an upload, its
+// stand-in only starts receiving after the last byte has been written, possibly
+// over a slow link.
 func ResendTime(size int64) time.Duration {
-	const slowLinkRate = 1 << 20 // bytes per second that a member must at least receive
+	const slowLinkRate = 1 << 20 // minimum throughput we expect, in bytes per second
 	return time.Duration(size/slowLinkRate) * time.Second
 }
 
-// start begins to send to every voter that was left out, and to the stand-ins that are needed,
-// unless that is running already. It is called again after every change.
-func (rs *resends) start(ctx context.Context, u *Upload) {
+// start starts a resend to each dropped voter and each required stand-in,
+// unless one is already running. Call it again whenever the upload's state
+// changes.
+func (rs *resender) start(ctx context.Context, u *Upload) {
 	if rs.u == nil {
 		rs.u, rs.running = u, map[int]bool{}
 		rs.ctx, rs.stop = context.WithCancel(ctx)
@@ -45,27 +46,28 @@ func (rs *resends) start(ctx context.Context, u *Upload) {
 	defer u.mu.Unlock()
 	standIns := u.chooseStandIns()
 	for i, t := range u.targets {
-		isWanted := t.peer.Voter && t.state == leftOut || slices.Contains(standIns, t)
+		isWanted := t.peer.Voter && t.state == dropped || slices.Contains(standIns, t)
 		if isWanted && !rs.running[i] {
 			rs.running[i] = u.r.startTask(func() { rs.run(i) })
 		}
 	}
 }
 
-func (rs *resends) stopAll() {
+func (rs *resender) stopAll() {
 	if rs.u != nil {
 		rs.stop()
 	}
 }
 
-// run makes one attempt for the i-th target, and wakes the upload, which may start another.
-func (rs *resends) run(i int) {
+// run makes one attempt to resend to u.targets[i]. It then wakes the upload,
+// which decides whether to retry.
+func (rs *resender) run(i int) {
 	ctx, cancel := context.WithCancel(rs.ctx)
 	defer cancel()
 	defer context.AfterFunc(rs.u.r.ctx, cancel)()
 	if err := rs.u.resend(ctx, i); err != nil {
 		rs.u.r.log.Debug("cannot resend content", "content", rs.u.id, "error", err)
-		await.Sleep(ctx, 100*time.Millisecond) // the peer is probably still busy with an earlier attempt
+		await.Sleep(ctx, 100*time.Millisecond) // the peer is probably still busy with the previous attempt
 	}
 	rs.u.mu.Lock()
 	delete(rs.running, i)
@@ -73,8 +75,9 @@ func (rs *resends) run(i int) {
 	await.Signal(rs.u.wake)
 }
 
-// resend replaces the i-th target by a new one that uses the current session, and
-// sends the whole content to it. It returns before the peer has answered.
+// resend replaces u.targets[i] with a fresh target on the peer's current
+// session, waiting for a connection if necessary, and queues the entire content
+// for it. It doesn't wait for the peer's response.
 func (u *Upload) resend(ctx context.Context, i int) error {
 	u.mu.Lock()
 	old := u.targets[i]
@@ -95,20 +98,21 @@ func (u *Upload) resend(ctx context.Context, i int) error {
 	u.targets[i] = t
 	u.mu.Unlock()
 	if !sess.join(t) {
-		u.leaveOut(t, errNotConnected)
+		u.dropTarget(t, errNotConnected)
 		return errNotConnected
 	}
 
 	u.r.count.resends.Add(1)
 	if err := u.sendStored(ctx, t, src); err != nil {
-		u.leaveOut(t, err)
+		u.dropTarget(t, err)
 		return err
 	}
 	return nil
 }
 
-// sendStored queues the frames of a stored content, as fast as the peer accepts
-// them. It returns nil early if the peer has answered or the connection was lost.
+// sendStored queues the content in src as fast as the peer accepts it. It stops
+// early and returns nil if t is no longer streaming, because the peer has
+// responded or disconnected.
 func (u *Upload) sendStored(ctx context.Context, t *target, src io.Reader) error {
 	t.sess.sendControl(frame{kind: kindBegin, id: u.id})
 	for u.stateOf(t) == streaming {
@@ -117,11 +121,11 @@ func (u *Upload) sendStored(ctx context.Context, t *target, src io.Reader) error
 		if n > 0 {
 			b.seal(frame{kind: kindData, id: u.id})
 			if err := u.waitAndQueue(ctx, t, b); err != nil {
-				b.free()
+				b.release()
 				return err
 			}
 		}
-		b.free()
+		b.release()
 
 		switch {
 		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
@@ -135,8 +139,8 @@ func (u *Upload) sendStored(ctx context.Context, t *target, src io.Reader) error
 	return nil
 }
 
-// waitAndQueue queues a data frame as soon as there is room. It returns nil
-// without queueing it if the target is no longer streaming.
+// waitAndQueue blocks until there's space in the send queue, then queues b. If
+// t stops streaming first, it returns nil without queueing anything.
 func (u *Upload) waitAndQueue(ctx context.Context, t *target, b *buffer) error {
 	for u.stateOf(t) == streaming {
 		switch t.sess.queueData(t, b) {

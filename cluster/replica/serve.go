@@ -9,10 +9,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// servePulls sends stored message content to a peer that lacks it and asks for it (a pull). It
-// answers the pulls of one connection one after the other; a peer opens several connections to pull
-// several contents at once. A failure of the own disk is answered with a NACK, so that the peer can
-// ask another member and keep the connection.
+// servePulls handles a peer's requests for stored content until it closes the
+// connection. Requests are served one at a time, so a peer opens multiple
+// connections to pull concurrently. A local disk error results in a NACK, which
+// lets the peer try another member and still reuse the connection.
 func (r *Replica) servePulls(conn net.Conn, dec *decoder) error {
 	for {
 		f, err := dec.next()
@@ -31,7 +31,7 @@ func (r *Replica) servePulls(conn net.Conn, dec *decoder) error {
 		if disk, ok := errors.AsType[diskError](err); ok {
 			r.log.Warn("cannot send content to a peer", "content", want.ID, "error", disk.error)
 			if errors.Is(err, ErrDamaged) {
-				r.Damaged(want.ID, disk.error)
+				r.OnCorruption(want.ID, disk.error)
 			}
 			f := frame{kind: kindNack, id: want.ID, reason: nackReason(err)}
 			_, err = conn.Write(f.append(nil))
@@ -42,8 +42,10 @@ func (r *Replica) servePulls(conn net.Conn, dec *decoder) error {
 	}
 }
 
-// sendContent sends one content: as a single PUT if it fits into a buffer, otherwise as BEGIN,
-// DATA and END. If it fails after some frames, the peer discards them when it receives the NACK.
+// sendContent sends the requested content as a single PUT if it fits in one
+// buffer, or else as BEGIN, DATA frames and END. It returns a diskError if the
+// content can't be read. The caller then sends a NACK, and the peer discards
+// any frames it has received.
 func (r *Replica) sendContent(conn net.Conn, want mail.Content) error {
 	src, err := r.Disk.Open(want.ID)
 	if err != nil {
@@ -56,7 +58,7 @@ func (r *Replica) sendContent(conn net.Conn, want mail.Content) error {
 	}
 
 	b := newLargeBuffer()
-	defer b.free()
+	defer b.release()
 	begun := false
 	for {
 		n, err := b.readFrom(src)
@@ -89,7 +91,7 @@ func (r *Replica) sendContent(conn net.Conn, want mail.Content) error {
 	}
 }
 
-// writeCounted writes to a peer and counts the bytes.
+// writeCounted writes b to conn and updates the sent-bytes counter.
 func (r *Replica) writeCounted(conn net.Conn, b []byte) error {
 	n, err := conn.Write(b)
 	r.count.sent.Add(int64(n))

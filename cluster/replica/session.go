@@ -12,37 +12,39 @@ import (
 	"mailraft/internal/mail"
 )
 
-// session is one connection to a peer, which carries all uploads of message content to that
-// peer. Uploads put their frames into a queue, and one goroutine writes the queue, so that a slow
-// peer blocks no upload by itself. The queue is limited in total and for each upload (its share),
-// so that one large message cannot delay the small ones. A second goroutine passes the peer's
-// answers to the uploads. A session ends once: a new connection is a new session.
+// session multiplexes all uploads to one peer over a single connection. It
+// lasts only as long as that connection; reconnecting creates a new session.
 //
-// A target is the part of one upload that concerns this peer. An upload "leaves out" a peer by continuing without it.
+// Uploads add frames to a send queue, which a writer goroutine drains, so a
+// slow peer never blocks an upload in a network write. The queue is limited
+// both in total and per upload, so that one large message can't hold up small
+// ones. A reader goroutine dispatches the peer's responses to the waiting
+// uploads, each of which is represented here by a target.
 type session struct {
 	link   *link
 	conn   net.Conn
 	dec    *decoder
-	queued chan struct{} // signalled when the queue is not empty
-	done   chan struct{} // closed when the session has ended
-	isFull atomic.Bool   // the peer has said that its disk is full
+	queued chan struct{} // signaled when a frame is queued
+	done   chan struct{} // closed when the session ends
+	isFull atomic.Bool   // the peer has reported that its disk is full
 
-	mu         sync.Mutex
-	err        error // why the session has ended; nil while it runs
-	queue      []item
-	bytes      int64                      // memory of frames that are queued or being written
-	unanswered map[mail.ContentID]*target // uploads that wait for the peer's answer
-	slow       bool                       // see hasNoGrace
-	blocked    []*target                  // to wake when bytes were written
+	mu          sync.Mutex
+	err         error // why the session ended; nil while it's running
+	queue       []queuedFrame
+	queuedBytes int64                      // memory used by frames that are queued or being written
+	pending     map[mail.ContentID]*target // uploads awaiting the peer's response
+	slow        bool                       // see graceExhausted
+	blocked     []*target                  // targets to wake after the next write
 }
 
-// item is a queued frame. The data of a target that was left out is skipped.
-type item struct {
-	b  *buffer
-	to *target // nil for control frames, which are never skipped
+// queuedFrame is an entry in the send queue. A data frame is skipped if its
+// target has set skipData by the time it would be written.
+type queuedFrame struct {
+	b      *buffer
+	target *target // nil for control frames, which are never skipped
 }
 
-// queueResult is the result of queueData.
+// queueResult is the outcome of queueData.
 type queueResult int
 
 const (
@@ -53,30 +55,31 @@ const (
 
 func newSession(l *link, conn net.Conn, dec *decoder) *session {
 	return &session{
-		link:       l,
-		conn:       conn,
-		dec:        dec,
-		queued:     make(chan struct{}, 1),
-		done:       make(chan struct{}),
-		unanswered: map[mail.ContentID]*target{},
+		link:    l,
+		conn:    conn,
+		dec:     dec,
+		queued:  make(chan struct{}, 1),
+		done:    make(chan struct{}),
+		pending: map[mail.ContentID]*target{},
 	}
 }
 
-// run serves the connection until it ends or ctx does, and returns the reason.
+// run serves the connection until it fails or ctx is done, and returns the
+// error that ended the session.
 func (s *session) run(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() { s.end(ErrClosed) })
 	defer stop()
 	var writer sync.WaitGroup
 	writer.Go(func() { s.end(s.writeFrames()) })
-	s.end(s.readAnswers())
+	s.end(s.readResponses())
 	writer.Wait()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.err
 }
 
-// end closes the connection, drops the queue, and notifies all uploads that use
-// the session. Only the first call has an effect.
+// end closes the connection, discards the send queue and notifies every upload
+// using the session. Only the first call has any effect.
 func (s *session) end(err error) {
 	s.mu.Lock()
 	if s.err != nil {
@@ -84,16 +87,16 @@ func (s *session) end(err error) {
 		return
 	}
 	s.err = err
-	queue, unanswered, blocked := s.queue, s.unanswered, s.blocked
-	s.queue, s.unanswered, s.blocked = nil, nil, nil
-	s.bytes = 0
+	queue, pending, blocked := s.queue, s.pending, s.blocked
+	s.queue, s.pending, s.blocked = nil, nil, nil
+	s.queuedBytes = 0
 	close(s.done)
 	s.mu.Unlock()
 
 	for _, it := range queue {
-		it.b.free()
+		it.b.release()
 	}
-	for _, t := range unanswered {
+	for _, t := range pending {
 		t.upload.connectionLost(t, err)
 	}
 	for _, t := range blocked {
@@ -102,30 +105,30 @@ func (s *session) end(err error) {
 	s.conn.Close()
 }
 
-// join registers a target for the peer's answer. It returns false if the session
-// has ended or too many uploads wait for an answer.
+// join registers t to receive the peer's response. It returns false if the
+// session has ended or MaxInFlight uploads are already awaiting a response.
 func (s *session) join(t *target) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.err != nil || len(s.unanswered) >= s.link.r.InFlightMax {
+	if s.err != nil || len(s.pending) >= s.link.r.MaxInFlight {
 		return false
 	}
-	s.unanswered[t.upload.id] = t
+	s.pending[t.upload.id] = t
 	return true
 }
 
-// leave removes a target, so that later answers for it are ignored.
+// leave unregisters t, so that any later response for it is ignored.
 func (s *session) leave(t *target) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.unanswered[t.upload.id] == t {
-		delete(s.unanswered, t.upload.id)
+	if s.pending[t.upload.id] == t {
+		delete(s.pending, t.upload.id)
 	}
 }
 
-// queueData queues a data frame and shares b. If the queue of the peer or the
-// share of the upload is full, it returns queueFull, and wakes the target when
-// bytes were written. An empty queue accepts any frame.
+// queueData queues a data frame for t, retaining b. If that would exceed the
+// peer's or the upload's queue limit, it returns queueFull and arranges for t
+// to be woken after the next write. An empty queue accepts a frame of any size.
 func (s *session) queueData(t *target, b *buffer) queueResult {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -134,55 +137,56 @@ func (s *session) queueData(t *target, b *buffer) queueResult {
 	}
 	r := s.link.r
 	size := b.memorySize()
-	peerFull := s.bytes > 0 && s.bytes+size > r.QueueSize
-	shareFull := t.queued > 0 && t.queued+size > r.ShareSize
-	if peerFull || shareFull {
+	peerFull := s.queuedBytes > 0 && s.queuedBytes+size > r.MaxQueueBytes
+	uploadFull := t.queuedBytes > 0 && t.queuedBytes+size > r.MaxUploadQueueBytes
+	if peerFull || uploadFull {
 		s.wakeAfterWrite(t)
 		return queueFull
 	}
-	t.queued += size
-	s.enqueue(item{b: b, to: t})
+	t.queuedBytes += size
+	s.enqueue(queuedFrame{b: b, target: t})
 	return frameQueued
 }
 
-// queueControl queues a short frame regardless of the limits.
+// queueControl queues a control frame, retaining b. Control frames are small,
+// so they bypass the queue limits.
 func (s *session) queueControl(b *buffer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.err == nil {
-		s.enqueue(item{b: b})
+		s.enqueue(queuedFrame{b: b})
 	}
 }
 
-// sendControl queues a frame without data for this peer alone.
+// sendControl encodes a frame that has no payload and queues it for this peer only.
 func (s *session) sendControl(f frame) {
 	b := newControlBuffer(f)
 	s.queueControl(b)
-	b.free()
+	b.release()
 }
 
-func (s *session) enqueue(it item) {
+func (s *session) enqueue(it queuedFrame) {
 	it.b.retain()
-	s.bytes += it.b.memorySize()
+	s.queuedBytes += it.b.memorySize()
 	s.queue = append(s.queue, it)
 	await.Signal(s.queued)
 }
 
-// keepsUp reports whether the queue of the peer and the share of the upload are at
-// most half full. If not, the target is woken when bytes were written.
-func (s *session) keepsUp(t *target) bool {
+// isKeepingUp reports whether the queue is within half of both the peer's limit
+// and the upload's. If not, it arranges for t to be woken after the next write.
+func (s *session) isKeepingUp(t *target) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	hasRoom := t.queued <= s.link.r.ShareSize/2 && s.bytes <= s.link.r.QueueSize/2
-	if s.err == nil && hasRoom {
+	hasSpace := t.queuedBytes <= s.link.r.MaxUploadQueueBytes/2 && s.queuedBytes <= s.link.r.MaxQueueBytes/2
+	if s.err == nil && hasSpace {
 		return true
 	}
 	s.wakeAfterWrite(t)
 	return false
 }
 
-// wakeAfterWrite wakes the target once, when bytes were written. The caller holds
-// mu.
+// wakeAfterWrite arranges for t to be woken once, after the next write. s.mu
+// must be held.
 func (s *session) wakeAfterWrite(t *target) {
 	if !t.blocked {
 		t.blocked = true
@@ -190,20 +194,20 @@ func (s *session) wakeAfterWrite(t *target) {
 	}
 }
 
-// hasNoGrace reports whether uploads that do not need this peer leave it out without
-// waiting. usedUp says that the calling upload has waited as long as it may (Config.Grace).
-// From then until the queue is half empty, no other upload waits either, so that a frozen
-// peer does not delay every message.
-func (s *session) hasNoGrace(usedUp bool) bool {
+// graceExhausted reports whether uploads that don't need this peer should drop
+// it without waiting. The caller passes exhausted if it has used up its own
+// grace period, which marks the peer as slow for all uploads until its queue is
+// half empty. Otherwise a frozen peer would delay every message.
+func (s *session) graceExhausted(exhausted bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.slow = s.slow || usedUp
+	s.slow = s.slow || exhausted
 	return s.slow
 }
 
-// takeQueue returns the queue and empties it. The memory of the previous batch is
-// used for the new queue.
-func (s *session) takeQueue(previous []item) []item {
+// takeQueue removes and returns everything in the queue. It reuses previous,
+// the last batch it returned, as storage for the new queue.
+func (s *session) takeQueue(previous []queuedFrame) []queuedFrame {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	clear(previous)
@@ -212,19 +216,19 @@ func (s *session) takeQueue(previous []item) []item {
 	return q
 }
 
-// freeItems frees frames that were written or skipped, and wakes the targets
-// that wait for room.
-func (s *session) freeItems(items []item) {
+// releaseFrames releases frames that have been written or skipped, and wakes
+// the targets waiting for queue space.
+func (s *session) releaseFrames(items []queuedFrame) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, it := range items {
-		s.bytes -= it.b.memorySize()
-		if it.to != nil {
-			it.to.queued -= it.b.memorySize()
+		s.queuedBytes -= it.b.memorySize()
+		if it.target != nil {
+			it.target.queuedBytes -= it.b.memorySize()
 		}
-		it.b.free()
+		it.b.release()
 	}
-	if s.bytes <= s.link.r.QueueSize/2 {
+	if s.queuedBytes <= s.link.r.MaxQueueBytes/2 {
 		s.slow = false
 	}
 	for _, t := range s.blocked {
@@ -235,14 +239,14 @@ func (s *session) freeItems(items []item) {
 	s.blocked = s.blocked[:0]
 }
 
-// writeFrames writes the queue until the session ends. It sends a ping when the
-// queue was empty for a while.
+// writeFrames drains the send queue until the session ends. It sends periodic
+// pings while the queue is empty.
 func (s *session) writeFrames() error {
-	ping := time.NewTicker(s.link.r.Silence / 5)
+	ping := time.NewTicker(s.link.r.IdleTimeout / 5)
 	defer ping.Stop()
 
 	w := batchWriter{s: s, buf: make([]byte, 0, largeSize)}
-	var batch []item
+	var batch []queuedFrame
 	for {
 		batch = s.takeQueue(batch)
 		if len(batch) > 0 {
@@ -266,38 +270,39 @@ func (s *session) writeFrames() error {
 
 var pingFrame = frame{kind: kindPing}.append(nil)
 
-// directSize is the length from which a frame is written from its own buffer.
-// Several shorter frames are copied into one write, because the copy costs less
-// than a TLS record and a system call for each.
-const directSize = 32 << 10
+// minDirectWriteSize is the smallest frame that's written straight from its own
+// buffer. Smaller frames are coalesced, because copying them is cheaper than a
+// TLS record and a system call for each.
+const minDirectWriteSize = 32 << 10
 
-// batchWriter writes several frames with few system calls.
+// batchWriter coalesces small frames into larger writes.
 type batchWriter struct {
 	s   *session
 	buf []byte
 }
 
-// writeBatch writes the frames in order. It frees each item as soon as it is written, so
-// that waiting uploads get room, and frees the rest if a write fails.
-func (w *batchWriter) writeBatch(batch []item) error {
-	written := 0 // number of items
+// writeBatch writes the frames in order. It releases them as it goes, so that
+// blocked uploads can continue without waiting for the whole batch. If a write
+// fails, it releases the rest.
+func (w *batchWriter) writeBatch(batch []queuedFrame) error {
+	written := 0 // frames released so far
 	defer func() {
 		for _, it := range batch[written:] {
-			it.b.free()
+			it.b.release()
 		}
 	}()
-	flush := func(end int) error { // writes buf, and frees the items before end
+	flush := func(end int) error { // writes w.buf, then releases frames up to batch[end-1]
 		err := w.write(w.buf)
 		w.buf = w.buf[:0]
 		if err == nil {
-			w.s.freeItems(batch[written:end])
+			w.s.releaseFrames(batch[written:end])
 			written = end
 		}
 		return err
 	}
 
 	for i, it := range batch {
-		if it.to != nil && it.to.skipData.Load() {
+		if it.target != nil && it.target.skipData.Load() {
 			continue
 		}
 		f := it.b.frame()
@@ -307,13 +312,13 @@ func (w *batchWriter) writeBatch(batch []item) error {
 			}
 		}
 
-		// Collect small frames in buf, so that one write sends many of them.
-		if len(f) < directSize && len(batch) > 1 {
+		if len(f) < minDirectWriteSize && len(batch) > 1 {
 			w.buf = append(w.buf, f...)
 			continue
 		}
 
-		// A large frame, or the only one, is written without a copy, after the frames that were collected.
+		// Write a large or lone frame without copying it. Flush first to keep
+		// the frames in order.
 		if err := flush(i); err != nil {
 			return err
 		}
@@ -337,8 +342,9 @@ func (w *batchWriter) write(b []byte) error {
 	return nil
 }
 
-// readAnswers passes each answer of the peer to the upload that waits for it.
-func (s *session) readAnswers() error {
+// readResponses dispatches each ACK or NACK to the upload waiting for it, until
+// the connection fails.
+func (s *session) readResponses() error {
 	for {
 		f, err := s.dec.next()
 		if err != nil {
@@ -349,11 +355,11 @@ func (s *session) readAnswers() error {
 			s.isFull.Store(f.kind == kindFull)
 		case kindAck, kindNack:
 			s.mu.Lock()
-			t := s.unanswered[f.id]
-			delete(s.unanswered, f.id)
+			t := s.pending[f.id]
+			delete(s.pending, f.id)
 			s.mu.Unlock()
 			if t != nil {
-				t.upload.recordAnswer(t, f)
+				t.upload.recordResponse(t, f)
 			}
 		default:
 			return fmt.Errorf("%w: expected a response, got frame of kind %d", ErrProtocol, f.kind)

@@ -11,7 +11,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-func smallQueues(c *Config) { c.QueueSize, c.ShareSize = 1<<20, 256<<10 }
+func smallQueues(c *Config) { c.MaxQueueBytes, c.MaxUploadQueueBytes = 1<<20, 256<<10 }
 
 func TestSlowPeerIsLeftOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -28,8 +28,8 @@ func TestSlowPeerIsLeftOut(t *testing.T) {
 			t.Errorf("the holders are %v", holders)
 		}
 		s := tc.replicas[0].Stats()
-		if s.LeftOut != 1 {
-			t.Errorf("%d peers were left out", s.LeftOut)
+		if s.Dropped != 1 {
+			t.Errorf("%d peers were left out", s.Dropped)
 		}
 		if n := s.Peers[1].QueuedBytes; n > 1<<20 {
 			t.Errorf("%d bytes are queued for the slow peer", n)
@@ -146,8 +146,8 @@ func TestFrozenPeerDoesNotDelayAnUpload(t *testing.T) {
 	})
 }
 
-// freezingConn is a connection to a peer that stops when frozen is closed. Writes
-// still succeed, because the kernel buffers them, but nothing arrives.
+// freezingConn simulates a peer that freezes when frozen is closed. Writes
+// still succeed, as if buffered by the kernel, but no data gets through.
 type freezingConn struct {
 	net.Conn
 	frozen chan struct{}
@@ -215,12 +215,12 @@ func TestPeerReconnectsWhenItsDiskWorksAgain(t *testing.T) {
 	})
 }
 
-// Clients send large messages slowly, and use up the number of open uploads that
-// the peers allow. Another message must be accepted at once, and the slow ones when
-// they are complete.
+// Clients that send large messages slowly use up the peers' limit on open
+// uploads. A new message must still be accepted immediately, and the slow ones
+// once they complete.
 func TestSlowUploadsDoNotBlockOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		tc := newTestCluster(t, 3, nil, func(c *Config) { c.OpenMax = 8 })
+		tc := newTestCluster(t, 3, nil, func(c *Config) { c.MaxOpenUploads = 8 })
 		waitConnected(t, tc.replicas[0])
 		b := randomBytes(3 * largeSize)
 		var slow []*Upload

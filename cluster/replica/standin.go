@@ -7,55 +7,63 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The members of this member's shard get every upload. If too few of them can store it, members outside of the
-// shard "stand in", so that mail is still accepted, and still on enough disks. This file chooses them.
+// Uploads normally go only to the members of this member's shard. If too few of
+// them are available, members outside the shard act as stand-ins, so that mail
+// can still be accepted with the usual redundancy. This file chooses them.
 //
-// An upload asks for stand-ins at its first frame, so that they get the content while the client is sending it. It
-// asks again in Close, if a peer has dropped out meanwhile. Then the stand-in gets the content from the own disk.
-// A peer whose syncs are slow or hang stays connected, so it also counts as missing if its answer is ExtraWait overdue.
+// Stand-ins are first chosen when the upload sends its first frame, so that
+// they receive the content while the client is still sending. If a peer drops
+// out later, Close chooses again and sends the content from the local disk. A
+// peer with a slow or hung disk stays connected, so we also treat a peer as
+// missing if it hasn't responded within Limits.StragglerWait of the local sync.
 
-// Rank says in which order peers are asked to store or to send a content.
+// Rank is the order of preference among peers, for both uploads and pulls.
+// Lower ranks are tried first.
 type Rank byte
 
-// The ranks. Peers of another rank than OwnShard are stand-ins.
+// Peer ranks. A peer outside OwnShard only receives uploads as a stand-in.
 const (
 	OwnShard Rank = iota
 	OtherShard
-	Witness // the last choice, because its disk is small and its link may be slow
+	Witness // last resort, since its disk is small and its link may be slow
 )
 
-// chooseStandIns returns the spare targets that the upload needs besides the voters that take part, so that
-// Config.Suffice is met. It returns the same ones until a connection or a target changes. The caller holds u.mu.
+// chooseStandIns returns the spare targets to add to the participating voters
+// in order to satisfy Config.NeedsNoStandIn. If that isn't possible, it returns
+// all the candidates. The result is stable until a connection or a target
+// changes state. u.mu must be held.
 func (u *Upload) chooseStandIns() (chosen []*target) {
 	if !slices.ContainsFunc(u.targets, (*target).isSpare) {
 		return nil
 	}
 
-	takingPart := append(make([]mail.MemberID, 0, 8), u.r.Self)
+	participants := append(make([]mail.MemberID, 0, 8), u.r.Self)
 	for _, t := range u.targets {
 		if t.peer.Voter && (t.state == streaming && !t.isOverdue || t.state == confirmed) {
-			takingPart = append(takingPart, t.peer.ID)
+			participants = append(participants, t.peer.ID)
 		}
 	}
-	if u.r.Suffice(takingPart) {
+	if u.r.NeedsNoStandIn(participants) {
 		return nil
 	}
 
-	// Add candidates in their order, until one more is enough.
-	candidates := u.listCandidates()
+	// Stop as soon as any single candidate would complete the set. Until then,
+	// add candidates in order of preference.
+	candidates := u.standInCandidates()
 	for len(candidates) > 0 {
-		isLastOne := func(t *target) bool { return u.r.Suffice(append(takingPart, t.peer.ID)) }
-		if i := slices.IndexFunc(candidates, isLastOne); i >= 0 {
+		completesSet := func(t *target) bool { return u.r.NeedsNoStandIn(append(participants, t.peer.ID)) }
+		if i := slices.IndexFunc(candidates, completesSet); i >= 0 {
 			return append(chosen, candidates[i])
 		}
 		chosen = append(chosen, candidates[0])
-		takingPart = append(takingPart, candidates[0].peer.ID)
+		participants = append(participants, candidates[0].peer.ID)
 		candidates = candidates[1:]
 	}
 	return chosen
 }
 
-// markOverdue lets stand-ins replace the peers that have not answered yet. If such a peer answers first, it still counts.
+// markOverdue allows stand-ins to replace the peers that haven't responded yet.
+// An overdue peer still counts as a holder if it does confirm.
 func (u *Upload) markOverdue() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -64,9 +72,10 @@ func (u *Upload) markOverdue() {
 	}
 }
 
-// listCandidates returns the spare voters that are connected, by rank. Within a rank, the order depends on the
-// random end of the content ID, so that the stand-ins share the load.
-func (u *Upload) listCandidates() (candidates []*target) {
+// standInCandidates returns the connected spare voters, sorted by rank. To
+// spread the load within a rank, it rotates the list by the content ID's last
+// byte, which is random. u.mu must be held.
+func (u *Upload) standInCandidates() (candidates []*target) {
 	for _, t := range u.targets {
 		if t.isSpare() && t.peer.Voter && t.link.session() != nil {
 			candidates = append(candidates, t)

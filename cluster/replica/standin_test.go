@@ -13,11 +13,12 @@ import (
 	"mailraft/internal/mail"
 )
 
-// newShardOfTwo returns the members a and b of one shard, followed by members with the given ranks. Only a uploads.
+// newShardOfTwo returns a cluster in which a and b form a shard, followed by
+// members with the given ranks. Only member a uploads.
 func newShardOfTwo(t *testing.T, hook dialHook, suffice func([]mail.MemberID) bool, others ...Rank) *testCluster {
 	tc := newTestCluster(t, 2+len(others), hook, func(c *Config) {
-		c.Need = func(int) int { return 2 }
-		c.Suffice = suffice
+		c.MinHolders = func(int) int { return 2 }
+		c.NeedsNoStandIn = suffice
 	})
 	tc.mu.Lock()
 	for i, rank := range others {
@@ -30,8 +31,9 @@ func newShardOfTwo(t *testing.T, hook dialHook, suffice func([]mail.MemberID) bo
 
 func anyTwo(voters []mail.MemberID) bool { return len(voters) >= 2 }
 
-// storers returns the members that have a content after all frames have arrived.
-func (tc *testCluster) storers(id mail.ContentID) (members []mail.MemberID) {
+// membersWith waits for all frames to arrive, then returns the members that
+// have the content.
+func (tc *testCluster) membersWith(id mail.ContentID) (members []mail.MemberID) {
 	synctest.Wait()
 	for i, d := range tc.disks {
 		if _, ok := d.Stat(id); ok {
@@ -68,7 +70,7 @@ func TestStandInStoresOnlyWhatTheShardCannot(t *testing.T) {
 					if _, _, _, err := uploadContent(tc.replicas[0], id, b, 50_000); err != nil {
 						t.Fatal(err)
 					}
-					if got := tc.storers(id); !slices.Equal(got, c.want) {
+					if got := tc.membersWith(id); !slices.Equal(got, c.want) {
 						t.Errorf("%d bytes are on the members %v, want %v", size, got, c.want)
 					}
 					tc.checkContent(id, b)
@@ -97,7 +99,8 @@ func TestStandInsShareTheLoad(t *testing.T) {
 	})
 }
 
-// The content needs over a minute to reach the witness, and Close may take only 20 seconds.
+// Sending the content to the witness takes over a minute, but Close is only
+// allowed 20 seconds.
 func TestSlowStandInGetsTheContentFromTheFirstByte(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow := func(from, to string, c net.Conn) (net.Conn, error) {
@@ -143,7 +146,7 @@ func TestStandInReplacesAPeerThatFreezesDuringTheUpload(t *testing.T) {
 	})
 }
 
-// witnessConn writes 20 Mbit/s, like the slowest link that a witness may have.
+// witnessConn limits writes to 20 Mbit/s, the slowest link supported for a witness.
 type witnessConn struct{ net.Conn }
 
 func (c witnessConn) Write(p []byte) (int, error) {
@@ -151,7 +154,8 @@ func (c witnessConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// stoppedConn leads to a process that stops when frozen is closed. Unlike with a freezingConn, writes then block.
+// stoppedConn simulates a peer process that stops when frozen is closed. Unlike
+// with freezingConn, later writes block.
 type stoppedConn struct {
 	freezingConn
 	unread net.Conn // a pipe that has no reader
@@ -166,7 +170,8 @@ func (c *stoppedConn) Write(p []byte) (int, error) {
 
 func (c *stoppedConn) Close() error { return errors.Join(c.Conn.Close(), c.unread.Close()) }
 
-// The content needs 13 seconds to reach the witness, so the commit-timeout alone would be too short.
+// Sending the content to the witness takes 13 seconds, so commit-timeout alone
+// would be too short.
 func TestSlowWitnessReplacesAPartnerThatFreezesDuringALargeUpload(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
@@ -243,7 +248,7 @@ func TestUploadUsesAStandInThatConnectsLate(t *testing.T) {
 	})
 }
 
-func TestPullAsksTheOwnShardFirst(t *testing.T) {
+func TestPullTriesOwnShardFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		all := func(voters []mail.MemberID) bool { return len(voters) == 3 }
 		tc := newShardOfTwo(t, nil, all, Witness)
@@ -271,21 +276,22 @@ func TestPullAsksTheOwnShardFirst(t *testing.T) {
 	})
 }
 
-// The partner is down, and the witness is full. An upload must not wait for the partner.
-func TestUploadFailsAtOnceWithoutASecondDisk(t *testing.T) {
+// When the partner is down and the witness is full, an upload must not wait for
+// the partner.
+func TestUploadFailsImmediatelyWithoutASecondDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newShardOfTwo(t, nil, anyTwo, Witness)
 		tc.disks[2].full = true
 		tc.replicas[1].Close()
-		time.Sleep(2 * awayTime)
+		time.Sleep(2 * downThreshold)
 		u, err := tc.replicas[0].Begin(mail.ContentID{1})
 		if err != nil {
 			t.Fatal(err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if _, _, err := u.Close(ctx, 1); !errors.Is(err, errRefused) {
-			t.Errorf("got %v, want %v", err, errRefused)
+		if _, _, err := u.Close(ctx, 1); !errors.Is(err, errRejected) {
+			t.Errorf("got %v, want %v", err, errRejected)
 		}
 	})
 }

@@ -9,49 +9,49 @@ import (
 	"mailraft/internal/mail"
 )
 
-// counters count what a Replica has done since New, for Stats and for tests.
+// counters holds a Replica's cumulative counts, for Stats and for tests.
 type counters struct {
 	sent, received          atomic.Int64
-	leftOut, waits, resends atomic.Int64
+	dropped, waits, resends atomic.Int64
 	redials                 atomic.Int64
 	pulls, pullsFailed      atomic.Int64
 }
 
-// Stats shows operators how well content reaches the other members. It has counts since New,
-// and the current state of the connections.
+// Stats is a snapshot of a Replica's counters and connections, for monitoring.
+// Counts are cumulative since New.
 type Stats struct {
-	SentBytes, ReceivedBytes int64 // frames with content, on all connections
-	LeftOut                  int64 // peers that were left out of an upload
-	Pulls                    int64 // attempts to fetch a missing content
+	SentBytes, ReceivedBytes int64 // content traffic on all connections
+	Dropped                  int64 // number of times a peer was dropped from an upload
+	Pulls                    int64 // attempts to fetch missing content
 	Peers                    []PeerStats
 }
 
-// PeerStats is the state of the connection to one peer.
+// PeerStats describes the upload connection to one peer.
 type PeerStats struct {
 	ID          mail.MemberID
 	Connected   bool
-	Away        time.Duration // since the last connection ended; 0 if there is one
+	Downtime    time.Duration // time since the last connection ended; 0 while connected
 	QueuedBytes int64
 }
 
-// Stats returns the current statistics.
+// Stats returns the current statistics, with peers sorted by ID.
 func (r *Replica) Stats() Stats {
 	c := &r.count
 	s := Stats{
 		SentBytes:     c.sent.Load(),
 		ReceivedBytes: c.received.Load(),
-		LeftOut:       c.leftOut.Load(),
+		Dropped:       c.dropped.Load(),
 		Pulls:         c.pulls.Load(),
 	}
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for id, l := range r.links {
-		p := PeerStats{ID: id, Away: l.away()}
+		p := PeerStats{ID: id, Downtime: l.downtime()}
 		if sess := l.session(); sess != nil {
 			p.Connected = true
 			sess.mu.Lock()
-			p.QueuedBytes = sess.bytes
+			p.QueuedBytes = sess.queuedBytes
 			sess.mu.Unlock()
 		}
 		s.Peers = append(s.Peers, p)

@@ -17,7 +17,7 @@ import (
 	"mailraft/store/content"
 )
 
-// newTCPCluster starts a member for each disk. They are connected by TCP.
+// newTCPCluster starts one member per disk, connected over TCP.
 func newTCPCluster(t testing.TB, disks []Disk, wrap func(net.Conn) net.Conn) []*Replica {
 	var listeners []net.Listener
 	var peers []Peer
@@ -33,7 +33,7 @@ func newTCPCluster(t testing.TB, disks []Disk, wrap func(net.Conn) net.Conn) []*
 	for i, d := range disks {
 		others := append(append([]Peer{}, peers[:i]...), peers[i+1:]...)
 		r := newReplica(Config{Self: peers[i].ID, Disk: d, Peers: func() []Peer { return others },
-			Limits: Limits{BackoffLeast: time.Millisecond, BackoffMost: 20 * time.Millisecond},
+			Limits: Limits{MinBackoff: time.Millisecond, MaxBackoff: 20 * time.Millisecond},
 			Dial: func(ctx context.Context, addr string) (net.Conn, error) {
 				c, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
 				if err != nil || wrap == nil {
@@ -48,9 +48,10 @@ func newTCPCluster(t testing.TB, disks []Disk, wrap func(net.Conn) net.Conn) []*
 	return rs
 }
 
-// All members upload at once while their connections keep breaking. Every holder
-// that an upload returns must have the content, and no member may have other bytes.
-func TestHoldersAreTrueWhileConnectionsBreak(t *testing.T) {
+// All members upload concurrently while their connections keep dropping. Every
+// holder that an upload returns must have the content, and no member may store
+// the wrong bytes.
+func TestHoldersAreAccurateWhileConnectionsDrop(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
 	}
@@ -129,7 +130,7 @@ func benchmarkUpload(b *testing.B, disk string, size, sessions int) {
 			b.Fatal(err)
 		}
 		b.Cleanup(func() { s.Close() })
-		disks = append(disks, OnStore(s))
+		disks = append(disks, NewDisk(s))
 	}
 	rs := newTCPCluster(b, disks, nil)
 	waitConnected(b, rs...)
@@ -153,10 +154,10 @@ func benchmarkUpload(b *testing.B, disk string, size, sessions int) {
 	wg.Wait()
 	b.StopTimer()
 	s := rs[0].Stats()
-	b.ReportMetric(float64(s.LeftOut)/float64(b.N), "left-out/op")
+	b.ReportMetric(float64(s.Dropped)/float64(b.N), "left-out/op")
 }
 
-// nullDisk stores nothing, so that a benchmark measures only the replication.
+// nullDisk discards all data, so that benchmarks measure replication alone.
 type nullDisk struct{ *memoryDisk }
 
 func (nullDisk) Create(mail.ContentID) (Sink, error)      { return &nullSink{}, nil }

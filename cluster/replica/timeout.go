@@ -5,23 +5,24 @@ import (
 	"time"
 )
 
-// idleTimeoutConn detects a peer that has frozen or is cut off. A fixed deadline cannot do
-// that, because a large message on a slow line may take any time. So each read and write gets
-// a new deadline, and a transfer fails only if the peer sends or accepts nothing for that long.
+// idleTimeoutConn detects a frozen or unreachable peer by setting a fresh
+// deadline before every read and write. A single deadline for the whole
+// transfer wouldn't work, because a large message can take arbitrarily long on
+// a slow link.
 type idleTimeoutConn struct {
 	net.Conn
-	read, write time.Duration
+	readTimeout, writeTimeout time.Duration
 }
 
 func (c *idleTimeoutConn) Read(p []byte) (int, error) {
-	if err := c.Conn.SetReadDeadline(time.Now().Add(c.read)); err != nil {
+	if err := c.Conn.SetReadDeadline(time.Now().Add(c.readTimeout)); err != nil {
 		return 0, err
 	}
 	return c.Conn.Read(p)
 }
 
 func (c *idleTimeoutConn) Write(p []byte) (int, error) {
-	if err := c.Conn.SetWriteDeadline(time.Now().Add(c.write)); err != nil {
+	if err := c.Conn.SetWriteDeadline(time.Now().Add(c.writeTimeout)); err != nil {
 		return 0, err
 	}
 	return c.Conn.Write(p)

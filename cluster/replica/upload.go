@@ -12,104 +12,109 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Upload stores the content of one new message on enough members. It writes to the own disk and sends to the peers of
-// its shard while the SMTP client is still sending, so that little is left to wait for at the end. A peer that is slow
-// or away is left out, and fetches the content later.
+// Upload replicates the content of one new message. It writes to the local disk
+// and streams to the shard's other members while the SMTP client is still
+// sending, so there's little left to wait for at the end. A slow or unreachable
+// peer is dropped from the upload and pulls the content later.
 //
-// Write, Close and Abort are for one goroutine. Holders may be called by any.
+// Create an Upload with Replica.Begin, and finish it with Close or Abort. It
+// holds the exclusive right to write the content on this member (see
+// claimContent) until the local copy is committed or discarded.
 //
-// From Begin until the own disk has committed or discarded the content, the upload holds its claim: the exclusive
-// right to write this content on this member. A session is the present connection to a peer. The peer answers with
-// ACK if it has synced the content, and otherwise with NACK.
+// Write, Close and Abort must be called from a single goroutine. Holders is
+// safe to call from any goroutine.
 type Upload struct {
 	r         *Replica
 	id        mail.ContentID
-	own       Sink
-	buf       *buffer       // bytes that were neither written nor sent yet
+	local     Sink
+	buf       *buffer       // data not yet written to disk or sent
 	err       error         // why Write or Close failed
-	finished  bool          // Close or Abort was called
-	begun     bool          // the frame BEGIN was sent, so the content cannot go as a single frame PUT
-	wake      chan struct{} // signalled when a peer or the own disk has made progress
-	graceUsed time.Duration // spent waiting for peers that were not needed
+	finished  bool          // Close or Abort has been called
+	begun     bool          // BEGIN has been sent, so it's too late to use a single PUT
+	wake      chan struct{} // signaled when a peer or the local disk makes progress
+	graceUsed time.Duration // time spent waiting for peers that weren't needed
 
-	mu      sync.Mutex
-	targets []*target
-	content mail.Content
-	sealed  bool  // content is set, because the last byte is known
-	stored  bool  // the own disk has synced the content
-	ownErr  error // why the own disk could not sync it
+	mu       sync.Mutex
+	targets  []*target
+	content  mail.Content
+	sealed   bool  // all data has been written, and content is set
+	stored   bool  // the local disk has synced the content
+	localErr error // why the local commit failed
 }
 
-// target is one peer that an upload is sent to.
+// target tracks an upload's progress with one peer.
 type target struct {
 	upload *Upload
 	peer   Peer
 	link   *link
-	sess   *session      // the connection to the peer; nil until the first frame, or if there was none
-	wake   chan struct{} // signalled when something has changed for this target
+	sess   *session      // nil before the first frame, or if the peer wasn't connected
+	wake   chan struct{} // signaled when the target's state or queue changes
 
-	hasFrame bool        // the frame that is being offered is queued; for Write only
-	skipData atomic.Bool // data that is still queued is not written
-	queued   int64       // bytes in the queue of sess; guarded by sess.mu
-	blocked  bool        // it is in sess.blocked; guarded by sess.mu
+	hasFrame    bool        // the current frame has been queued; only used during offer
+	skipData    atomic.Bool // tells the session to discard any data that's still queued
+	queuedBytes int64       // bytes in the session's send queue; guarded by sess.mu
+	blocked     bool        // listed in sess.blocked; guarded by sess.mu
 
 	state     targetState // guarded by upload.mu
-	isOverdue bool        // it is streaming, but the upload no longer relies on its answer; guarded by upload.mu
-	err       error       // why the peer does not have the content; guarded by upload.mu
+	isOverdue bool        // streaming, but we no longer count on a response; guarded by upload.mu
+	err       error       // why the peer doesn't have the content; guarded by upload.mu
 }
 
+// targetState is a peer's status within one upload.
 type targetState byte
 
 const (
-	streaming targetState = iota // every frame so far was queued
-	confirmed                    // the peer has synced the content; size and checksum match
-	leftOut                      // the peer missed a part, which can be sent again
-	refused                      // the peer has refused, and would refuse again
-	spare                        // the peer is outside of the shard, and was not asked to stand in
+	streaming targetState = iota // every frame so far has been queued, and the peer hasn't responded
+	confirmed                    // the peer has synced the content, with the right size and checksum
+	dropped                      // the peer missed some data, but the content can be resent
+	rejected                     // the peer rejected the content, and retrying wouldn't help
+	spare                        // the peer is outside the shard and hasn't been chosen as a stand-in
 )
 
-// Reasons why a peer does not have a content.
+// Reasons why a peer doesn't have the content.
 var (
 	errNotConnected = errors.New("not connected")
 	errTooSlow      = errors.New("too slow")
 	errBusy         = errors.New("busy")
 	errMismatch     = errors.New("size or checksum mismatch")
 	errPeerDisk     = errors.New("disk error")
-	errNoAnswer     = errors.New("no response")
+	errNoResponse   = errors.New("no response")
 	errAborted      = errors.New("upload aborted")
 )
 
-// Begin starts an upload. It returns ErrFull or ErrExists if the own disk does
-// not accept the content.
+// Begin starts uploading the content with the given ID. The error wraps ErrFull
+// if the local disk is full, ErrExists if the content is already stored or
+// being written, and ErrClosed if the Replica is closed.
 func (r *Replica) Begin(id mail.ContentID) (*Upload, error) {
 	if r.ctx.Err() != nil {
 		return nil, ErrClosed
 	}
 	peers := r.Peers()
-	own, err := r.createOwn(id)
+	local, err := r.createLocal(id)
 	if err != nil {
 		return nil, fmt.Errorf("begin content %s: %w", id, err)
 	}
-	u := &Upload{r: r, id: id, own: own, wake: make(chan struct{}, 1)}
+	u := &Upload{r: r, id: id, local: local, wake: make(chan struct{}, 1)}
 	u.addTargets(peers)
 	return u, nil
 }
 
-// createOwn claims a content and creates it on the own disk.
-func (r *Replica) createOwn(id mail.ContentID) (Sink, error) {
+// createLocal claims id and creates the content on the local disk. On success,
+// the caller must eventually release the claim.
+func (r *Replica) createLocal(id mail.ContentID) (Sink, error) {
 	if _, ok := r.claimContent(id); !ok {
 		return nil, ErrExists
 	}
 	sink, err := r.Disk.Create(id)
 	if err != nil {
-		r.endClaim(id)
+		r.releaseClaim(id)
 		return nil, err
 	}
 	return sink, nil
 }
 
 func (u *Upload) addTargets(peers []Peer) {
-	all := make([]target, len(peers)) // one allocation for all
+	all := make([]target, len(peers)) // allocate all targets at once
 	for i, p := range peers {
 		t := &all[i]
 		*t = target{upload: u, peer: p, link: u.r.linkTo(p), wake: u.wake}
@@ -120,9 +125,9 @@ func (u *Upload) addTargets(peers []Peer) {
 	}
 }
 
-// Write appends to the content. It waits while too few voters keep up, which slows
-// the client down, and fails with ErrNoMajority after WriteWait. If Write fails,
-// the upload is aborted.
+// Write appends p to the content. It blocks while too few voters are keeping
+// up, which applies backpressure to the client. After Limits.WriteTimeout, it
+// returns an error wrapping ErrNoMajority. Any error aborts the upload.
 func (u *Upload) Write(p []byte) (int, error) {
 	done := 0
 	for len(p) > 0 {
@@ -148,7 +153,7 @@ func (u *Upload) Write(p []byte) (int, error) {
 	return done, nil
 }
 
-// checkOpen returns an error if the upload has failed or is finished.
+// checkOpen returns an error if the upload has already failed or finished.
 func (u *Upload) checkOpen() error {
 	if u.finished {
 		return errors.Join(u.err, fmt.Errorf("content %s: upload already finished", u.id))
@@ -162,7 +167,8 @@ func (u *Upload) fail(err error) error {
 	return u.err
 }
 
-// Abort discards the content here and at the peers. It does nothing after Close.
+// Abort discards the content, both locally and on the peers. It does nothing
+// after Close, so it's safe to defer.
 func (u *Upload) Abort() {
 	if u.finished {
 		return
@@ -175,22 +181,23 @@ func (u *Upload) Abort() {
 
 func (u *Upload) discard() {
 	if u.buf != nil {
-		u.buf.free()
+		u.buf.release()
 		u.buf = nil
 	}
-	u.own.Abort()
-	u.r.endClaim(u.id)
+	u.local.Abort()
+	u.r.releaseClaim(u.id)
 	for _, t := range u.targets {
-		u.leaveOut(t, errAborted)
+		u.dropTarget(t, errAborted)
 	}
 }
 
-// sendBuffer writes the current buffer to the own disk and offers it to the peers.
+// sendBuffer writes the buffered data to the local disk and offers it to the
+// peers as a DATA frame, preceded by BEGIN if it's the first.
 func (u *Upload) sendBuffer(ctx context.Context) error {
 	b := u.buf
 	u.buf = nil
-	defer b.free()
-	if _, err := u.own.Write(b.payload()); err != nil {
+	defer b.release()
+	if _, err := u.local.Write(b.payload()); err != nil {
 		return fmt.Errorf("write to local disk: %w", err)
 	}
 	if !u.begun {
@@ -202,9 +209,9 @@ func (u *Upload) sendBuffer(ctx context.Context) error {
 	return u.offer(ctx, b)
 }
 
-// joinSessions chooses the session for each peer of the shard, and for the stand-ins that are
-// needed. An upload never changes to a later session, because the peer discards incomplete
-// content when a connection ends.
+// joinSessions binds each peer in the shard, and any required stand-ins, to its
+// current session. A target can't move to a later session, because the peer
+// discards incomplete uploads when a connection closes.
 func (u *Upload) joinSessions() {
 	for _, t := range u.targets {
 		if t.peer.Rank == OwnShard {
@@ -225,14 +232,14 @@ func (u *Upload) joinSessions() {
 func (u *Upload) joinSession(t *target) {
 	t.sess = t.link.session()
 	if t.sess == nil || !t.sess.join(t) {
-		u.leaveOut(t, errNotConnected)
+		u.dropTarget(t, errNotConnected)
 	}
 }
 
-// sendControl queues a short frame for every peer that still takes part.
+// sendControl queues a control frame for every peer that's still streaming.
 func (u *Upload) sendControl(f frame) {
 	b := newControlBuffer(f)
-	defer b.free()
+	defer b.release()
 	for _, t := range u.targets {
 		if u.stateOf(t) == streaming {
 			t.sess.queueControl(b)
@@ -246,17 +253,18 @@ func (u *Upload) stateOf(t *target) targetState {
 	return t.state
 }
 
-// leaveOut continues the upload without a peer, and sends ABORT to it.
-func (u *Upload) leaveOut(t *target, reason error) {
+// dropTarget removes a streaming peer from the upload and sends it ABORT. It
+// does nothing if t is in any other state.
+func (u *Upload) dropTarget(t *target, reason error) {
 	u.mu.Lock()
 	if t.state != streaming {
 		u.mu.Unlock()
 		return
 	}
-	t.state, t.err = leftOut, reason
+	t.state, t.err = dropped, reason
 	u.mu.Unlock()
 	if reason != errAborted {
-		u.r.count.leftOut.Add(1)
+		u.r.count.dropped.Add(1)
 	}
 	t.skipData.Store(true)
 	if t.sess != nil {
@@ -265,22 +273,23 @@ func (u *Upload) leaveOut(t *target, reason error) {
 	}
 }
 
-// connectionLost records that the session of a target has ended.
+// connectionLost is called by t's session when it ends. It drops the peer and
+// wakes the upload.
 func (u *Upload) connectionLost(t *target, reason error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if t.state == streaming {
-		t.state, t.err = leftOut, fmt.Errorf("connection lost: %w", reason)
-		u.r.count.leftOut.Add(1)
+		t.state, t.err = dropped, fmt.Errorf("connection lost: %w", reason)
+		u.r.count.dropped.Add(1)
 	}
 	t.skipData.Store(true)
 	await.Signal(t.wake)
 	await.Signal(u.wake)
 }
 
-// recordAnswer records the ACK or NACK of a peer. An ACK only counts if its size
-// and checksum are those of this upload.
-func (u *Upload) recordAnswer(t *target, f frame) {
+// recordResponse handles a peer's ACK or NACK. An ACK only counts if its size
+// and checksum match ours.
+func (u *Upload) recordResponse(t *target, f frame) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if t.state == streaming {
@@ -289,13 +298,13 @@ func (u *Upload) recordAnswer(t *target, f frame) {
 		case f.kind == kindAck && matches:
 			t.state = confirmed
 		case f.kind == kindAck:
-			t.state, t.err = refused, errMismatch
+			t.state, t.err = rejected, errMismatch
 		default:
 			t.state, t.err = stateAfterNack(f.reason)
-			u.r.count.leftOut.Add(1)
+			u.r.count.dropped.Add(1)
 		}
 	}
-	t.skipData.Store(true) // the peer ignores data after its answer
+	t.skipData.Store(true) // the peer ignores any data after it has responded
 	await.Signal(t.wake)
 	await.Signal(u.wake)
 }
@@ -303,13 +312,13 @@ func (u *Upload) recordAnswer(t *target, f frame) {
 func stateAfterNack(reason byte) (targetState, error) {
 	switch reason {
 	case reasonBusy:
-		return leftOut, errBusy
+		return dropped, errBusy
 	case reasonFull:
-		return refused, ErrFull
+		return rejected, ErrFull
 	case reasonMismatch:
-		return refused, errMismatch
+		return rejected, errMismatch
 	}
-	return refused, errPeerDisk
+	return rejected, errPeerDisk
 }
 
 // Holders returns the members that have synced the whole content, this member

@@ -14,7 +14,7 @@ import (
 )
 
 func TestAllMembersGetTheSameBytes(t *testing.T) {
-	first, next := smallSize-headMax, largeSize-headMax
+	first, next := smallSize-maxHeaderSize, largeSize-maxHeaderSize
 	sizes := []int{0, 1, 1000, first - 1, first, first + 1, first + next, first + next + 1, 1 << 20}
 	for _, size := range sizes {
 		for _, writeSize := range []int{997, 32 << 10} {
@@ -62,7 +62,7 @@ func TestUploadWithContentStore(t *testing.T) {
 		tc.peers = tc.peers[:2]
 		tc.mu.Unlock()
 		tc.replicas[2].Close()
-		r := newReplica(Config{Self: c.ID, Disk: OnStore(s), Dial: tc.net.dialFrom("c"), Peers: func() []Peer { return tc.peersOf(2) }})
+		r := newReplica(Config{Self: c.ID, Disk: NewDisk(s), Dial: tc.net.dialFrom("c"), Peers: func() []Peer { return tc.peersOf(2) }})
 		defer r.Close()
 		go r.Serve(tc.listener("c"))
 		tc.mu.Lock()
@@ -87,7 +87,7 @@ func TestUploadWithContentStore(t *testing.T) {
 			checkStored(t, s, sent, b)
 			checkStored(t, s, received, b)
 		}
-		if _, err := OnStore(s).Open(newID()); !errors.Is(err, ErrNotFound) {
+		if _, err := NewDisk(s).Open(newID()); !errors.Is(err, ErrNotFound) {
 			t.Errorf("Open of an unknown content returned %v", err)
 		}
 	})
@@ -171,7 +171,7 @@ func TestUploadWithFullDisks(t *testing.T) {
 	}
 }
 
-func TestUploadFailsWithTheOwnDisk(t *testing.T) {
+func TestUploadFailsIfLocalDiskFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, 3, nil)
 		synctest.Wait()
@@ -280,7 +280,7 @@ func TestUploadOfSingleMember(t *testing.T) {
 func TestCloseWaitsForExtraHolders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, 3, nil, func(c *Config) {
-			c.Extra = func(holders []mail.MemberID) bool { return slices.Contains(holders, 3) }
+			c.Preferred = func(holders []mail.MemberID) bool { return slices.Contains(holders, 3) }
 		})
 		synctest.Wait()
 		gate := make(chan struct{})

@@ -11,7 +11,7 @@ import (
 	"mailraft/cluster/port/porttest"
 )
 
-// byteGreeter sends one byte and accepts only the same byte from the other side.
+// byteGreeter sends one byte and requires the other side to send the same one.
 type byteGreeter byte
 
 func (g byteGreeter) Dialled(c net.Conn) error { return g.exchange(c) }
@@ -44,7 +44,7 @@ func TestNoRequestWithoutAGreeting(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			b := porttest.New(t, "mail-a")
 			one, two := newTransport(t, b, 1), newGreetingTransport(t, b.Open(2), c.greeter)
-			go answerVotes(t, one)
+			go respondToVotes(t, one)
 			if err := requestVote(two, one); (err != nil) != c.refused {
 				t.Errorf("the request returned %v", err)
 			}
@@ -52,8 +52,8 @@ func TestNoRequestWithoutAGreeting(t *testing.T) {
 	}
 }
 
-// answerVotes answers all requests until the test ends.
-func answerVotes(t *testing.T, tr raft.Transport) {
+// respondToVotes responds to every request until the test finishes.
+func respondToVotes(t *testing.T, tr raft.Transport) {
 	for {
 		select {
 		case rpc := <-tr.Consumer():

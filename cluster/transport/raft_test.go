@@ -17,7 +17,7 @@ import (
 	"mailraft/cluster/port/porttest"
 )
 
-// testFSM remembers which entries were applied.
+// testFSM records which entries have been applied.
 type testFSM struct {
 	mu      sync.Mutex
 	changed *sync.Cond
@@ -48,8 +48,8 @@ func (f *testFSM) waitFor(data string) {
 func (f *testFSM) Snapshot() (raft.FSMSnapshot, error) { return nil, errors.New("no snapshots") }
 func (f *testFSM) Restore(io.ReadCloser) error         { return nil }
 
-// failingStore is a log in memory. If failNext is set, it fails the next append and
-// signals failed.
+// failingStore is an in-memory log. If failNext is set, it fails the next
+// append and signals on failed.
 type failingStore struct {
 	*raft.InmemStore
 	failNext atomic.Bool
@@ -123,7 +123,7 @@ func startNodes(t *testing.T) []*testNode {
 	}
 }
 
-// commit proposes an entry to all nodes until one of them has committed it.
+// commit proposes an entry to each node in turn until one commits it.
 func commit(t *testing.T, nodes []*testNode, data string) {
 	t.Helper()
 	for {
@@ -154,7 +154,7 @@ func TestThreeNodesElectAndReplicate(t *testing.T) {
 	}
 }
 
-// This is hashicorp/raft #612. The test fails if MaxRPCsInFlight is 2.
+// Regression test for hashicorp/raft #612. It fails if MaxRPCsInFlight is 2.
 func TestFollowerThatFailsAnAppendDoesNotWedge(t *testing.T) {
 	nodes := startNodes(t)
 	follower := nodes[1]

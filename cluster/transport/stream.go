@@ -14,58 +14,62 @@ import (
 	"mailraft/cluster/port"
 )
 
-// This file gives Raft its connections. It adds two things to those of the cluster port: a greeting,
-// in which members that must not exchange votes or entries refuse each other, and a timeout for
-// peers that freeze in the middle of a request.
+// This file implements the stream layer that Raft's connections run on. It adds
+// two things to cluster port connections: a greeting that lets members reject
+// peers they mustn't exchange votes or entries with, and a timeout for peers
+// that freeze in the middle of a request.
 
-// greetingTimeout limits the greeting on an accepted connection.
+// greetingTimeout is the time limit for the greeting on an incoming connection.
 const greetingTimeout = 5 * time.Second
 
-// Greeter greets the other side of a new connection, before the first RPC. Each method returns
-// an error if there must be no connection. The package does not know what the two sides say.
+// A Greeter performs an application-level handshake on each new connection,
+// before the first Raft RPC. Returning an error rejects the connection. The
+// content of the greeting is up to the implementation.
 type Greeter interface {
-	Dialled(c net.Conn) error  // on the dialling side
-	Accepted(c net.Conn) error // on the listening side
+	Dialled(c net.Conn) error  // called for outgoing connections
+	Accepted(c net.Conn) error // called for incoming connections
 }
 
-// DialFunc connects to the member that has addr in Raft's configuration.
+// A DialFunc connects to a member, given its address in the Raft configuration.
 type DialFunc func(ctx context.Context, addr, protocol string) (net.Conn, error)
 
-// stream implements raft.StreamLayer. It has the Raft connections of the port on which
-// both sides have greeted each other.
+// stream implements raft.StreamLayer on top of the cluster port. It only hands
+// Raft connections that have completed the greeting.
 type stream struct {
 	net.Listener
 	addr         address
 	greeter      Greeter
 	dial         DialFunc
 	logger       hclog.Logger
-	ready        chan net.Conn   // connections for Accept
-	ctx          context.Context // ends when the stream is closed
+	ready        chan net.Conn   // greeted connections waiting for Accept
+	ctx          context.Context // canceled when the stream is closed
 	stop         context.CancelFunc
 	stallTimeout time.Duration
 	work         sync.WaitGroup
 }
 
-// acceptConns greets each peer in its own goroutine, so that a slow peer does not delay
-// others. Another goroutine closes the connection when the stream is closed.
+// acceptConns runs the accept loop. It greets each peer in a separate goroutine
+// so that a slow one can't delay the others. A second goroutine per connection
+// closes it when the stream is closed.
 func (s *stream) acceptConns() {
 	for {
 		conn, err := s.Listener.Accept()
 		if err != nil {
-			return // a listener of the port fails only when it is closed
+			return // a cluster port listener only fails once it's closed
 		}
-		ctx, closed := context.WithCancel(s.ctx)
+		ctx, cancel := context.WithCancel(s.ctx)
 		s.work.Go(func() {
 			<-ctx.Done()
 			conn.Close()
 		})
-		c := &acceptedConn{Conn: conn, s: s, closed: closed}
-		s.work.Go(func() { s.prepare(c) })
+		c := &acceptedConn{Conn: conn, s: s, cancel: cancel}
+		s.work.Go(func() { s.greet(c) })
 	}
 }
 
-// prepare greets the peer of an accepted connection and passes the connection to Accept.
-func (s *stream) prepare(c *acceptedConn) {
+// greet performs the greeting on an incoming connection and, if it succeeds,
+// hands the connection to Accept.
+func (s *stream) greet(c *acceptedConn) {
 	c.SetDeadline(time.Now().Add(greetingTimeout))
 	if err := s.greeter.Accepted(c.Conn); err != nil {
 		s.logger.Debug("raft connection not established", "remote", c.RemoteAddr(), "reason", err)
@@ -89,7 +93,7 @@ func (s *stream) Accept() (net.Conn, error) {
 	}
 }
 
-// Addr returns the address of this member in the Raft configuration.
+// Addr returns this member's address in the Raft configuration.
 func (s *stream) Addr() net.Addr { return s.addr }
 
 // Dial implements raft.StreamLayer.
@@ -109,29 +113,32 @@ func (s *stream) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, e
 	return conn, nil
 }
 
-// Close implements net.Listener. The accepted connections are closed when work has ended.
+// Close implements net.Listener. It closes accepted connections asynchronously;
+// wait on s.work to be sure that they're all closed.
 func (s *stream) Close() error {
 	s.stop()
 	return s.Listener.Close()
 }
 
-// stallTimeout is how long a peer may pause within a request. Raft receives a snapshot in
-// its main loop. Without this limit, a leader that freezes while it sends one would block
-// this member for ever, and the member could not vote for another leader.
+// stallTimeout is how long a peer may go silent in the middle of a request.
+// Raft receives snapshots in its main loop, so without a timeout, a leader that
+// froze while sending one would block this member forever and prevent it from
+// voting for a new leader.
 const stallTimeout = 15 * time.Second
 
-// acceptedConn applies the stall timeout. Raft reads a whole request and then writes its
-// answer, so a request is incomplete from the first Read to the next Write.
+// acceptedConn is an incoming connection that enforces stallTimeout. Raft
+// always reads a whole request before writing the response, so we consider a
+// request to be in progress from its first byte until the next Write.
 type acceptedConn struct {
 	net.Conn
 	s           *stream
-	closed      context.CancelFunc // ends the goroutine that would close the connection
-	inRequest   bool               // a part of a request was read
-	hasDeadline bool               // for reading
+	cancel      context.CancelFunc // stops the goroutine that closes the connection on shutdown
+	inRequest   bool               // part of a request has been read
+	hasDeadline bool               // a read deadline is set
 }
 
-// Read has a deadline only within a request. Between two requests a connection may be idle for any time, so Read then
-// removes the deadline of the last request.
+// Read applies the stall timeout while a request is in progress. Between
+// requests it clears the deadline, since a connection may be idle indefinitely.
 func (c *acceptedConn) Read(b []byte) (int, error) {
 	if c.inRequest || c.hasDeadline {
 		var deadline time.Time
@@ -146,7 +153,7 @@ func (c *acceptedConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	c.inRequest = c.inRequest || n > 0
 	if c.hasDeadline && errors.Is(err, os.ErrDeadlineExceeded) {
-		c.Close() // after an error, Raft still tries to read the rest of a snapshot
+		c.Close() // otherwise Raft would keep trying to read the rest of a snapshot
 	}
 	return n, err
 }
@@ -157,12 +164,12 @@ func (c *acceptedConn) Write(b []byte) (int, error) {
 }
 
 func (c *acceptedConn) Close() error {
-	defer c.closed()
+	defer c.cancel()
 	return c.Conn.Close()
 }
 
-// address is the advertised address as a net.Addr. It may contain a host name, and may
-// differ from the address on which the port listens.
+// address is the member's advertised address, as a net.Addr. It may contain a
+// hostname and can differ from the listening address.
 type address string
 
 func (address) Network() string  { return "tcp" }

@@ -1,16 +1,19 @@
-// Package transport connects Raft to the cluster port. It uses hashicorp/raft's
-// NetworkTransport with a stream layer of its own, and avoids three known faults:
+// Package transport carries Raft RPCs over the cluster port. [New] returns a
+// [Transport], which wraps hashicorp/raft's NetworkTransport with a custom
+// stream layer and works around three known upstream bugs:
 //
-//   - Heartbeats do not use the fast path (hashicorp/raft #695). There, they change the
-//     term while the main loop is running, and two different entries with the same index
-//     and term could be committed.
-//   - Requests are not pipelined (#612). After a follower has rejected one append, the
-//     pipeline may stop for ever although heartbeats continue.
-//   - A leadership transfer waits for the peer for one second at most (#696). The leader
-//     refuses all entries until that call returns.
+//   - The heartbeat fast path is disabled (hashicorp/raft #695). It changes the
+//     term concurrently with the main loop, which could allow two different
+//     entries to be committed with the same index and term.
+//   - Pipelining is disabled (#612). After a follower rejects an append, the
+//     pipeline can stall forever even though heartbeats continue.
+//   - A leadership transfer waits at most one second for the peer to respond
+//     (#696), because the leader rejects all new entries until that call
+//     returns.
 //
-// Before the first RPC, a Greeter lets both sides check each other. A member that is refused
-// there, for example because its log has another history, exchanges no entries and no votes.
+// Before the first RPC on a connection, a [Greeter] lets the two members check
+// each other. If one is rejected, for example because its log has a different
+// history, they don't exchange any entries or votes.
 package transport
 
 import (
@@ -24,9 +27,9 @@ import (
 )
 
 const (
-	rpcTimeout      = 10 * time.Second // for sending a request, the follower's disk, and the answer
-	transferTimeout = time.Second      // for the answer of a peer that is asked to become the leader
-	idleConnsMax    = 3                // per peer
+	rpcTimeout      = 10 * time.Second // covers the request, the follower's disk write and the response
+	transferTimeout = time.Second      // how long to wait for a TimeoutNow response
+	maxIdleConns    = 3                // per peer
 )
 
 // Transport implements raft.Transport, raft.WithPreVote and raft.WithClose.
@@ -35,8 +38,9 @@ type Transport struct {
 	stream *stream
 }
 
-// New returns a transport that accepts connections from l, the port's listener for Raft. advertise is the
-// text by which other members dial this one.
+// New returns a Transport that accepts connections from l, the cluster port's
+// Raft listener, and opens them with dial. advertise is the address that other
+// members use to reach this one.
 func New(l net.Listener, dial DialFunc, greeter Greeter, advertise string, logger hclog.Logger) *Transport {
 	s := &stream{
 		Listener:     l,
@@ -54,7 +58,7 @@ func New(l net.Listener, dial DialFunc, greeter Greeter, advertise string, logge
 		NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 			Stream:                  s,
 			Logger:                  logger,
-			MaxPool:                 idleConnsMax,
+			MaxPool:                 maxIdleConns,
 			MaxRPCsInFlight:         1, // disables pipelining
 			Timeout:                 rpcTimeout,
 			MsgpackUseNewTimeFormat: true,
@@ -63,36 +67,38 @@ func New(l net.Listener, dial DialFunc, greeter Greeter, advertise string, logge
 	}
 }
 
-// SetHeartbeatHandler ignores the handler, which raft.Transport allows. So the main loop
-// receives heartbeats in order, like any other RPC.
+// SetHeartbeatHandler ignores the handler, as raft.Transport permits. This
+// disables the fast path, so heartbeats reach the main loop in order like any
+// other RPC.
 func (t *Transport) SetHeartbeatHandler(func(raft.RPC)) {}
 
-// TimeoutNow implements raft.Transport. It asks a peer to become the leader, and waits at most
-// transferTimeout. If the peer receives the request later, it starts an election, which is harmless.
+// TimeoutNow implements raft.Transport. It asks a peer to take over as leader,
+// and waits at most one second for the response. If the request arrives after
+// that, the peer starts an election, which is harmless.
 func (t *Transport) TimeoutNow(
 	id raft.ServerID, target raft.ServerAddress, req *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse,
 ) error {
-	type answer struct {
+	type result struct {
 		raft.TimeoutNowResponse
 		err error
 	}
-	done := make(chan answer, 1)
+	done := make(chan result, 1)
 	go func() {
-		var a answer
-		a.err = t.NetworkTransport.TimeoutNow(id, target, req, &a.TimeoutNowResponse)
-		done <- a
+		var res result
+		res.err = t.NetworkTransport.TimeoutNow(id, target, req, &res.TimeoutNowResponse)
+		done <- res
 	}()
 	select {
-	case a := <-done:
-		*resp = a.TimeoutNowResponse
-		return a.err
+	case res := <-done:
+		*resp = res.TimeoutNowResponse
+		return res.err
 	case <-time.After(transferTimeout):
 		return fmt.Errorf("leadership transfer: no response from %s within %s", target, transferTimeout)
 	}
 }
 
-// Close closes the listener and all connections. NetworkTransport alone would leave the
-// idle and the accepted ones open.
+// Close closes the listener and all connections, including the idle and
+// incoming ones that NetworkTransport.Close would leave open.
 func (t *Transport) Close() error {
 	err := t.NetworkTransport.Close()
 	t.CloseStreams()

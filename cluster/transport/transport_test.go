@@ -36,8 +36,8 @@ func newGreetingTransport(t *testing.T, p *port.Port, greeter byteGreeter) raft.
 	return tr
 }
 
-// Raft looks for these interfaces at run time. Without them, it would silently do
-// without pre-votes.
+// Raft checks for these interfaces at run time, and silently disables pre-vote
+// if they're missing.
 func TestPreVoteAndCloseAreKept(t *testing.T) {
 	tr := newTransport(t, porttest.New(t, "mail-a"), 1)
 	if _, ok := tr.(raft.WithPreVote); !ok {
@@ -64,9 +64,9 @@ func TestAdvertisedAddressIsUsed(t *testing.T) {
 	}
 }
 
-// This is hashicorp/raft #695. A heartbeat must arrive at the consumer like any other
-// RPC.
-func TestHeartbeatsTakeNoFastPath(t *testing.T) {
+// Regression test for hashicorp/raft #695. Heartbeats must reach the consumer
+// like any other RPC.
+func TestHeartbeatsDoNotUseFastPath(t *testing.T) {
 	b := porttest.New(t, "mail-a")
 	one, two := newTransport(t, b, 1), newTransport(t, b, 2)
 	one.SetHeartbeatHandler(func(rpc raft.RPC) {
@@ -97,7 +97,8 @@ func TestHeartbeatsTakeNoFastPath(t *testing.T) {
 	}
 }
 
-// This is hashicorp/raft #696. While the call is running, the leader accepts no entries.
+// Regression test for hashicorp/raft #696. The leader can't accept entries
+// while the TimeoutNow call is in progress.
 func TestTransferDoesNotWaitForAFrozenPeer(t *testing.T) {
 	b := porttest.New(t, "mail-a")
 	one, two := newTransport(t, b, 1), newTransport(t, b, 2)
@@ -136,10 +137,10 @@ func TestTransferDoesNotWaitForAFrozenPeer(t *testing.T) {
 	rpc.Respond(&raft.TimeoutNowResponse{}, nil)
 }
 
-func TestCloseEndsIdleConnections(t *testing.T) {
+func TestCloseDropsIdleConnections(t *testing.T) {
 	b := porttest.New(t, "mail-a")
 	one, two := newTransport(t, b, 1), newTransport(t, b, 2)
-	go answerVotes(t, one)
+	go respondToVotes(t, one)
 	if err := requestVote(two, one); err != nil {
 		t.Fatal(err)
 	}
@@ -154,7 +155,7 @@ func TestCloseEndsIdleConnections(t *testing.T) {
 	}
 }
 
-func TestInvalidRequestEndsTheConnection(t *testing.T) {
+func TestInvalidRequestClosesTheConnection(t *testing.T) {
 	b := porttest.New(t, "mail-a")
 	one := newTransport(t, b, 1)
 	c, err := b.Open(2).Dial(context.Background(), string(one.LocalAddr()), port.Raft)
@@ -172,8 +173,8 @@ func TestInvalidRequestEndsTheConnection(t *testing.T) {
 	}
 }
 
-// Raft receives a snapshot in its main loop. If the leader freezes while it sends one,
-// the receiver must give up and answer other requests.
+// Raft receives snapshots in its main loop. If the leader freezes while sending
+// one, the receiver must time out and respond to other requests.
 func TestFrozenSender(t *testing.T) {
 	b := porttest.New(t, "mail-a")
 	one, two := newTransport(t, b, 1), newTransport(t, b, 2)
@@ -186,7 +187,7 @@ func TestFrozenSender(t *testing.T) {
 		t.Error("an incomplete snapshot was read without an error")
 	}
 	rpc.Respond(nil, errors.New("cut off"))
-	go answerVotes(t, two)
+	go respondToVotes(t, two)
 	if err := requestVote(one, two); err != nil {
 		t.Errorf("the next request returned %v", err)
 	}

@@ -1,7 +1,11 @@
-// Mailraft-hook serves one login or one question of Sieve for Dovecot, or one operation for the service of a pair.
+// Mailraft-hook is a helper that Dovecot runs for each login and Sieve query. A
+// pair's replication service also runs it to operate on users' files. Each
+// process handles a single request.
 //
-// "mailraft dovecot setup" copies it from beside mailraft into its directory among Dovecot's settings. It is a program of its own,
-// because mailraft needs several times as long to start. Package hook has all that it does.
+// "mailraft dovecot setup" copies it from the directory containing mailraft
+// into Dovecot's configuration directory. It's a separate binary because
+// mailraft takes several times as long to start. Package hook contains the
+// implementation.
 package main
 
 import (

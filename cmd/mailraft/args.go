@@ -9,15 +9,17 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// This file validates the command line before a command runs. It rejects repeated flags, because the parser would silently keep
-// only the last value. It also rejects empty values, because an unset variable in a script would make a flag such as --recipient
-// select everything.
+// This file validates and reorders the command line before package cli parses
+// it. We reject conflicting values for a flag, because the parser would
+// silently keep the last one. We also reject empty values: an unset variable in
+// a script could otherwise make a filter such as --recipient match everything.
 
-// arrangeArguments lets users place flags anywhere on the command line. It sorts the arguments into the only order
-// that the flag parser supports: command, flags, other arguments. args[0] is the name of the program.
-// It also returns the name of the command, such as "queue list", even with an error.
-func arrangeArguments(app *cli.App, args []string) (sorted []string, name string, err error) {
-	a := arrangement{app: app, subcommands: app.Commands, unread: args[1:], values: map[string]string{}}
+// reorderArguments lets users put flags anywhere on the command line. It
+// returns args in the only order the parser supports: program name, command,
+// flags, operands. name is the full command name, such as "queue list", and is
+// set even if err is non-nil.
+func reorderArguments(app *cli.App, args []string) (sorted []string, name string, err error) {
+	a := argumentSorter{app: app, subcommands: app.Commands, unread: args[1:], values: map[string]string{}}
 	for len(a.unread) > 0 {
 		err = cmp.Or(err, a.sortArgument(a.nextArgument()))
 	}
@@ -28,30 +30,30 @@ func arrangeArguments(app *cli.App, args []string) (sorted []string, name string
 	return sorted, strings.Join(a.words, " "), err
 }
 
-// arrangement is a command line while it is being sorted.
-type arrangement struct {
+// argumentSorter splits a command line into the command name, flags and operands.
+type argumentSorter struct {
 	app         *cli.App
 	unread      []string
-	command     *cli.Command   // named by words; nil before the first word
-	subcommands []*cli.Command // commands that may follow
+	command     *cli.Command   // innermost command so far, or nil
+	subcommands []*cli.Command // candidates for the next word of the name
 
-	words    []string // the name of the command, such as "queue" and "list"
-	flags    []string // with their values
-	operands []string // all other arguments
+	words    []string // command name, such as {"queue", "list"}
+	flags    []string // flags and their values
+	operands []string // positional arguments
 
-	values map[string]string // of the flags so far, by their main name
+	values map[string]string // flag values seen so far, by canonical flag name
 }
 
-func (a *arrangement) nextArgument() string {
+func (a *argumentSorter) nextArgument() string {
 	arg := a.unread[0]
 	a.unread = a.unread[1:]
 	return arg
 }
 
-// sortArgument adds an argument to the words, the flags or the operands.
-func (a *arrangement) sortArgument(arg string) error {
+// sortArgument appends arg to a.words, a.flags or a.operands.
+func (a *argumentSorter) sortArgument(arg string) error {
 	switch {
-	case arg == "--": // only operands follow
+	case arg == "--": // everything after this is an operand
 		a.operands = append(a.operands, a.unread...)
 		a.unread = nil
 	case len(arg) > 1 && arg[0] == '-':
@@ -61,7 +63,7 @@ func (a *arrangement) sortArgument(arg string) error {
 	case len(a.subcommands) > 0:
 		i := slices.IndexFunc(a.subcommands, func(c *cli.Command) bool { return c.HasName(arg) })
 		if i < 0 {
-			return a.explainUnknown(arg)
+			return a.unknownCommandError(arg)
 		}
 		a.command = a.subcommands[i]
 		a.subcommands = a.command.Subcommands
@@ -72,8 +74,9 @@ func (a *arrangement) sortArgument(arg string) error {
 	return nil
 }
 
-// explainUnknown returns the error for a command that does not exist.
-func (a *arrangement) explainUnknown(word string) error {
+// unknownCommandError reports that word isn't a command, with suggestions if
+// there are any.
+func (a *argumentSorter) unknownCommandError(word string) error {
 	unknown := strings.Join(append(slices.Clone(a.words), word), " ")
 	names := suggestCommands(a.app.Commands, a.words, word)
 	if len(names) == 0 {
@@ -86,20 +89,21 @@ func (a *arrangement) explainUnknown(word string) error {
 	return usageError("unknown command %q; try: %s", unknown, strings.Join(names, ", or "))
 }
 
-// addFlag adds a flag, and also the next argument if that is the value of the flag. Before the name of the command is
-// complete, it accepts only the flags that most commands share, because it cannot know whether another flag has a value.
-func (a *arrangement) addFlag(arg string) error {
+// addFlag records the flag arg, consuming the next argument if it's the flag's
+// value. Until the command name is complete, only common flags are allowed,
+// because we can't tell whether any other flag takes a value.
+func (a *argumentSorter) addFlag(arg string) error {
 	name, value, includesValue := strings.Cut(strings.TrimLeft(arg, "-"), "=")
 	var flag cli.Flag
 	if a.command != nil {
-		flag = findFlag(a.command.Flags, name)
+		flag = lookupFlag(a.command.Flags, name)
 	}
 
-	if flag == nil && name == "config" && a.asksMember() {
+	if flag == nil && name == "config" && a.connectsToMember() {
 		return usageError("this command does not accept --config; select a member with --socket, or run: export MAILRAFT_CONFIG=FILE")
 	}
 	if flag == nil && len(a.subcommands) > 0 {
-		flag = findFlag(memberFlags(), name)
+		flag = lookupFlag(memberFlags(), name)
 		if flag == nil && !slices.Contains([]string{"help", "h", "version", "v"}, name) {
 			return usageError("flag %s must come after the command name", arg)
 		}
@@ -109,12 +113,13 @@ func (a *arrangement) addFlag(arg string) error {
 	_, isBool := flag.(*cli.BoolFlag)
 	switch {
 	case flag == nil:
-		return nil // the parser prints the help, or refuses the flag
+		return nil // the parser will print help or reject the flag
 	case includesValue:
 	case isBool:
 		value = "true"
 	case len(a.unread) == 0 || a.isOwnFlag(a.unread[0]):
-		// With an unset variable, "--reason $WHY --dry-run" would make the change.
+		// Never use a flag as a value. If $WHY is unset, "--reason $WHY
+		// --dry-run" would swallow --dry-run and make the change for real.
 		return usageError("%s requires a value", arg)
 	default:
 		value = a.nextArgument()
@@ -123,19 +128,21 @@ func (a *arrangement) addFlag(arg string) error {
 	return a.recordValue(flag, value)
 }
 
-// isOwnFlag reports whether an argument is a flag of the command.
-func (a *arrangement) isOwnFlag(arg string) bool {
-	if arg == "--help" || arg == "-h" { // the parser adds this flag later
+// isOwnFlag reports whether arg is one of the current command's flags.
+func (a *argumentSorter) isOwnFlag(arg string) bool {
+	if arg == "--help" || arg == "-h" { // the parser adds the help flag later
 		return true
 	}
 	name, _, _ := strings.Cut(strings.TrimLeft(arg, "-"), "=")
-	return strings.HasPrefix(arg, "-") && a.command != nil && findFlag(a.command.Flags, name) != nil
+	return strings.HasPrefix(arg, "-") && a.command != nil && lookupFlag(a.command.Flags, name) != nil
 }
 
-// recordValue returns an error if the value of a flag is empty, or would replace another one.
-func (a *arrangement) recordValue(flag cli.Flag, value string) error {
+// recordValue records a flag's value. It fails if the value is blank and the
+// flag isn't [clearable], or if a single-valued flag already has a different
+// value.
+func (a *argumentSorter) recordValue(flag cli.Flag, value string) error {
 	name := flag.Names()[0]
-	earlier, isRepeated := a.values[name]
+	previous, isRepeated := a.values[name]
 	a.values[name] = value
 
 	_, isList := flag.(*cli.StringSliceFlag)
@@ -143,22 +150,22 @@ func (a *arrangement) recordValue(flag cli.Flag, value string) error {
 	switch {
 	case isBlank(value) && !isClearable:
 		return usageError("--%s must not be empty", name)
-	case isRepeated && !isList && value != earlier:
+	case isRepeated && !isList && value != previous:
 		return usageError("--%s takes a single value, but got %q and %q; see: %s %s --help",
-			name, earlier, value, a.app.Name, strings.Join(a.words, " "))
+			name, previous, value, a.app.Name, strings.Join(a.words, " "))
 	}
 	return nil
 }
 
 func isBlank(text string) bool { return strings.TrimSpace(text) == "" }
 
-// asksMember reports whether the command sends requests to a running member.
-func (a *arrangement) asksMember() bool {
-	return a.command != nil && findFlag(a.command.Flags, "socket") != nil
+// connectsToMember reports whether the current command needs a running member.
+func (a *argumentSorter) connectsToMember() bool {
+	return a.command != nil && lookupFlag(a.command.Flags, "socket") != nil
 }
 
-// findFlag returns the flag with a name or alias, or nil.
-func findFlag(flags []cli.Flag, name string) cli.Flag {
+// lookupFlag returns the flag with the given name or alias, or nil.
+func lookupFlag(flags []cli.Flag, name string) cli.Flag {
 	for _, f := range flags {
 		if slices.Contains(f.Names(), name) {
 			return f
@@ -167,36 +174,36 @@ func findFlag(flags []cli.Flag, name string) cli.Flag {
 	return nil
 }
 
-// arity is the number of arguments that a command takes, not counting flags.
+// arity specifies how many positional arguments a command takes.
 type arity struct {
-	least, most int
-	allowsEmpty bool // an argument may be empty
+	minArgs, maxArgs int
+	allowsEmpty      bool // blank arguments are allowed
 }
 
 var (
 	noArguments      = arity{}
-	oneArgument      = arity{least: 1, most: 1}
-	optionalArgument = arity{most: 1}
-	anyArguments     = arity{most: math.MaxInt}
-	someArguments    = arity{least: 1, most: math.MaxInt}
-	someValues       = arity{least: 1, most: math.MaxInt, allowsEmpty: true}
+	oneArgument      = arity{minArgs: 1, maxArgs: 1}
+	optionalArgument = arity{maxArgs: 1}
+	anyArguments     = arity{maxArgs: math.MaxInt}
+	someArguments    = arity{minArgs: 1, maxArgs: math.MaxInt}
+	someValues       = arity{minArgs: 1, maxArgs: math.MaxInt, allowsEmpty: true}
 )
 
-// check returns an error if a command has too few, too many or empty arguments.
+// check returns a usage error unless c's arguments satisfy a.
 func (a arity) check(c *cli.Context) error {
 	switch {
-	case c.NArg() < a.least:
+	case c.NArg() < a.minArgs:
 		missing := cmp.Or(c.Command.ArgsUsage, "more arguments")
 		return usageError("missing argument: %s; see: %s --help", missing, c.Command.HelpName)
-	case c.NArg() > a.most:
-		return usageError("unexpected argument %q; see: %s --help", c.Args().Get(a.most), c.Command.HelpName)
+	case c.NArg() > a.maxArgs:
+		return usageError("unexpected argument %q; see: %s --help", c.Args().Get(a.maxArgs), c.Command.HelpName)
 	case !a.allowsEmpty && slices.ContainsFunc(c.Args().Slice(), isBlank):
 		return usageError("arguments must not be empty; see: %s --help", c.Command.HelpName)
 	}
 	return nil
 }
 
-// guard returns an action that checks the arguments, and then calls action.
+// guard wraps action so that it runs only if the arguments satisfy a.
 func (a arity) guard(action cli.ActionFunc) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		if err := a.check(c); err != nil {
@@ -206,7 +213,8 @@ func (a arity) guard(action cli.ActionFunc) cli.ActionFunc {
 	}
 }
 
-// expect returns an action that checks the number of arguments, and then calls run with a session that has no client.
-func expect(arguments arity, run func(*session) error) cli.ActionFunc {
+// sessionAction returns an action that checks the arguments and calls run. The
+// session has no API client; use [memberAction] if you need one.
+func sessionAction(arguments arity, run func(*session) error) cli.ActionFunc {
 	return arguments.guard(func(c *cli.Context) error { return run(newSession(c, nil)) })
 }

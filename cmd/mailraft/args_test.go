@@ -11,7 +11,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// clearableFlags are the only flags that may be empty, by the beginning of their commands.
+// clearableFlags lists the only flags that accept an empty value, keyed by
+// command prefix.
 var clearableFlags = map[string][]string{
 	"":                   {"reason", "confirm"},
 	"database":           {"imap", "site", "test-mailbox"},
@@ -31,7 +32,7 @@ func mayBeEmpty(command, flag string) bool {
 	return false
 }
 
-// walkCommands calls visit for each command that has no subcommands, with its complete name.
+// walkCommands calls visit for each leaf command, passing its full name.
 func walkCommands(prefix string, commands []*cli.Command, visit func(name string, c *cli.Command)) {
 	for _, c := range commands {
 		if len(c.Subcommands) == 0 {
@@ -41,7 +42,7 @@ func walkCommands(prefix string, commands []*cli.Command, visit func(name string
 	}
 }
 
-func TestNoCommandIgnoresOrWidensWhatWasTyped(t *testing.T) {
+func TestCommandsRejectEmptyConflictingAndExtraArguments(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv("MAILRAFT_SOCKET", filepath.Join(t.TempDir(), "no.sock"))
 	walkCommands("", listCommands(), func(name string, c *cli.Command) {
@@ -58,7 +59,7 @@ func checkFlagValues(t *testing.T, command string, flag cli.Flag) {
 	app := newApp(nil, io.Discard, io.Discard)
 	expect := func(wantsRefusal bool, args ...string) {
 		t.Helper()
-		_, _, err := arrangeArguments(app, slices.Concat([]string{app.Name}, strings.Fields(command), args))
+		_, _, err := reorderArguments(app, slices.Concat([]string{app.Name}, strings.Fields(command), args))
 		if isRefused := exitCode(err) == exitUsage; isRefused != wantsRefusal {
 			t.Errorf("%q: got %v, want a refusal: %t", args, err, wantsRefusal)
 		}
@@ -85,7 +86,8 @@ func checkFlagValues(t *testing.T, command string, flag cli.Flag) {
 	expect(true, name, "-h")
 }
 
-// checkArguments runs a command with empty arguments, and with more than its synopsis has.
+// checkArguments checks that a command rejects empty arguments and more
+// arguments than its synopsis allows.
 func checkArguments(t *testing.T, name string, c *cli.Command) {
 	expectRefusal := func(want string, arguments ...string) {
 		t.Helper()

@@ -11,19 +11,19 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// boundaryCommand manages who belongs to the boundary. Its subcommands add and remove members, and give remote command
-// lines access.
+// boundaryCommand returns the "boundary" commands, which manage the cluster
+// itself: its members, its certificates and remote CLI access.
 func boundaryCommand() *cli.Command {
 	return newGroup("boundary", "manage cluster membership and remote access",
 		newQuery("members", "list cluster members", noArguments, listMembers),
-		boundaryRatesCommand(),
+		boundaryStatsCommand(),
 		boundaryEventsCommand(),
 		boundaryInitCommand(),
 		boundaryTokenCommand(),
 		newQuery("tokens", "list valid join tokens", noArguments, listTokens),
 		newChange("revoke ID", "revoke a join token; hosts that already used it keep their access",
 			oneArgument, func(s *session) error {
-				return s.sendChange(apiPath("tokens", s.argument, "revoke"), nil, &api.Order{})
+				return s.sendChange(apiPath("tokens", s.argument, "revoke"), nil, &api.ChangeRequest{})
 			}),
 		boundaryJoinCommand(),
 		memberChange(ops.Drain, "stop accepting mail on a member and hand over its messages to the other members",
@@ -41,11 +41,11 @@ func boundaryCommand() *cli.Command {
 		boundaryTurnCommand(),
 		newChange("finish-upgrade",
 			"switch to the new data format now instead of after a week; you cannot downgrade afterward",
-			noArguments, sendEmptyOrder("/v1/upgrade/finish")),
+			noArguments, sendEmptyRequest("/v1/upgrade/finish")),
 		newChange("confirm-loss", "clear the warning about possible mail loss after restoring all members from disk images",
-			noArguments, sendEmptyOrder("/v1/rollback/confirm")),
+			noArguments, sendEmptyRequest("/v1/rollback/confirm")),
 		newChange("confirm-time", "accept a forward clock jump immediately; cluster time can never be set back",
-			noArguments, sendEmptyOrder("/v1/time/confirm")),
+			noArguments, sendEmptyRequest("/v1/time/confirm")),
 		boundaryRecoverCommand(),
 		boundaryReinstateCommand(),
 		boundaryCACommand(),
@@ -54,36 +54,37 @@ func boundaryCommand() *cli.Command {
 	)
 }
 
-// boundaryTokenCommand creates a token: a short-lived secret with which a new host gets its certificate from a member.
+// boundaryTokenCommand returns "boundary token". A join token is a short-lived
+// secret that a new host exchanges for a certificate.
 func boundaryTokenCommand() *cli.Command {
 	return newChange("token", "create a join token for another host",
 		noArguments, createToken,
 		stringFlag("replace",
 			"`NAME` of a member that lost its disk and is rejoining with an empty one; the other members take over its old messages"),
 		confirmFlag("member being replaced", "mail stored only on its disk will be lost"),
-		presetFlag("role", "member", "`ROLE` of the new host: member, client (full CLI access), "+
+		flagWithDefault("role", "member", "`ROLE` of the new host: member, client (full CLI access), "+
 			"reader (read-only CLI access), helpdesk (search, retry and resubmit a user's mail), "+
 			"monitor (status, check and metrics only) or mailbox (database report only)"),
 		&cli.IntFlag{Name: "shard", DefaultText: "1",
 			Usage: "add the new member to shard `N`; required with multiple shards (experimental)"},
 		boolFlag("witness", "add the new member as a witness, which votes but stores mail only while another member is unavailable"),
 		&cli.IntFlag{Name: "max-uses", Value: 1, Usage: "allow up to `N` hosts to use the token"},
-		presetFlag("ttl", "1h", "`TIME` until the token expires"))
+		flagWithDefault("ttl", "1h", "`TIME` until the token expires"))
 }
 
 func createToken(s *session) error {
-	life, err := mail.ParseDuration(s.String("ttl"))
+	ttl, err := mail.ParseDuration(s.String("ttl"))
 	if err != nil {
 		return usageError("--ttl: %w", err)
 	}
-	token, err := post[api.Token](s, "/v1/tokens", nil, &api.TokenOrder{
+	token, err := post[api.Token](s, "/v1/tokens", nil, &api.TokenRequest{
 		Role:     api.TokenRole(s.String("role")),
 		Replace:  s.String("replace"),
 		Consent:  s.String("confirm"),
 		Shard:    s.Int("shard"),
 		Witness:  s.Bool("witness"),
 		Uses:     s.Int("max-uses"),
-		Lifetime: mail.DurationOf(life),
+		Lifetime: mail.DurationOf(ttl),
 	})
 	if err != nil {
 		return err
@@ -95,8 +96,8 @@ func createToken(s *session) error {
 	return printDocument(s, token, token.Token, func(w screen) { printToken(w, token, s.String("replace")) })
 }
 
-// printToken prints a token and the command that uses it. replaced is the member
-// that joins again, or "" for a new host.
+// printToken prints a new token and the command to redeem it. replaced names
+// the member that is rejoining, or is empty for a new host.
 func printToken(w screen, token api.Token, replaced string) {
 	if token.Token == "" {
 		w.println("dry run: no token created")
@@ -104,16 +105,16 @@ func printToken(w screen, token api.Token, replaced string) {
 		return
 	}
 
-	life := mail.FormatDuration(token.Lifetime.Std())
+	ttl := mail.FormatDuration(token.Lifetime.Std())
 	command := "mailraft boundary join"
 	if token.Role.IsClient() {
 		command = "mailraft boundary enroll"
 	}
 	if replaced != "" {
 		w.printf("%s\n\nThis token lets %s rejoin with an empty data directory within %s. Once it rejoins, its old data directory will be rejected.\n",
-			token.Token, replaced, life)
+			token.Token, replaced, ttl)
 	} else {
-		w.printf("%s\n\nThis token can be used %s and expires in %s.\n", token.Token, countTimes(token.Uses), life)
+		w.printf("%s\n\nThis token can be used %s and expires in %s.\n", token.Token, countTimes(token.Uses), ttl)
 	}
 
 	w.printf("The token will not be shown again. Run this command on the other host and paste the token when prompted:\n\n  %s\n",
@@ -141,7 +142,7 @@ func countTimes(n int) string {
 }
 
 func listMembers(s *session) error {
-	var st api.Status // its commit index shows how far a member is behind
+	var st api.Status // only the table needs this, for the "shard" and "behind" columns
 	if s.output == outputTable {
 		var err error
 		if st, err = s.getStatus(); err != nil {
@@ -158,7 +159,8 @@ func listMembers(s *session) error {
 	})
 }
 
-// newestFormat returns the newest format of log entries that a member supports.
+// newestFormat returns the newest log entry format that m supports, or "-" if
+// it's unknown.
 func newestFormat(m api.MemberInfo) any {
 	if m.Progress == nil || m.Progress.Format == 0 {
 		return "-"
@@ -166,7 +168,8 @@ func newestFormat(m api.MemberInfo) any {
 	return m.Progress.Format
 }
 
-// memberHeader returns the header for memberRow. Most boundaries have one shard and no witness, and need no column for it.
+// memberHeader returns the table header for [memberRow]. It includes a shard
+// column only if the cluster has a witness or multiple shards.
 func memberHeader(st *api.Status) string {
 	if st.IsUniform() {
 		return "member\tstate\trole\tsite\tsmtp\tbehind\tsince"
@@ -174,9 +177,9 @@ func memberHeader(st *api.Status) string {
 	return "member\tstate\trole\tshard\tsite\tsmtp\tbehind\tsince"
 }
 
-// memberRow returns the columns that "status" and "boundary members" share. The
-// column "behind" is the number of committed entries that the member had not
-// applied when it last reported to the leader.
+// memberRow returns the columns shared by "status" and "boundary members". The
+// "behind" column counts the committed entries that m had yet to apply as of
+// its last report to the leader.
 func memberRow(now mail.Time, st *api.Status, m api.MemberInfo) cells {
 	behind := "-"
 	if commit := st.Member.CommitIndex; m.Progress != nil {

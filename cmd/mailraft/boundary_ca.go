@@ -7,14 +7,17 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// boundaryCACommand replaces the certificate authority (CA) that signs the certificates of members.
-// The replacement has steps, so that the hosts can connect to each other all the time: first all hosts trust both CAs,
-// then they get certificates from the new CA, and at last the administrator ends the trust in the old CA.
+// boundaryCACommand returns the "boundary ca" commands, which show and rotate
+// the certificate authority that signs the members' certificates.
+//
+// Rotation has three steps so that members can always connect to each other.
+// First they all trust both CAs, then they get certificates from the new one,
+// and finally the administrator retires the old one with "ca finish".
 func boundaryCACommand() *cli.Command {
 	change := func(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 		return newChange(string(op), usage,
 			noArguments, func(s *session) error {
-				return s.sendChange(apiPath("ca", string(op)), nil, &api.CAOrder{Now: s.Bool("now")})
+				return s.sendChange(apiPath("ca", string(op)), nil, &api.CARequest{Now: s.Bool("now")})
 			},
 			own...)
 	}
@@ -44,14 +47,14 @@ func showCA(s *session) error {
 		}
 
 		w.println()
-		const pinShown = 13 // characters; a pin is the hash that identifies a CA
+		const pinWidth = 13 // characters to show of a pin, the hash that identifies a CA
 		t := newTable(w, "member\ttrusts\tsigned by\tnote")
 		for _, m := range ca.Members {
 			note := ""
 			if m.Behind {
 				note = "blocking the next step"
 			}
-			t.addRow(m.Name, truncateText(orDash(m.TrustedCA), pinShown), truncateText(orDash(m.SigningCA), pinShown), note)
+			t.addRow(m.Name, truncateText(orDash(m.TrustedCA), pinWidth), truncateText(orDash(m.SigningCA), pinWidth), note)
 		}
 		t.Flush()
 	})

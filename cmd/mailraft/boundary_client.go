@@ -18,11 +18,14 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// The command line reaches a member in one of two ways. On the member's host, it uses a Unix socket. From another host,
-// it connects to the member's cluster port, with a client certificate that "boundary enroll" has fetched before.
+// The CLI can reach a member in two ways. On the member's own host, it uses a
+// Unix socket. From anywhere else, it connects to the cluster port using a
+// client certificate obtained with "boundary enroll".
 
-// newClient returns a client for the cluster port if an address is given, and otherwise for the socket. Flags take
-// precedence over environment variables. For the cluster port, it also renews the certificate when that is due.
+// newClient returns an API client. It uses the cluster port if --addr or
+// $MAILRAFT_ADDR is set, and the Unix socket otherwise. Flags override
+// environment variables. When using the cluster port, newClient also renews the
+// client certificate if it's due.
 func newClient(c *cli.Context) (*api.Client, error) {
 	addr := cmp.Or(c.String("addr"), os.Getenv("MAILRAFT_ADDR"))
 	if c.String("addr") != "" && c.String("socket") != "" {
@@ -59,8 +62,10 @@ func newClient(c *cli.Context) (*api.Client, error) {
 	return client, nil
 }
 
-// socketPath returns the path of the member's socket. Without a flag, it is read from the
-// configuration file. Users who may not use that socket get the one for monitoring programs.
+// socketPath returns the path of the local member's socket. It tries the
+// --socket value in flag, $MAILRAFT_SOCKET, the configuration file and the
+// default, in that order. In the last two cases, it falls back to the
+// monitoring socket if the user doesn't have access to the path.
 func socketPath(flag string) string {
 	path := cmp.Or(flag, os.Getenv("MAILRAFT_SOCKET"))
 	if path != "" {
@@ -76,7 +81,7 @@ func socketPath(flag string) string {
 	return path
 }
 
-// identityDir returns the directory with the client certificate and its key.
+// identityDir returns the directory that holds the client certificate and key.
 func identityDir(c *cli.Context) (string, error) {
 	if dir := cmp.Or(c.String("identity"), os.Getenv("MAILRAFT_IDENTITY")); dir != "" {
 		return dir, nil
@@ -88,12 +93,13 @@ func identityDir(c *cli.Context) (string, error) {
 	return filepath.Join(dir, "mailraft"), nil
 }
 
-// boundaryEnrollCommand gets a certificate for the command line of this user.
+// boundaryEnrollCommand returns "boundary enroll", which exchanges a token for
+// a client certificate so that the current user can run commands remotely.
 func boundaryEnrollCommand() *cli.Command {
 	host, _ := os.Hostname()
 	return newCommand("enroll HOST:PORT",
 		"get a client certificate so you can use --addr from this host\n"+joinDescription,
-		expect(oneArgument, enroll),
+		sessionAction(oneArgument, enroll),
 		tokenFlag,
 		&cli.StringFlag{
 			Name:        "name",
@@ -122,14 +128,15 @@ func enroll(s *session) error {
 	return nil
 }
 
-// boundaryClientCommand lists clients of the API and ends their access.
+// boundaryClientCommand returns the "boundary client" commands, which list and
+// revoke enrolled API clients.
 func boundaryClientCommand() *cli.Command {
 	return newGroup("client", "list CLI clients or revoke their access",
 		newQuery("list", "list enrolled CLI clients", noArguments, listClients),
 		newChange("remove NAME", "revoke a CLI client's access immediately; it will need a new token to enroll again",
 			oneArgument, func(s *session) error {
-				order := api.PeerOrder{Stolen: s.Bool("compromised")}
-				return s.sendChange(apiPath("clients", s.argument, "remove"), nil, &order)
+				req := api.ClientRequest{Stolen: s.Bool("compromised")}
+				return s.sendChange(apiPath("clients", s.argument, "remove"), nil, &req)
 			},
 			boolFlag("compromised", "if it has the client role, also revoke all tokens and all other clients with that role")),
 	)

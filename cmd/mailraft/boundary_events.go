@@ -10,8 +10,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// boundaryEventsCommand lists the history of the boundary, so that an administrator can find out afterwards what
-// failed, and who changed what.
+// boundaryEventsCommand returns "boundary events", which shows the cluster's
+// history: what failed, and who changed what.
 func boundaryEventsCommand() *cli.Command {
 	return newQuery("events",
 		"list cluster events and administrative changes\n"+
@@ -31,7 +31,8 @@ func listBoundaryEvents(s *session) error {
 func printEvents(s *session, q url.Values) error {
 	s.limitTable(q)
 	return printList(s, "/v1/events", q, listing[api.BoundaryEvent]{
-		// The API begins with the newest event, so that a limit keeps the latest events.
+		// The API returns the newest events first so that a limit drops the
+		// oldest. Print them in chronological order.
 		compare: func(a, b api.BoundaryEvent) int { return cmp.Compare(a.Index, b.Index) },
 		noun:    "event",
 		header:  "time\tevent\tby\treason\tfrom\tto\tdetail",

@@ -13,33 +13,33 @@ import (
 	"mailraft/member/config"
 )
 
-// "boundary init" and "boundary join" should work without an edit of the configuration file. This file finds the name
-// and the address of the host for them, and asks the user only if the system gives no clear answer.
+// This file detects the host's name and address so that "boundary init" and
+// "boundary join" work without editing the configuration file. It prompts the
+// user only if detection is inconclusive.
 
 const defaultClusterPort = "8025"
 
-// describeHost adds the name and the addresses of this host to a configuration. Flags take
-// precedence over values in the file.
-// A witness needs no full name, because it sends no mail to strangers.
-func (s *setup) describeHost(draft *config.Draft) error {
-	was := draft.Values
-	isNew := was.Name == "" || was.Cluster.Listen == ""
-	lacksHostname := isNew && was.Hostname == ""
+// fillHostSettings sets this host's names and listen addresses in draft. Flags
+// override the values in the file, and anything still missing is detected.
+func (s *setup) fillHostSettings(draft *config.Draft) error {
+	current := draft.Values
+	isNew := current.Name == "" || current.Cluster.Listen == ""
+	needsHostname := isNew && current.Hostname == ""
 	system, err := os.Hostname()
 	if err != nil {
 		return fmt.Errorf("get hostname: %w", err)
 	}
 
 	hostname := s.Hostname
-	if hostname == "" && lacksHostname {
-		if hostname, err = s.findFullName(system); err != nil {
+	if hostname == "" && needsHostname {
+		if hostname, err = s.detectFQDN(system); err != nil {
 			return err
 		}
 	}
 
 	address := s.Address
-	if address == "" && was.Cluster.Listen == "" {
-		if address, err = s.findAddress(); err != nil {
+	if address == "" && current.Cluster.Listen == "" {
+		if address, err = s.detectAddress(); err != nil {
 			return err
 		}
 	}
@@ -47,12 +47,12 @@ func (s *setup) describeHost(draft *config.Draft) error {
 		if _, err := netip.ParseAddr(address); err != nil {
 			return usageError("--address %s: expected an IP address, such as 192.0.2.11 or 192.0.2.11:8025", address)
 		}
-		_, port, _ := net.SplitHostPort(was.Cluster.Listen)
+		_, port, _ := net.SplitHostPort(current.Cluster.Listen)
 		address = net.JoinHostPort(address, cmp.Or(port, defaultClusterPort))
 	}
 
 	name := ""
-	if was.Name == "" {
+	if current.Name == "" {
 		name, _, _ = strings.Cut(system, ".")
 	}
 
@@ -72,15 +72,16 @@ func (s *setup) describeHost(draft *config.Draft) error {
 	return nil
 }
 
-// findFullName returns the name of this host with its domain. It asks for it if the system knows
-// only a short name. For a witness, it then returns the short name.
-func (s *setup) findFullName(system string) (string, error) {
+// detectFQDN returns the fully qualified form of the system hostname, prompting
+// for it if the resolver doesn't know the domain. A witness doesn't send mail
+// to other servers, so it can make do with the short name.
+func (s *setup) detectFQDN(system string) (string, error) {
 	hasDomain := func(name string) bool { return strings.Contains(name, ".") && !strings.HasPrefix(name, "localhost") }
 	if hasDomain(system) {
 		return system, nil
 	}
 
-	full, err := net.DefaultResolver.LookupCNAME(s.ctx, system) // also reads /etc/hosts
+	full, err := net.DefaultResolver.LookupCNAME(s.ctx, system) // also consults /etc/hosts
 	if full = strings.TrimSuffix(full, "."); err == nil && hasDomain(full) {
 		return full, nil
 	}
@@ -96,9 +97,9 @@ func (s *setup) findFullName(system string) (string, error) {
 	})
 }
 
-// findAddress returns the address of this host. If there are several, it asks which one the other
-// members use, and suggests the one that is nearest to the peer.
-func (s *setup) findAddress() (string, error) {
+// detectAddress returns the IP address to use for cluster traffic. If the host
+// has several, it prompts for one and suggests the one that routes to s.Peer.
+func (s *setup) detectAddress() (string, error) {
 	all, err := listAddresses()
 	if err != nil {
 		return "", err
@@ -111,25 +112,25 @@ func (s *setup) findAddress() (string, error) {
 		return all[0], nil
 	}
 
-	preset := all[0]
-	if route, err := net.Dial("udp", s.Peer); err == nil { // sends nothing
+	suggestion := all[0]
+	if route, err := net.Dial("udp", s.Peer); err == nil { // picks a route without sending anything
 		if local := route.LocalAddr().(*net.UDPAddr).IP.String(); slices.Contains(all, local) {
-			preset = local
+			suggestion = local
 		}
 		route.Close()
 	}
 
 	return s.ask(question{
-		problem: "This host has multiple addresses: " + strings.Join(all, ", ") + ".",
-		prompt:  "Address for cluster traffic",
-		preset:  preset,
-		flag:    "--address ADDRESS",
-		isValid: func(address string) bool { return slices.Contains(all, address) },
+		problem:    "This host has multiple addresses: " + strings.Join(all, ", ") + ".",
+		prompt:     "Address for cluster traffic",
+		suggestion: suggestion,
+		flag:       "--address ADDRESS",
+		isValid:    func(address string) bool { return slices.Contains(all, address) },
 	})
 }
 
-// listAddresses returns the IPv4 addresses of this host, or its IPv6 addresses if it has no others.
-// It leaves out those that other hosts cannot use.
+// listAddresses returns this host's global unicast IPv4 addresses, or its IPv6
+// ones if there are none.
 func listAddresses() ([]string, error) {
 	interfaces, err := net.InterfaceAddrs()
 	if err != nil {
@@ -154,30 +155,31 @@ func listAddresses() ([]string, error) {
 	return v6, nil
 }
 
-// question asks the user for a value that the command cannot find by itself.
+// A question is a prompt for a value that couldn't be detected.
 type question struct {
-	problem string // why the user is asked
-	prompt  string
-	preset  string // what an empty answer means
-	flag    string // answers the question in a script
-	isValid func(answer string) bool
+	problem    string // explains why we're asking
+	prompt     string
+	suggestion string // used if the user just presses Enter
+	flag       string // flag that supplies the value noninteractively
+	isValid    func(answer string) bool
 }
 
-// ask repeats the question until the answer is valid. Without a terminal, it returns an error that names the flag.
+// ask prompts until it gets a valid answer. If standard input isn't a terminal,
+// it returns a usage error that points to q.flag instead.
 func (s *session) ask(q question) (string, error) {
 	if !isTerminal(s.App.Reader) {
 		return "", usageError("%s Specify %s", q.problem, q.flag)
 	}
 	s.errs.println(q.problem)
-	if q.preset != "" {
-		q.prompt += " [" + q.preset + "]"
+	if q.suggestion != "" {
+		q.prompt += " [" + q.suggestion + "]"
 	}
 	for {
 		answer, err := readLine(s.Context, q.prompt+": ")
 		if err != nil {
 			return "", err
 		}
-		if answer = cmp.Or(strings.TrimSpace(answer), q.preset); q.isValid(answer) {
+		if answer = cmp.Or(strings.TrimSpace(answer), q.suggestion); q.isValid(answer) {
 			return answer, nil
 		}
 	}

@@ -10,32 +10,34 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// boundaryInitCommand is the first command of an installation. It creates a boundary in an empty data directory. With
-// systemd, it also starts the member and prints how the other hosts join.
+// boundaryInitCommand returns "boundary init", which creates a new cluster in
+// an empty data directory. Under systemd, it also starts the member and prints
+// join instructions for the other hosts.
 func boundaryInitCommand() *cli.Command {
 	return newCommand("init",
 		"create a cluster with this host as its first member\n"+setupDescription,
-		expect(noArguments, initBoundary),
-		append(setupFlags(), presetFlag("name", usualBoundaryName, "cluster `NAME`"),
+		sessionAction(noArguments, initBoundary),
+		append(setupFlags(), flagWithDefault("name", defaultBoundaryName, "cluster `NAME`"),
 			boolFlag("with-witness", "create join tokens for one member and a witness instead of two members"),
 			listFlag("set", "initial parameter setting, as `PARAMETER=VALUE`; can be repeated"))...)
 }
 
-const usualBoundaryName = "mailraft"
+const defaultBoundaryName = "mailraft"
 
 func initBoundary(base *session) error {
 	s := newSetup(base)
 	s.Parameters = s.StringSlice("set")
 
-	st, err := s.found(s.String("name"))
-	if err != nil || !s.service {
+	st, err := s.createBoundary(s.String("name"))
+	if err != nil || !s.useSystemd {
 		return err
 	}
 	return s.inviteMembers(st)
 }
 
-// found creates a boundary with a name. With systemd, it also starts the member, and returns its status.
-func (s *setup) found(name string) (st api.Status, err error) {
+// createBoundary creates a cluster with this host as its only member. If
+// s.useSystemd is set, it also starts the member and returns its status.
+func (s *setup) createBoundary(name string) (st api.Status, err error) {
 	set, err := parseSettings(s.Parameters)
 	if err != nil {
 		return st, err
@@ -44,7 +46,8 @@ func (s *setup) found(name string) (st api.Status, err error) {
 		return st, err
 	}
 
-	// The command runs itself again with these arguments if another user owns the data directory.
+	// If another user owns the data directory, createMember reruns the command
+	// as that user with these arguments.
 	args := []string{"init", "--name", name}
 	for _, setting := range s.Parameters {
 		args = append(args, "--set", setting)
@@ -62,27 +65,28 @@ func (s *setup) found(name string) (st api.Status, err error) {
 			name, id.Boundary, id.Name, id.ID, s.startCommand(), tokenCommand)
 		return nil
 	})
-	if err != nil || !s.service {
+	if err != nil || !s.useSystemd {
 		return st, err
 	}
 	return s.startService()
 }
 
-// inviteMembers prints the command and the token with which the other hosts join.
+// inviteMembers creates join tokens for the other hosts and prints them, along
+// with the command to run there.
 func (s *setup) inviteMembers(st api.Status) error {
 	s.printMembership(st)
-	if len(st.Members) > 1 && findCheck(st, api.CheckVoters).OK { // the command was repeated in a complete boundary
+	if len(st.Members) > 1 && statusCheck(st, api.CheckVoters).OK { // the command was rerun after the others joined
 		s.printNextStep(st, s.cfg.Cluster.Advertise)
 		return nil
 	}
 
-	invitations := []invitation{{hosts: "the other two hosts", order: api.TokenOrder{Uses: 2}}}
+	invitations := []invitation{{hosts: "the other two hosts", req: api.TokenRequest{Uses: 2}}}
 	if s.Bool("with-witness") {
-		invitations = []invitation{{hosts: "the other server"}, {hosts: "the witness", order: api.TokenOrder{Witness: true}}}
+		invitations = []invitation{{hosts: "the other server"}, {hosts: "the witness", req: api.TokenRequest{Witness: true}}}
 	}
 
 	for _, invited := range invitations {
-		t, err := post[api.Token](s.session, "/v1/tokens", nil, &invited.order)
+		t, err := post[api.Token](s.session, "/v1/tokens", nil, &invited.req)
 		if err != nil {
 			return fmt.Errorf("cluster created, but cannot create a token for %s: %w; run this command again", invited.hosts, err)
 		}
@@ -92,8 +96,8 @@ func (s *setup) inviteMembers(st api.Status) error {
 	return nil
 }
 
-// invitation is a token that "boundary init" prints.
+// An invitation describes a join token for "boundary init" to create.
 type invitation struct {
-	hosts string // the hosts that need the token, for the operator
-	order api.TokenOrder
+	hosts string // who the token is for, such as "the witness"
+	req   api.TokenRequest
 }

@@ -13,23 +13,23 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// joinDescription explains the argument and the input of the commands that call
-// readToken.
+// joinDescription is the help text shared by "boundary join" and "boundary enroll".
 const joinDescription = "HOST:PORT is any member's cluster address. The command prompts for the token or reads it from standard input."
 
-// boundaryJoinCommand adds this host to an existing boundary. The host needs an empty data directory, and proves its
-// right to join with a token from "boundary token".
+// boundaryJoinCommand returns "boundary join", which adds this host to an
+// existing cluster. It requires an empty data directory and a token from
+// "boundary token".
 func boundaryJoinCommand() *cli.Command {
 	return newCommand("join HOST:PORT",
 		"join this host to an existing cluster\n"+joinDescription+"\n"+setupDescription,
-		expect(oneArgument, joinBoundary), append(setupFlags(), tokenFlag)...)
+		sessionAction(oneArgument, joinBoundary), append(setupFlags(), tokenFlag)...)
 }
 
 func joinBoundary(base *session) error {
 	s := newSetup(base)
 	s.Peer, s.token = base.argument, sync.OnceValues(base.readToken)
 	st, err := s.join()
-	if err != nil || !s.service {
+	if err != nil || !s.useSystemd {
 		return err
 	}
 
@@ -38,7 +38,8 @@ func joinBoundary(base *session) error {
 	return nil
 }
 
-// join joins the boundary of the peer. With systemd, it also starts the member, and returns its status.
+// join adds this host to the cluster that s.Peer belongs to. If s.useSystemd is
+// set, it also starts the member and returns its status.
 func (s *setup) join() (st api.Status, err error) {
 	if err := s.prepare(); err != nil {
 		return st, err
@@ -58,7 +59,7 @@ func (s *setup) join() (st api.Status, err error) {
 			id.Name, id.Boundary, id.ID, s.startCommand())
 		return nil
 	})
-	if err != nil || !s.service {
+	if err != nil || !s.useSystemd {
 		return st, err
 	}
 
@@ -68,8 +69,9 @@ func (s *setup) join() (st api.Status, err error) {
 	return st, s.checkJoined(st, s.Peer)
 }
 
-// checkJoined returns an error if this host was a member before, and is alone in its boundary. Then
-// "boundary init" was run on it by mistake, and it has not joined the boundary of peer.
+// checkJoined catches a host on which "boundary init" was run by mistake. Such
+// a host is already a member, so join skips the actual joining, but it's alone
+// in its own cluster rather than part of peer's.
 func (s *setup) checkJoined(st api.Status, peer string) error {
 	if !s.isMember || len(st.Members) > 1 {
 		return nil
@@ -78,10 +80,12 @@ func (s *setup) checkJoined(st api.Status, peer string) error {
 		peer, config.ServiceName, mail.ShellCommand("mv", s.cfg.Dir, s.cfg.Dir+".old"))
 }
 
-// tokenFlag accepts only "-", for standard input. It exists so that a user who passes a token learns why that is unsafe.
+// tokenFlag accepts only "-", meaning standard input. It exists so that we can
+// explain why passing a token as an argument is unsafe.
 var tokenFlag = &cli.StringFlag{Name: "token", Value: "-", Hidden: true, Action: rejectToken}
 
-// rejectToken rejects a token on the command line, because all users of the host can read that.
+// rejectToken rejects a token given on the command line, where any local user
+// can read it.
 func rejectToken(_ *cli.Context, token string) error {
 	if token != "-" {
 		return usageError("do not pass a token on the command line, where any local user can read it. Omit --token and paste the token when prompted. Create a new token for the next host")
@@ -89,7 +93,7 @@ func rejectToken(_ *cli.Context, token string) error {
 	return nil
 }
 
-// readToken reads the token from standard input.
+// readToken reads a join token from standard input, without echoing it.
 func (s *session) readToken() (string, error) {
 	token, err := readSecret(s.Context, "Token: ")
 	if err != nil {

@@ -14,7 +14,8 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// If "boundary init" was run on each host, "boundary join" must not report success.
+// "boundary join" must not report success if the admin has already run
+// "boundary init" on every host.
 func TestJoinAfterInit(t *testing.T) {
 	alone, joined := api.Status{Members: make([]api.MemberInfo, 1)}, api.Status{Members: make([]api.MemberInfo, 2)}
 	for _, c := range []struct {
@@ -34,8 +35,9 @@ func TestJoinAfterInit(t *testing.T) {
 	}
 }
 
-// A small host often runs a mail server for its own mail, and has only a short name.
-func TestWitnessNeedsNoPortAndNoNameForMail(t *testing.T) {
+// A witness is typically a small host that already runs an MTA for its own mail
+// and has no FQDN.
+func TestWitnessNeedsNoSMTPPortOrFQDN(t *testing.T) {
 	mailServer, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -58,7 +60,7 @@ func TestWitnessNeedsNoPortAndNoNameForMail(t *testing.T) {
 		if err := s.checkPorts(); (err == nil) != token.Witness {
 			t.Errorf("witness: %t; the check of the ports returned %v", token.Witness, err)
 		}
-		if _, err := s.findFullName("no-such-host"); (err == nil) != token.Witness {
+		if _, err := s.detectFQDN("no-such-host"); (err == nil) != token.Witness {
 			t.Errorf("witness: %t; the search for a full name returned %v", token.Witness, err)
 		}
 	}

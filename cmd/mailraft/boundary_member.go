@@ -14,15 +14,17 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// This file has the subcommands of "boundary" that act on one member, and the notes in the list of members.
+// This file implements the "boundary" subcommands that act on a single member,
+// and the notes column of "boundary members".
 
-// memberChange returns a command that drains, undrains, removes or readdresses one member. own are the flags of this
-// operation; the flags of the other operations read as not set.
+// memberChange returns a command that applies op (drain, undrain, remove or
+// set) to one member. own lists the flags that op supports. Reading any other
+// flag yields its zero value, which lets all four commands share one action.
 func memberChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
-	takesTime := op == ops.Drain || op == ops.Remove
+	isAsync := op == ops.Drain || op == ops.Remove
 	return newChange(string(op)+" NAME", usage,
 		oneArgument, func(s *session) error {
-			order := api.MemberOrder{
+			req := api.MemberRequest{
 				Now:     s.Bool("now"),
 				Stolen:  s.Bool("compromised"),
 				Dead:    s.Bool("dead"),
@@ -30,9 +32,9 @@ func memberChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 				Address: s.String("address"),
 			}
 
-			err := s.sendChange(apiPath("members", s.argument, string(op)), nil, &order)
-			hasBegun := err == nil && takesTime && !s.isDryRun
-			if hasBegun && s.output == outputTable {
+			err := s.sendChange(apiPath("members", s.argument, string(op)), nil, &req)
+			started := err == nil && isAsync && !s.isDryRun
+			if started && s.output == outputTable {
 				s.println("continuing in the background; see: mailraft boundary members")
 			}
 			return err
@@ -41,7 +43,7 @@ func memberChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 }
 
 func transferLeader(s *session) error {
-	l, err := post[api.Leader](s, "/v1/leader", nil, &api.LeaderOrder{Member: s.argument})
+	l, err := post[api.Leader](s, "/v1/leader", nil, &api.LeaderRequest{Member: s.argument})
 	if err != nil {
 		return err
 	}
@@ -55,47 +57,50 @@ func transferLeader(s *session) error {
 }
 
 func listFormerMembers(s *session) error {
-	return printList(s, "/v1/members/former", nil, listing[api.Former]{
+	return printList(s, "/v1/members/former", nil, listing[api.FormerMember]{
 		noun:   "former member",
 		header: "member\tcause\tsince\tqueue database id\tby\treason",
-		id:     func(f api.Former) any { return f.ID },
-		row: func(now mail.Time, f api.Former) cells {
+		id:     func(f api.FormerMember) any { return f.ID },
+		row: func(now mail.Time, f api.FormerMember) cells {
 			return cells{f.Name, f.Cause, formatAge(now, f.At), f.ID, orDash(f.By), truncateText(f.Reason, 60)}
 		},
 	})
 }
 
-// joinNoteTime is for how long the list of members shows from where, and with whose token, a member has joined.
-const joinNoteTime = 7 * 24 * time.Hour
+// joinNotePeriod is how long after a member joins we keep showing where it
+// joined from and who created its token.
+const joinNotePeriod = 7 * 24 * time.Hour
 
-// memberNote describes unusual conditions of a member, or returns "".
+// memberNote describes anything unusual about m, or returns "" if there's
+// nothing to report.
 func memberNote(now mail.Time, m api.MemberInfo) string {
-	notes := slices.Clone(m.Notices)
+	parts := slices.Clone(m.Notices)
 	switch {
 	case m.Leaving:
-		notes = append(notes, "being removed")
+		parts = append(parts, "being removed")
 	case m.Drained != 0:
-		notes = append(notes, "drained "+formatAge(now, m.Drained)+" ago")
+		parts = append(parts, "drained "+formatAge(now, m.Drained)+" ago")
 	}
 
-	if m.JoinedFrom != "" && now.Sub(m.Joined) < joinNoteTime {
-		notes = append(notes, fmt.Sprintf("joined %s ago from %s with a token created by %s",
+	if m.JoinedFrom != "" && now.Sub(m.Joined) < joinNotePeriod {
+		parts = append(parts, fmt.Sprintf("joined %s ago from %s with a token created by %s",
 			formatAge(now, m.Joined), m.JoinedFrom, cmp.Or(m.InvitedBy, "an unknown administrator")))
 	}
 	if m.RemainingMessages > 0 {
-		notes = append(notes, countItems(m.RemainingMessages, "message")+" left")
+		parts = append(parts, countItems(m.RemainingMessages, "message")+" left")
 	}
 	if m.Gap != nil {
-		notes = append(notes, "lost Safety Net mail delivered before "+formatTime(m.Gap.Until))
+		parts = append(parts, "lost Safety Net mail delivered before "+formatTime(m.Gap.Until))
 	}
 	if m.Refill != nil && m.Refill.IsPending() {
-		notes = append(notes, refillText(*m.Refill))
+		parts = append(parts, refillText(*m.Refill))
 	}
 
-	return localizeSentence(strings.Join(notes, ", "))
+	return localizeSentence(strings.Join(parts, ", "))
 }
 
-// refillText describes the content that a member still has to fetch from others.
+// refillText describes a member's progress in fetching missing message content
+// from the other members.
 func refillText(r api.Refill) string {
 	least := ""
 	if r.Counting {

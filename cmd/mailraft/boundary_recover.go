@@ -13,9 +13,12 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// boundaryRecoverCommand is the last resort when a majority of the members is gone for good, so that Raft can commit
-// nothing. It makes this stopped member the only member. That can lose mail which only the lost members had, so the
-// command shows what is at risk, and acts only with --confirm. Package recovery does the work.
+// boundaryRecoverCommand returns "boundary recover", the last resort after a
+// majority of the voters are permanently lost and Raft can no longer commit. It
+// makes the local member, which must be stopped, the cluster's only member.
+//
+// Any mail that only the other members had can be lost, so the command shows
+// what's at risk and requires --confirm. See [recovery.Recover].
 func boundaryRecoverCommand() *cli.Command {
 	return newCommand("recover",
 		"rebuild the cluster from this member after permanently losing a majority of the voters\n"+
@@ -31,14 +34,14 @@ All other members must rejoin, including any that survived. See docs/operations/
 }
 
 func recoverBoundary(s *session, cfg config.Config) error {
-	r, err := recovery.Recover(cfg, recovery.RecoverOrder{
+	r, err := recovery.Recover(cfg, recovery.RecoverRequest{
 		DryRun:  s.isDryRun,
-		Consent: s.String("confirm"),
-		Alive:   s.Bool("force"),
+		Confirm: s.String("confirm"),
+		Force:   s.Bool("force"),
 		By:      currentUser(),
 		Reason:  s.String("reason"),
 	}, newWarningLog(s))
-	if err != nil && !errors.Is(err, recovery.ErrConsent) {
+	if err != nil && !errors.Is(err, recovery.ErrNotConfirmed) {
 		return err
 	}
 
@@ -66,7 +69,8 @@ func recoverBoundary(s *session, cfg config.Config) error {
 	return nil
 }
 
-// newWarningLog returns a log for commands that work without a running member.
+// newWarningLog returns a logger for offline commands. It prints warnings and
+// errors to standard error.
 func newWarningLog(s *session) hclog.Logger {
 	return hclog.New(&hclog.LoggerOptions{
 		Name:   s.Command.Name,
@@ -75,11 +79,12 @@ func newWarningLog(s *session) hclog.Logger {
 	})
 }
 
-// missingShown limits how many messages with missing content a table lists.
-const missingShown = 10
+// maxMissingRows limits the table of messages with missing content.
+const maxMissingRows = 10
 
-// printRecovery prints what the administrator needs for the decision: how far the log of this member reaches, and what
-// is known about the lost members. The generation of a boundary rises with each recovery.
+// printRecovery prints what the administrator needs to know before confirming:
+// where this member's log ends and what we know about the lost members. The
+// generation it shows is a number that increases with each recovery.
 func printRecovery(w screen, r recovery.Recovery) {
 	if r.Done && len(r.Lost) == 0 {
 		w.printf("Cluster %s has already been recovered from %s (generation %d)\n", r.Name, r.Member, r.Generation)
@@ -96,7 +101,7 @@ func printRecovery(w screen, r recovery.Recovery) {
 	t.addFieldf("messages", "%s, %s undelivered", formatCount(r.Messages), formatCount(r.Active))
 	missing := countItems(len(r.Unstored), "message")
 	t.addFieldf("content missing locally", "%s (%s), %s undelivered",
-		missing, formatSize(r.UnstoredBytes), formatCount(r.UnstoredCount))
+		missing, formatSize(r.UnstoredBytes), formatCount(r.UnstoredActive))
 	t.Flush()
 
 	w.println()
@@ -106,7 +111,7 @@ func printRecovery(w screen, r recovery.Recovery) {
 		if lost.Voter {
 			voter = "yes"
 		}
-		if lost.Answers {
+		if lost.Reachable {
 			note = "STILL RESPONDING at this address: is the member really lost?"
 		}
 		messages := fmt.Sprintf("%s (%s)", countItems(lost.Active, "message"), formatSize(lost.ActiveBytes))
@@ -128,7 +133,7 @@ func printMissingContent(w screen, messages []api.Unstored) {
 	}
 	w.println("\nThe content of these messages may be permanently lost (use -o json for the full list):")
 	t := newTable(w, "queue id\tsize\tsender\tstate")
-	for _, u := range messages[:min(len(messages), missingShown)] {
+	for _, u := range messages[:min(len(messages), maxMissingRows)] {
 		state := "Safety Net"
 		if u.Active {
 			state = "undelivered"

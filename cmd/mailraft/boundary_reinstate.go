@@ -9,9 +9,10 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// boundaryReinstateCommand lets a member use its data directory again. A member puts its directory out of use when it
-// learns that the boundary continues without it, and then does not start. This command undoes
-// that decision if it was a mistake.
+// boundaryReinstateCommand returns "boundary reinstate". When a member learns
+// that the cluster has moved on without it, it marks its data directory as
+// unusable and won't start again. This command clears the mark if that was a
+// mistake.
 func boundaryReinstateCommand() *cli.Command {
 	return newCommand("reinstate",
 		"reinstate a data directory that its member marked as unusable\n"+

@@ -24,8 +24,10 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// This file has the steps that "boundary init" and "boundary join" share: complete the configuration file, check the
-// ports, create the member's data as the right user, and start the service. The user can repeat an interrupted command.
+// This file implements the steps shared by "boundary init" and "boundary join":
+// completing the configuration file, checking ports, creating the data
+// directory as the right user, and starting the service. Both commands can be
+// rerun after an interruption.
 
 const setupDescription = "The command detects this host's name and address and saves them in the configuration file. On a systemd host, run it as root: it also starts the service, which listens on the cluster port and (except on a witness) the SMTP port. If the command is interrupted, run it again."
 
@@ -39,14 +41,16 @@ func setupFlags() []cli.Flag {
 	}
 }
 
-// setup makes this host the first or another member of a boundary.
+// setup holds the state for turning this host into a member of a new or
+// existing cluster.
 type setup struct {
 	*session
 	install.MemberOptions
-	cfg      config.Config
-	service  bool // systemd runs the member, and this process can start it
-	isMember bool // an interrupted command has created the member already
-	// token reads the token of "boundary join" when it is first needed. It is nil for "boundary init".
+	cfg        config.Config
+	useSystemd bool // the member runs under systemd, and we're root
+	isMember   bool // an earlier run already created the member
+	// token returns the join token, reading it on first use. It's nil for
+	// "boundary init".
 	token func() (string, error)
 }
 
@@ -55,8 +59,9 @@ func newSetup(s *session) *setup {
 	return &setup{session: s, MemberOptions: o}
 }
 
-// prepare completes the configuration file. Before that, it checks everything that could
-// prevent the start of the service.
+// prepare completes the configuration, stores it in s.cfg and saves it. If
+// we're going to start the service, it first checks that the service will be
+// able to run.
 func (s *setup) prepare() error {
 	draft, err := config.LoadDraft(s.configPath())
 	if errors.Is(err, os.ErrNotExist) {
@@ -65,16 +70,16 @@ func (s *setup) prepare() error {
 	if err != nil {
 		return configurationError(err)
 	}
-	s.service = os.Geteuid() == 0 && s.hasService()
+	s.useSystemd = os.Geteuid() == 0 && s.hasService()
 
-	if err := s.describeHost(draft); err != nil {
+	if err := s.fillHostSettings(draft); err != nil {
 		return err
 	}
 	if s.cfg, err = draft.Complete(); err != nil {
 		return configurationError(err)
 	}
 
-	if s.service {
+	if s.useSystemd {
 		if err := s.checkHost(); err != nil {
 			return err
 		}
@@ -83,8 +88,9 @@ func (s *setup) prepare() error {
 	return draft.Save()
 }
 
-// isWitness reports whether the token is for a witness, which needs neither a port nor a host name for mail.
-// Errors of the token are reported when it is used.
+// isWitness reports whether the join token is for a witness, which doesn't need
+// an SMTP port or a fully qualified hostname. It ignores token errors, since
+// join reports them later.
 func (s *setup) isWitness() bool {
 	if s.token == nil {
 		return false
@@ -93,12 +99,14 @@ func (s *setup) isWitness() bool {
 	return boundary.IsWitnessToken(text)
 }
 
-// checkHost returns an error if the data directory has the data of another member, or if another
-// program uses a port.
+// checkHost returns an error if the data directory belongs to an established
+// member that isn't running, or if another program is using one of our ports.
+// It sets s.isMember if there's an earlier run to resume.
 func (s *setup) checkHost() error {
 	isRunning := isServiceRunning()
 	if err := datadir.CheckUnused(s.cfg.Dir); err != nil {
-		// An interrupted command has left a member that is running already, or that was never started.
+		// If the existing member is running or has never been started, assume
+		// that an interrupted run created it.
 		id, readErr := datadir.ReadIdentity(s.cfg.Dir)
 		wasNeverStarted := readErr == nil && id.Starts == 0
 		s.isMember = isRunning || wasNeverStarted
@@ -117,7 +125,7 @@ func (s *setup) checkPorts() error {
 		switch err := checkPort(addr); {
 		case err == nil || s.isWitness():
 		case errors.Is(err, syscall.EADDRINUSE):
-			return s.explainMailServer(addr)
+			return s.portConflictError(addr)
 		default:
 			return err
 		}
@@ -133,17 +141,18 @@ func checkPort(addr string) error {
 	return l.Close()
 }
 
-// explainMailServer returns an error with the two ways to continue if another mail server, such as
-// Postfix or Exim, uses a port of the configuration.
-func (s *setup) explainMailServer(addr string) error {
+// portConflictError reports that another mail server, such as Postfix or Exim,
+// is listening on addr. The error explains how to replace that server or run
+// alongside it.
+func (s *setup) portConflictError(addr string) error {
 	host, _, _ := net.SplitHostPort(s.cfg.Cluster.Listen)
-	free := net.JoinHostPort(host, "25") // the other server may use only the loopback interface
+	free := net.JoinHostPort(host, "25") // may be free if the other server only listens on loopback
 	if checkPort(free) != nil {
 		free = net.JoinHostPort(host, "2525")
 	}
-	name, isUnit := findListener(addr)
+	name, isUnit := detectListener(addr)
 	stop := "stop it"
-	if name == "postfix" { // a stopped Postfix would keep the mail of cron and of Dovecot's rules for ever
+	if name == "postfix" { // if stopped, it would hold mail from cron and Sieve forever
 		stop = postfix.FreePortsCommand
 	} else if isUnit {
 		stop = mail.ShellCommand("systemctl disable --now", name) + ", and provide another sendmail command for cron and Dovecot"
@@ -153,9 +162,13 @@ func (s *setup) explainMailServer(addr string) error {
 - To keep both: add --smtp-listen %s`, cmp.Or(name, "another program"), addr, stop, free)
 }
 
-// createMember runs create as the owner of the data directory, so that the service can use the new files. If root runs
-// the command and another user owns the directory, a child process runs "mailraft boundary" with args and input instead.
-// This process must stay root, because it starts the service afterwards.
+// createMember creates the member's data as the owner of the data directory, so
+// that the service can use it. It does nothing if the member already exists.
+//
+// Normally it just calls create. If we're root and another user owns the
+// directory, it instead runs "mailraft boundary" as that user, passing args and
+// writing input to its standard input. We can't drop privileges ourselves,
+// because we still have to start the service.
 func (s *setup) createMember(args []string, input string, create func() error) error {
 	if s.isMember {
 		return nil
@@ -164,7 +177,7 @@ func (s *setup) createMember(args []string, input string, create func() error) e
 	if err := s.prepareDataDir(s.cfg.Dir); err != nil {
 		return err
 	}
-	owner, err := findOwner(s.cfg.Dir)
+	owner, err := ownerCredential(s.cfg.Dir)
 	if err != nil {
 		return err
 	}
@@ -181,23 +194,24 @@ func (s *setup) createMember(args []string, input string, create func() error) e
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: owner}
 	cmd.Stdin = strings.NewReader(input)
 	cmd.Stderr = s.App.ErrWriter
-	if !s.service {
+	if !s.useSystemd {
 		cmd.Stdout = s.out
 	}
 
 	err = cmd.Run()
 	if failed, ok := errors.AsType[*exec.ExitError](err); ok && failed.Exited() {
-		return exit{code: failed.ExitCode()} // the child has printed the reason
+		return exit{code: failed.ExitCode()} // the child already printed the error
 	}
 	return err
 }
 
 var errInterrupted = errors.New("interrupted; run the command again")
 
-// startTime is how long the service may need until it answers.
-const startTime = time.Minute
+// startTimeout limits how long we wait for the service to become ready.
+const startTimeout = time.Minute
 
-// startService starts the service now and after each boot, connects to it, and waits until the member is a voter.
+// startService enables and starts the systemd unit, and points s.client at the
+// member. It then waits until the member is a voter and has a quorum.
 func (s *setup) startService() (st api.Status, err error) {
 	err = s.runProgram("systemctl", "enable", "--quiet", config.ServiceName)
 	if err == nil {
@@ -211,9 +225,9 @@ func (s *setup) startService() (st api.Status, err error) {
 	}
 
 	s.client = api.NewClient(s.cfg.Socket)
-	for end := time.Now().Add(startTime); time.Now().Before(end); {
+	for deadline := time.Now().Add(startTimeout); time.Now().Before(deadline); {
 		if st, err = s.getStatus(); err == nil {
-			quorum, voter := findCheck(st, api.CheckQuorum), findCheck(st, api.CheckVoter)
+			quorum, voter := statusCheck(st, api.CheckQuorum), statusCheck(st, api.CheckVoter)
 			if quorum.OK && voter.OK {
 				return st, nil
 			}
@@ -226,8 +240,8 @@ func (s *setup) startService() (st api.Status, err error) {
 	return st, fmt.Errorf("the service started but is not ready: %w\nsee: journalctl -u %s", err, config.ServiceName)
 }
 
-// findCheck returns a check of the status. If the status lacks the check, the result is not OK.
-func findCheck(st api.Status, name api.CheckName) api.Check {
+// statusCheck returns the named check from st. A missing check is reported as not OK.
+func statusCheck(st api.Status, name api.CheckName) api.Check {
 	for _, c := range st.Checks {
 		if c.Name == name {
 			return c
@@ -236,7 +250,8 @@ func findCheck(st api.Status, name api.CheckName) api.Check {
 	return api.Check{}
 }
 
-// printMembership prints which ports are open now.
+// printMembership confirms that the member is running and shows which ports
+// it's listening on.
 func (s *setup) printMembership(st api.Status) {
 	isOwnWitness := func(m api.MemberInfo) bool { return m.Name == s.cfg.Name && m.Witness }
 	if slices.ContainsFunc(st.Members, isOwnWitness) {
@@ -252,9 +267,10 @@ func (s *setup) printMembership(st api.Status) {
 		s.cfg.Name, st.Boundary.Name, smtp, s.cfg.Cluster.Advertise)
 }
 
-// printNextStep prints the next step in a new boundary.
+// printNextStep tells the user how to continue setting up a new cluster: by
+// joining more hosts, or by adding a database.
 func (s *setup) printNextStep(st api.Status, peer string) {
-	if check := findCheck(st, api.CheckVoters); !check.OK {
+	if check := statusCheck(st, api.CheckVoters); !check.OK {
 		s.printf(
 			"The cluster is not accepting mail yet: %s. Run this on the next host:\n\n  %s\n",
 			check.Reason, mail.ShellCommand("mailraft boundary join", peer))

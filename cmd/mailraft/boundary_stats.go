@@ -13,19 +13,20 @@ import (
 	"mailraft/internal/mail"
 )
 
-// boundaryRatesCommand shows the mail traffic of all members over time, for administrators without a monitoring system.
-func boundaryRatesCommand() *cli.Command {
-	last := presetFlag("last", "24h", "length of `TIME` to report on, up to 7d")
+// boundaryStatsCommand returns "boundary stats", which shows cluster-wide mail
+// traffic over time. It's meant for sites without a monitoring system.
+func boundaryStatsCommand() *cli.Command {
+	last := flagWithDefault("last", "24h", "length of `TIME` to report on, up to 7d")
 	return newCommand("stats",
 		"show how much mail was accepted, delivered, deferred and rejected\n"+
 			"Counts cover the whole cluster. REJECTED counts rejected recipients and messages; DEFERRED counts failed attempts per recipient.",
-		askMember(noArguments, showRates),
+		memberAction(noArguments, showRates),
 		slices.Concat([]cli.Flag{last}, connectionFlags(), []cli.Flag{outputFlag(outputTable, outputJSON)})...)
 }
 
 func showRates(s *session) error {
 	last, err := mail.ParseDuration(s.String("last"))
-	if err != nil || last <= 0 || last > api.RatesMinutesMax*time.Minute {
+	if err != nil || last <= 0 || last > api.MaxRatesMinutes*time.Minute {
 		return usageError("--last %q: expected a duration of up to 7d, such as 12h", s.String("last"))
 	}
 	minutes := int(math.Ceil(last.Minutes()))
@@ -36,7 +37,8 @@ func showRates(s *session) error {
 	return printDocument(s, r, "", func(w screen) { printRates(w, r) })
 }
 
-// printRates prints a row for each period of time, and the totals. The API has rates per second, which it turns into counts.
+// printRates prints one row per interval, followed by the totals. It converts
+// the API's per-second rates to counts.
 func printRates(w screen, r api.Rates) {
 	step := r.Step.Std()
 	columns := [][]float64{r.Accepted, r.Delivered, r.Deferred, r.Rejected}
@@ -62,7 +64,8 @@ func printRates(w screen, r api.Rates) {
 	w.printf("each row covers %s\n", mail.FormatDuration(step))
 }
 
-// formatKnown formats a number. A negative one is unknown.
+// formatKnown rounds n to a whole number, or returns "-" if n is negative,
+// meaning unknown.
 func formatKnown(n float64) string {
 	if n < 0 {
 		return "-"

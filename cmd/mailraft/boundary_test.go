@@ -29,19 +29,19 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// testBoundary serves the API of member m1 to scripts. The test writes the log entries
-// itself, so that all ids and times are reproducible.
+// testBoundary is a fake cluster that serves member m1's API to test scripts.
+// It applies log entries directly, so all IDs and times are reproducible.
 type testBoundary struct {
 	f        *fsm.FSM
 	mu       sync.Mutex
 	index    uint64
 	now      mail.Time
-	lost     atomic.Bool // there is no quorum
+	lost     atomic.Bool // quorum is lost
 	full     atomic.Bool // the disk is full
-	odd      atomic.Bool // the states of the members differ
+	odd      atomic.Bool // the members' states have diverged
 	squeezed atomic.Bool // the disk is nearly full
 	faulty   atomic.Bool // a certificate has the wrong key
-	damaged  atomic.Bool // m1 lacks a content
+	damaged  atomic.Bool // m1 is missing a message's content
 }
 
 const m1, m2, m3 = mail.MemberID(0x11), mail.MemberID(0x22), mail.MemberID(0x33)
@@ -53,13 +53,14 @@ func newBoundary() (*testBoundary, func() error, error) {
 		return nil, nil, err
 	}
 	b := &testBoundary{f: fsm.New(db, fatal, hclog.NewNullLogger()), now: mail.At(time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC))}
-	b.found()
+	b.bootstrap()
 	b.addMessages()
 	return b, func() error { b.f.Close(); return db.Close() }, nil
 }
 
-// readInventory stands for a Maildir in which cy has deleted all mail, and all other mailboxes are empty. Copies with an
-// IMAP address do not answer.
+// readInventory simulates copy a as a Maildir in which cy has deleted all mail
+// and every other mailbox is empty. The other copies, which use IMAP, are
+// unreachable.
 func (b *testBoundary) readInventory(_ context.Context, c tables.Copy, mailbox string, _ mail.Time) (map[mail.ID]string, error) {
 	if c.Name != "a" {
 		return nil, errors.New("connection refused")
@@ -75,7 +76,7 @@ func (b *testBoundary) readInventory(_ context.Context, c tables.Copy, mailbox s
 	return folders, nil
 }
 
-// listen serves the API on a socket; the returned function ends it.
+// listen serves the API on a Unix socket and returns a function that stops the server.
 func (b *testBoundary) listen(path string) (func(), error) {
 	l, err := admin.Listen(path, 0o600)
 	if err != nil {
@@ -96,13 +97,13 @@ func (b *testBoundary) listen(path string) (func(), error) {
 	return func() { srv.Close(); <-done }, nil
 }
 
-// testAlert sends to the address ops@example.net, but no other server answers.
+// testAlert simulates sending a test alert. Only delivery to ops@example.net succeeds.
 func (b *testBoundary) testAlert(_ context.Context, dryRun bool) (t api.AlertTest, err error) {
 	v := b.f.View()
 	defer v.Close()
 	to := v.Params().AlertAddress
 	if to == "" {
-		return t, alert.ErrNowhere
+		return t, alert.ErrDisabled
 	}
 	t.Subject, t.Text = "Test: mailraft test: Mail flows.", "Mail flows.\n"
 	if dryRun {
@@ -116,14 +117,15 @@ func (b *testBoundary) testAlert(_ context.Context, dryRun bool) (t api.AlertTes
 	return t, nil
 }
 
-// rates returns the mail of three minutes, or of longer steps. The first one is unknown.
+// rates returns fixed mail rates in three steps that span the given period. The
+// first step has no data.
 func (b *testBoundary) rates(minutes int) api.Rates {
 	step := mail.Duration(minutes/3) * 60_000
 	return api.Rates{Start: b.now.Add(-3 * step.Std()), Step: step, Accepted: []float64{-1, 20.5, 0.0167}, Delivered: []float64{-1, 19, 0},
 		Deferred: []float64{-1, 0, 1}, Rejected: []float64{-1, 0.25, 0}, Queue: []int{-1, 1090, 1091}}
 }
 
-func (b *testBoundary) found() {
+func (b *testBoundary) bootstrap() {
 	b.must(command.KindFound, command.Found{Boundary: "b1", Name: "test", CA: []byte("oldpin"), First: tables.Member{ID: m1, Name: "m1"}})
 	var c raft.Configuration
 	for _, id := range []mail.MemberID{m1, m2, m3} {
@@ -168,41 +170,41 @@ func (b *testBoundary) report(id mail.ID, o ...mail.Outcome) {
 	b.must(command.KindReport, command.Report{Member: m1, Reports: []mail.AttemptResult{{ID: id, Outcomes: o}}})
 }
 
-func (b *testBoundary) must(k command.Kind, body any) command.Answer {
+func (b *testBoundary) must(k command.Kind, body any) command.Result {
 	a, err := b.Propose(context.Background(), k, body)
-	if err != nil || a.Refused != nil {
-		panic(fmt.Sprint(k, err, a.Refused))
+	if err != nil || a.Rejected != nil {
+		panic(fmt.Sprint(k, err, a.Rejected))
 	}
 	return a
 }
 
-func (b *testBoundary) apply(l *raft.Log) command.Answer {
+func (b *testBoundary) apply(l *raft.Log) command.Result {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.index++
 	l.Index, l.Term = b.index, 1
-	a, err := command.DecodeAnswer(b.f.ApplyBatch([]*raft.Log{l})[0].([]byte))
+	a, err := command.DecodeResult(b.f.ApplyBatch([]*raft.Log{l})[0].([]byte))
 	if err != nil {
 		panic(err)
 	}
 	return a
 }
 
-func (b *testBoundary) Try(entries [][]byte) []command.Answer { return b.f.Try(entries) }
+func (b *testBoundary) Try(entries [][]byte) []command.Result { return b.f.Try(entries) }
 
-func (b *testBoundary) Propose(_ context.Context, k command.Kind, body any) (command.Answer, error) {
+func (b *testBoundary) Propose(_ context.Context, k command.Kind, body any) (command.Result, error) {
 	if b.lost.Load() {
-		return command.Answer{}, fmt.Errorf("propose: %w", admin.ErrNoQuorum)
+		return command.Result{}, fmt.Errorf("propose: %w", admin.ErrNoQuorum)
 	}
 	e, err := command.Encode(k, setOperator(body))
 	if err != nil {
-		return command.Answer{}, err
+		return command.Result{}, err
 	}
-	command.Stamp(e, b.now)
+	command.SetTimestamp(e, b.now)
 	return b.apply(&raft.Log{Type: raft.LogCommand, Data: e}), nil
 }
 
-// setOperator replaces the name of the user, which differs between hosts.
+// setOperator replaces the operator's username, which varies between hosts, with "op".
 func setOperator(body any) any {
 	if r, ok := body.(command.Recorded); ok {
 		r.Command, r.Record.By = setOperator(r.Command), "op"
@@ -228,7 +230,7 @@ func (b *testBoundary) Open(_ context.Context, id mail.ContentID) (io.ReadSeekCl
 	return nopCloser{strings.NewReader(body + strings.Repeat("x", 1000-len(body)))}, nil
 }
 
-// Unstored reports that only m3 has the content of its first message.
+// Unstored reports that the first active message is stored only on m3.
 func (b *testBoundary) Unstored(_ context.Context, but mail.MemberID) (list []api.Unstored, _ error) {
 	v := b.f.View()
 	defer v.Close()
@@ -259,7 +261,7 @@ func (b *testBoundary) Reports(context.Context) api.Reports {
 	return api.Reports{Self: m1, ByMember: map[mail.MemberID]api.MemberReport{m1: {MemberStatus: s, LeaderView: leader}}}
 }
 
-// Check reports that the servers of accepts-all.test accept every recipient.
+// Check reports that the servers for accepts-all.test accept every recipient.
 func (b *testBoundary) Check(_ context.Context, server, _ string) error {
 	if strings.Contains(server, "accepts-all.test") {
 		return fmt.Errorf("cannot verify recipients with %s: it accepts every address", server)
@@ -267,11 +269,11 @@ func (b *testBoundary) Check(_ context.Context, server, _ string) error {
 	return nil
 }
 
-// IsUnknown returns true, because the mailbox servers of the scripts have no postmaster.
+// IsUnknown returns true because the scripts' mailbox servers have no postmaster.
 func (b *testBoundary) IsUnknown(context.Context, string, string) bool { return true }
 
-// LastAnswer returns no answer, because no mail has arrived.
-func (b *testBoundary) LastAnswer(mail.Address) (string, mail.Time) { return "", 0 }
+// LastReply returns an empty reply because no mail has arrived.
+func (b *testBoundary) LastReply(mail.Address) (string, mail.Time) { return "", 0 }
 
 func pressure(squeezed bool) api.Pressure {
 	p := api.Pressure{Level: "normal", Resources: []api.Resource{
@@ -289,13 +291,13 @@ func (b *testBoundary) Ready() []api.Check {
 	return []api.Check{{Name: "quorum", OK: !b.lost.Load(), Reason: "no lease"}, {Name: "disk", OK: !b.full.Load(), Reason: "1 GiB is free, 2 GiB must be"}}
 }
 
-// NewCA returns a CA whose certificate consists of its pin. See CAExpires.
+// NewCA returns a fake CA whose certificate is just its pin. See CAExpiry.
 func (b *testBoundary) NewCA() (command.CAChange, error) {
 	return command.CAChange{Op: ops.Rotate, Pin: "newpin", PreviousPin: "oldpin", CA: []byte("newpin"), CAKey: []byte("key"),
 		Secrets: map[string][]byte{"": []byte("secret")}}, nil // the members of tests have no keys
 }
 
-func (b *testBoundary) CAEnd(der []byte) (string, mail.Time) {
+func (b *testBoundary) CAExpiry(der []byte) (string, mail.Time) {
 	return string(der), b.now.Add(1000 * 24 * time.Hour)
 }
 
@@ -306,7 +308,7 @@ func (b *testBoundary) TransferLeader(_ context.Context, to mail.MemberID) (mail
 	return to, nil
 }
 
-func (b *testBoundary) NewToken(_ context.Context, o api.TokenOrder) (string, error) {
+func (b *testBoundary) NewToken(_ context.Context, o api.TokenRequest) (string, error) {
 	if o.Replace != "" {
 		return "secret-for-" + o.Replace, nil
 	}

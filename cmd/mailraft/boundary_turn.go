@@ -13,8 +13,9 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// boundaryTurnCommand staggers restarts. Automatic upgrades may reach all hosts at the same time, and the boundary would
-// accept no mail if its members restarted together. Each host therefore waits for its turn before it restarts.
+// boundaryTurnCommand returns "boundary await-turn", which coordinates rolling
+// restarts. An unattended upgrade can reach every host at the same time, and
+// the cluster would stop accepting mail if all its members restarted together.
 func boundaryTurnCommand() *cli.Command {
 	return hide(newQuery("await-turn",
 		"wait until this member can restart without interrupting mail flow\n"+
@@ -24,40 +25,48 @@ func boundaryTurnCommand() *cli.Command {
 		noArguments, func(s *session) error { return awaitTurn(s.ctx, s.fetchStatus) }))
 }
 
-// The time of the boundary is divided into turns. The members get them in the order of their ids.
-// A restart may begin only at the start of a turn, so that the next member notices it before its
-// own turn. This needs no lock that a crashed member could keep.
+// Cluster time is divided into turns, which are assigned round-robin in member
+// ID order. A member may only restart early in its turn, so that the next
+// member has time to notice. Unlike a lock, a turn can't be left held by a
+// crashed member.
 const (
-	turnTime  = 30 * time.Second
-	turnBegin = 10 * time.Second // how long after the start of its turn a member may begin to restart
+	turnLength    = 30 * time.Second
+	restartWindow = 10 * time.Second // a restart may only begin within this time of the turn's start
 )
 
 const (
-	turnWait     = 10 * time.Minute // until a member restarts although the others cannot accept mail alone
-	turnWaitMax  = 2 * turnWait     // leaves time for the turns of all members
-	turnPoll     = time.Second
-	noQuorumTime = 15 * time.Second // longer than the election of a leader
+	turnWait         = 10 * time.Minute // after this, restart even if it interrupts mail flow
+	maxTurnWait      = 2 * turnWait     // overall timeout; leaves time for every member's turn
+	turnPollInterval = time.Second
+	noQuorumTimeout  = 15 * time.Second // longer than a leader election
 )
 
 var errNoTurn = errors.New(
 	"do not restart this member now: another member is down or not accepting mail; see: mailraft status")
 
-// awaitTurn returns nil when the member whose status it gets may be restarted.
+// awaitTurn blocks until it's safe to restart the member whose status is
+// returned by status.
 //
-// If a member is missing or drained all the time, awaitTurn returns nil in the first turn after turnWait, because the
-// restart may be urgent and the wait could be endless. But if a member went missing during the wait or the day
-// before, the reason may be the new version. Then it returns an error, so that the remaining members
-// keep the old version.
+// Normally that means it's this member's turn and the others can handle mail
+// without it. If they still can't after turnWait, for example because one is
+// drained or has long been down, we take our next turn anyway: the restart may
+// be urgent, and the wait might never end.
+//
+// The exception is a member that failed during the wait or within
+// recentFailureWindow. The new version may be to blame, so the remaining
+// members should stay on the old one. In that case we keep waiting, and return
+// errNoTurn after maxTurnWait. If we never see a quorum, there's no mail flow
+// to protect, so we return nil after noQuorumTimeout.
 func awaitTurn(ctx context.Context, status func(context.Context) (api.Status, error)) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, turnWaitMax, errNoTurn)
+	ctx, cancel := context.WithTimeoutCause(ctx, maxTurnWait, errNoTurn)
 	defer cancel()
 
-	began := time.Now()
+	start := time.Now()
 	mostReady := noQuorumSeen
 	var clock boundaryClock
 	for {
 		st, err := status(ctx)
-		waited := time.Since(began)
+		waited := time.Since(start)
 		if hasQuorum := err == nil && st.Member.Leader != 0; hasQuorum {
 			clock.observe(st.Time)
 			ready := countOthersReady(st)
@@ -69,26 +78,30 @@ func awaitTurn(ctx context.Context, status func(context.Context) (api.Status, er
 			}
 		}
 
-		if mostReady == noQuorumSeen && waited > noQuorumTime {
-			return nil // this member accepts no mail now either
+		if mostReady == noQuorumSeen && waited > noQuorumTimeout {
+			return nil // without a quorum, there's no mail flow to interrupt
 		}
-		if !await.Sleep(ctx, turnPoll) {
+		if !await.Sleep(ctx, turnPollInterval) {
 			return context.Cause(ctx)
 		}
 	}
 }
 
-// noQuorumSeen stands for the number of ready members as long as no status had a leader.
+// noQuorumSeen takes the place of a ready count until we've seen a status with
+// a leader.
 const noQuorumSeen = -1
 
-// isReadyVoter reports whether a voter is running and refuses no mail. A witness has no refusal while it can stand in.
+// isReadyVoter reports whether m is a running voter that can accept mail. A
+// witness qualifies as long as it can act as a stand-in.
 func isReadyVoter(m *api.MemberInfo) bool {
-	// A member that has stopped counts as up for some seconds. Refill is set only if it has answered just now.
+	// A stopped member is still reported as up for a few seconds, so check
+	// Refill too. It's only set if the member responded to this status request.
 	isRunning := m.State == api.MemberUp && m.Refill != nil
 	return isRunning && m.Refusal == nil && m.Role != api.RoleNonVoter
 }
 
-// countOthersReady returns the number of ready voters, apart from the one that sent the status.
+// countOthersReady returns the number of ready voters, excluding the member
+// that reported st.
 func countOthersReady(st api.Status) (n int) {
 	for _, m := range st.Members {
 		if m.ID != st.Member.ID && isReadyVoter(&m) {
@@ -98,11 +111,12 @@ func countOthersReady(st api.Status) (n int) {
 	return n
 }
 
-// canSpare reports whether the other members can accept and deliver mail without the one that sent the status.
+// canSpare reports whether the cluster can accept and deliver mail without the
+// member that reported st.
 func canSpare(st api.Status) bool {
 	isSelf := func(m *api.MemberInfo) bool { return m.ID == st.Member.ID }
 	isReadyOther := func(m *api.MemberInfo) bool { return !isSelf(m) && isReadyVoter(m) }
-	for _, s := range st.Shards() { // no other shard can deliver the mail of this member
+	for _, s := range st.Shards() { // only its own shard can deliver this member's mail
 		if len(s.Members) > 1 && slices.ContainsFunc(s.Members, isSelf) && !slices.ContainsFunc(s.Members, isReadyOther) {
 			return false
 		}
@@ -113,29 +127,31 @@ func canSpare(st api.Status) bool {
 			voters++
 		}
 	}
-	return countOthersReady(st) >= min(voters/2+1, voters-1) // two voters cannot spare any, so waiting would not help
+	return countOthersReady(st) >= min(voters/2+1, voters-1) // one or two voters never have a spare, so don't wait for one
 }
 
-// failureAge is how old a failure may be that counts as a result of the same upgrade. Unattended
-// upgrades install a package on all hosts within a day.
-const failureAge = 24 * time.Hour
+// recentFailureWindow is how long a failure is assumed to be caused by the
+// current upgrade. Unattended upgrades reach every host within a day.
+const recentFailureWindow = 24 * time.Hour
 
-// hasRecentFailure reports whether a voter is down that was up within failureAge.
+// hasRecentFailure reports whether any voter went down within
+// recentFailureWindow and is still down.
 func hasRecentFailure(st api.Status) bool {
 	return slices.ContainsFunc(st.Members, func(m api.MemberInfo) bool {
 		isDownVoter := m.Role != api.RoleNonVoter && m.State == api.MemberDown
-		return isDownVoter && st.Time.Sub(m.Since) < failureAge
+		return isDownVoter && st.Time.Sub(m.Since) < recentFailureWindow
 	})
 }
 
-// boundaryClock estimates the time of the boundary between two log entries. The time in the status of an idle boundary
-// is many seconds old. If a member relied on that time, it could begin to restart when its turn is nearly over.
+// boundaryClock estimates the current cluster time. The time in a status only
+// advances with each log entry, so on an idle cluster it can be many seconds
+// old. Using it directly could start a restart at the very end of a turn.
 type boundaryClock struct {
-	last    mail.Time // of the last status
-	changed time.Time // when last has changed; zero until then, because the age of the first time is unknown
+	last    mail.Time // cluster time in the latest status
+	changed time.Time // local time at which the last field changed; zero until it does, as the first value's age is unknown
 }
 
-// observe records the time in a status.
+// observe records the cluster time from a status.
 func (c *boundaryClock) observe(at mail.Time) {
 	if c.last != 0 && at != c.last {
 		c.changed = time.Now()
@@ -143,7 +159,8 @@ func (c *boundaryClock) observe(at mail.Time) {
 	c.last = at
 }
 
-// hasTurn reports whether the turn of the member that sent the status has just begun.
+// hasTurn reports whether the member that reported st is within restartWindow
+// of the start of its turn.
 func hasTurn(st api.Status, clock boundaryClock) bool {
 	if clock.changed.IsZero() {
 		return false
@@ -154,6 +171,6 @@ func hasTurn(st api.Status, clock boundaryClock) bool {
 	}
 	slices.Sort(ids)
 	now := time.Duration(clock.last)*time.Millisecond + time.Since(clock.changed)
-	owner := int(now/turnTime) % len(ids)
-	return now%turnTime < turnBegin && owner == slices.Index(ids, st.Member.ID)
+	owner := int(now/turnLength) % len(ids)
+	return now%turnLength < restartWindow && owner == slices.Index(ids, st.Member.ID)
 }

@@ -14,8 +14,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// statusOf returns the status that one of three members sends. missing are the members that accept
-// no mail.
+// statusOf returns the status reported by member id of a three-member cluster.
+// The members in missing aren't accepting mail.
 func statusOf(id mail.MemberID, missing ...mail.MemberID) api.Status {
 	st := api.Status{AsOf: api.AsOf{Time: mail.At(time.Now())}, Member: api.MemberStatus{ID: id, Leader: 1}}
 	for _, other := range []mail.MemberID{3, 1, 2} {
@@ -28,8 +28,8 @@ func statusOf(id mail.MemberID, missing ...mail.MemberID) api.Status {
 	return st
 }
 
-// All members of a boundary are upgraded at the same moment, as by unattended upgrades. Each
-// restart takes some time.
+// All members are upgraded at the same moment, as with unattended upgrades, and
+// each takes a while to restart.
 func TestMembersRestartOneAfterTheOther(t *testing.T) {
 	for _, restart := range []time.Duration{time.Second, 25 * time.Second, 2 * time.Minute} {
 		synctest.Test(t, func(t *testing.T) {
@@ -75,20 +75,20 @@ func TestMembersTakeTurnsWhileAnotherIsDrained(t *testing.T) {
 	})
 }
 
-// The time in the status of an idle boundary changes only with a tick.
+// In an idle cluster, the time in the status only advances on each tick.
 func TestIdleMemberRestartsAtTheBeginningOfItsTurn(t *testing.T) {
 	for _, tick := range []time.Duration{20 * time.Second, 21 * time.Second} {
 		for id := mail.MemberID(1); id <= 3; id++ {
 			synctest.Test(t, func(t *testing.T) {
 				first := time.Now() // the turn of member 1 begins
-				time.Sleep(turnBegin + turnPoll)
+				time.Sleep(restartWindow + turnPollInterval)
 				err := awaitTurn(t.Context(), func(context.Context) (api.Status, error) {
 					st := statusOf(id)
 					st.Time = mail.At(first.Add(time.Since(first).Truncate(tick)))
 					return st, nil
 				})
-				late := time.Since(first)%(3*turnTime) - time.Duration(id-1)*turnTime
-				if err != nil || late < 0 || late > turnBegin {
+				late := time.Since(first)%(3*turnLength) - time.Duration(id-1)*turnLength
+				if err != nil || late < 0 || late > restartWindow {
 					t.Errorf("ticks every %s: member %d restarts %s after the beginning of its turn: %v", tick, id, late, err)
 				}
 			})
@@ -118,37 +118,37 @@ func TestTurnWithMissingMembers(t *testing.T) {
 			i := slices.IndexFunc(st.Members, func(m api.MemberInfo) bool { return m.ID == 2 })
 			st.Members[i].State, st.Members[i].Since = "down", st.Time.Add(-5*time.Hour)
 			return st, nil
-		}, turnWaitMax, true},
+		}, maxTurnWait, true},
 		{"another member fails after its upgrade", func(after time.Duration) (api.Status, error) {
 			if after < 2*time.Second {
 				return statusOf(1), nil
 			}
 			return statusOf(1, 2), nil
-		}, turnWaitMax, true},
+		}, maxTurnWait, true},
 		{"one member is drained, and the other fails after its upgrade", func(after time.Duration) (api.Status, error) {
 			if after < turnWait {
 				return statusOf(1, 2), nil
 			}
 			return statusOf(1, 2, 3), nil
-		}, turnWaitMax, true},
+		}, maxTurnWait, true},
 		{"one member is missing, and the quorum ends with the upgrade of the other", func(after time.Duration) (api.Status, error) {
 			if after < turnWait {
 				return statusOf(1, 2), nil
 			}
 			return noQuorum, nil
-		}, turnWaitMax, true},
+		}, maxTurnWait, true},
 		{"a majority fails after its upgrade", func(after time.Duration) (api.Status, error) {
 			if after < 2*time.Second {
 				return statusOf(1), nil
 			}
 			return noQuorum, nil
-		}, turnWaitMax, true},
+		}, maxTurnWait, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				time.Sleep(turnBegin) // until the turn of member 1 has begun too long ago
+				time.Sleep(restartWindow) // until the turn of member 1 has begun too long ago
 				began := time.Now()
-				ctx, cancel := context.WithTimeout(t.Context(), c.most+turnPoll)
+				ctx, cancel := context.WithTimeout(t.Context(), c.most+turnPollInterval)
 				defer cancel()
 				err := awaitTurn(ctx, func(context.Context) (api.Status, error) { return c.status(time.Since(began)) })
 				if (err != nil) != c.fails || ctx.Err() != nil {
@@ -159,7 +159,7 @@ func TestTurnWithMissingMembers(t *testing.T) {
 	}
 }
 
-func TestMembersThatCannotBeSpared(t *testing.T) {
+func TestMemberCannotRestartWhileAnotherIsUnavailable(t *testing.T) {
 	st := statusOf(1)
 	if !canSpare(st) {
 		t.Error("a member of three cannot be spared although the others accept mail")

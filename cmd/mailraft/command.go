@@ -7,11 +7,12 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// Each command is defined by a synopsis and a help text. The synopsis is the name, followed by the arguments as the help
-// shows them, such as "show NAME". The first line of the help text appears in lists of commands. Its other lines appear
-// only in the help of the command itself.
+// This file provides the constructors for commands. Most take a synopsis and a
+// help text. The synopsis is the command's name followed by its arguments, such
+// as "show NAME". The first line of the help text is the summary shown in
+// command lists, and the rest appears only in the command's own help.
 
-// newCommand returns a command that has only the given flags.
+// newCommand returns a command with exactly the given flags.
 func newCommand(synopsis, help string, action cli.ActionFunc, flags ...cli.Flag) *cli.Command {
 	c := &cli.Command{Action: action, Flags: flags}
 	c.Name, c.ArgsUsage, _ = strings.Cut(synopsis, " ")
@@ -19,12 +20,14 @@ func newCommand(synopsis, help string, action cli.ActionFunc, flags ...cli.Flag)
 	return c
 }
 
-// newQuery returns a command that asks a member. It has the shared flags after its own.
+// newQuery returns a command that connects to a member and calls run. It adds
+// the connection and output flags to the command's own.
 func newQuery(synopsis, help string, arguments arity, run func(*session) error, own ...cli.Flag) *cli.Command {
-	return newCommand(synopsis, help, askMember(arguments, run), memberFlags(own...)...)
+	return newCommand(synopsis, help, memberAction(arguments, run), memberFlags(own...)...)
 }
 
-// newChange returns a command that changes the boundary, and so also has --dry-run and --reason.
+// newChange is like [newQuery], but for a command that changes the cluster. It
+// also adds --dry-run and --reason.
 func newChange(synopsis, help string, arguments arity, run func(*session) error, own ...cli.Flag) *cli.Command {
 	return newQuery(synopsis, help, arguments, run, slices.Concat(own, changeFlags())...)
 }
@@ -36,15 +39,16 @@ func newGroup(name, help string, subcommands ...*cli.Command) *cli.Command {
 	return c
 }
 
-// hide removes a command from the help and from completion. The manual page still describes it.
+// hide omits c from help and shell completion. It still appears in the manual page.
 func hide(c *cli.Command) *cli.Command {
 	c.Hidden = true
 	return c
 }
 
-// requireLinux lets the commands of a group fail on other operating systems. Their help still works.
-func requireLinux(group *cli.Command, system string) *cli.Command {
-	if system == "linux" {
+// requireLinux makes group's subcommands fail unless goos is "linux". Their
+// help remains available.
+func requireLinux(group *cli.Command, goos string) *cli.Command {
+	if goos == "linux" {
 		return group
 	}
 	for _, c := range group.Subcommands {

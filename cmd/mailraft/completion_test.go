@@ -9,7 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// cmd/mailraft/packaging/mailraft.bash completes all commands and flags.
+// cmd/mailraft/packaging/mailraft.bash must complete every command and flag.
 func TestCompletionScript(t *testing.T) {
 	const path = "packaging/mailraft.bash"
 	old, err := os.ReadFile(path)
@@ -33,8 +33,8 @@ func TestCompletionScript(t *testing.T) {
 	}
 }
 
-// listCompletions returns a line with the words that can follow a command, and one for each
-// command below it.
+// listCompletions returns a line listing the words that can follow a command,
+// plus such a line for each subcommand, recursively.
 func listCompletions(name string, subcommands []*cli.Command, flags []cli.Flag) string {
 	var words []string
 	var below strings.Builder

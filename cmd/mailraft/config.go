@@ -14,10 +14,11 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// configCommand manages both kinds of settings: the parameters, which Raft replicates to all members, and the
-// configuration file of this host. The subcommands for the file need no running member.
+// configCommand returns the "config" commands. They cover two kinds of
+// settings: parameters, which are replicated to all members, and the local
+// configuration file. The commands for the file don't need a running member.
 func configCommand() *cli.Command {
-	consent := confirmFlag("cluster", "shortening a time limit will immediately delete or bounce mail")
+	confirm := confirmFlag("cluster", "shortening a time limit will immediately delete or bounce mail")
 	return newGroup("config",
 		"manage cluster parameters and check the local configuration\n"+
 			"Parameters apply to all members and take effect immediately; see show and set.\n"+
@@ -26,13 +27,13 @@ func configCommand() *cli.Command {
 		newChange("set NAME=VALUE…",
 			"set parameters; NAME= restores the default\n"+
 				"If any value is invalid, no changes are made. Exchange Server names and values are also accepted, such as SafetyNetHoldTime=2.00:00:00.",
-			someValues, setConfig, consent),
+			someValues, setConfig, confirm),
 		hide(newChange("preset exchange",
 			"apply the Exchange Server defaults, except for reject-message-on-shadow-failure",
 			oneArgument, func(s *session) error {
-				return s.sendParameters(api.ParameterOrder{Preset: s.argument})
+				return s.sendParameters(api.ParameterRequest{Preset: s.argument})
 			},
-			consent)),
+			confirm)),
 		newChange("test-alert",
 			"send a test alert to alert-address and alert-command, and print the replies\n"+
 				"The alert is sent by the member you connect to and contains the current status. Exits with status 1 if an alert cannot be sent.",
@@ -91,7 +92,7 @@ func showConfig(s *session) error {
 }
 
 func testAlert(s *session) error {
-	t, err := post[api.AlertTest](s, "/v1/alerts/test", nil, &api.Order{})
+	t, err := post[api.AlertTest](s, "/v1/alerts/test", nil, &api.ChangeRequest{})
 	if err != nil {
 		return err
 	}
@@ -116,7 +117,8 @@ func testAlert(s *session) error {
 	return err
 }
 
-// setConfig sets parameters. For a single parameter, it also accepts "NAME VALUE".
+// setConfig implements "config set". A single parameter can also be given as
+// "NAME VALUE".
 func setConfig(s *session) error {
 	args := s.Args().Slice()
 	if len(args) == 2 && !strings.Contains(args[0], "=") {
@@ -126,15 +128,15 @@ func setConfig(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.sendParameters(api.ParameterOrder{Set: set})
+	return s.sendParameters(api.ParameterRequest{Set: set})
 }
 
-func (s *session) sendParameters(order api.ParameterOrder) error {
-	order.Consent = s.String("confirm")
-	return s.sendChange("/v1/parameters", nil, &order)
+func (s *session) sendParameters(req api.ParameterRequest) error {
+	req.Consent = s.String("confirm")
+	return s.sendChange("/v1/parameters", nil, &req)
 }
 
-// parseSettings reads NAME=VALUE from each argument.
+// parseSettings parses NAME=VALUE arguments, rejecting duplicate names.
 func parseSettings(args []string) (map[string]string, error) {
 	set := map[string]string{}
 	for _, a := range args {

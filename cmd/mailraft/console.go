@@ -14,9 +14,11 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// consoleCommand serves the web console on the loopback interface of the administrator's computer. The pages are clients
-// of the API, with the rights of the user who runs the command, so that members need no web login of their own. As a
-// service, it leaves the login to the site's reverse proxy.
+// consoleCommand returns "console", which serves the web console on the
+// loopback interface. The console is an API client with the invoking user's
+// permissions, so members don't need web authentication of their own. With
+// --proxy-socket, it runs as a service and leaves authentication to a reverse
+// proxy.
 func consoleCommand() *cli.Command {
 	return newCommand("console",
 		"monitor and manage the cluster in a browser\n"+
@@ -24,7 +26,7 @@ func consoleCommand() *cli.Command {
 			"The console runs with your permissions and accepts only local connections. If a member fails, it switches to another one.\n"+
 			"To use it from your workstation, run it there with --addr, or open an SSH tunnel to a member:\n"+
 			"  ssh -t -L 8026:127.0.0.1:8026 mx1 sudo mailraft console --port 8026",
-		askMember(noArguments, runConsole),
+		memberAction(noArguments, runConsole),
 		append([]cli.Flag{
 			intFlag("port", "loopback `PORT` to listen on; default: any free port"),
 			stringFlag("proxy-socket", "listen on a Unix socket at `PATH` instead, behind an HTTPS reverse proxy that authenticates users "+
@@ -40,7 +42,7 @@ func runConsole(s *session) error {
 	if err != nil {
 		return err
 	}
-	members, err := findMembers(s)
+	members, err := fetchConsoleMembers(s)
 	if err != nil {
 		return err
 	}
@@ -62,9 +64,10 @@ func listenForConsole(s *session) (net.Listener, error) {
 	return l, nil
 }
 
-// findMembers returns the members of the boundary. It returns an error if no member answers, or if the user may not
-// see the pages. It ignores other errors, because the console should start and show these problems.
-func findMembers(s *session) ([]api.MemberInfo, error) {
+// fetchConsoleMembers returns the cluster's members. It fails if no member
+// responds or the user isn't allowed to use the console. Other API errors are
+// ignored, because the console should still start and display the problem.
+func fetchConsoleMembers(s *session) ([]api.MemberInfo, error) {
 	members, err := get[api.List[api.MemberInfo]](s, "/v1/members", nil)
 	if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Status != http.StatusForbidden {
 		return nil, nil
@@ -72,8 +75,9 @@ func findMembers(s *session) ([]api.MemberInfo, error) {
 	return members.Items, err
 }
 
-// memberOpener returns a function that connects to a member by its address, so that the console can continue when its
-// member dies. The function is nil if the console uses the Unix socket of a member.
+// memberOpener returns a function that creates a client for a given member
+// address, which lets the console fail over to another member. It returns nil
+// if we're connected through the Unix socket.
 func memberOpener(s *session) (func(string) *api.Client, error) {
 	if s.client.IsLocal() {
 		return nil, nil
@@ -86,7 +90,8 @@ func memberOpener(s *session) (func(string) *api.Client, error) {
 	return func(address string) *api.Client { return api.NewRemoteClient([]string{address}, dial) }, err
 }
 
-// serveConsole runs a console for the present user until ctx ends, and prints its addresses.
+// serveConsole runs the console on behalf of the current user until ctx is
+// canceled, printing each login URL to w.
 func serveConsole(ctx context.Context, l net.Listener, w screen, c console.Config) error {
 	c.By = currentUser()
 	c.Announce = func(address string) { w.println("Console: " + address) }

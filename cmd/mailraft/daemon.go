@@ -13,27 +13,30 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// daemonHandle is a running member or front end. Both are run in the same way: this file reloads their configuration after
-// SIGHUP without risking an outage, and reports their state to systemd.
+// A daemonHandle controls a running member or frontend. It lets [runDaemon]
+// handle reloads and systemd notifications the same way for both.
 type daemonHandle struct {
 	stop    func()
-	ready   <-chan struct{} // closed when the daemon accepts mail, or when it cannot do so without the help of an operator
-	restart <-chan error    // receives a reason when the daemon must be restarted; nil if that never happens
-	// closedPorts returns why an SMTP listener is closed, and how many are.
+	ready   <-chan struct{} // closed once the daemon accepts mail, or can't without an administrator's help
+	restart <-chan error    // receives the reason when a restart is needed; may be nil
+	// closedPorts returns the number of SMTP listeners that are closed, and why.
 	closedPorts func() (why string, n int)
 	log         hclog.Logger
 }
 
-// runDaemon loads the configuration and runs a daemon until the context ends. After
-// SIGHUP, it calls reload, and restarts the daemon with the new configuration. If that is
-// invalid, fails to start or opens fewer listeners, it continues with the old one.
+// runDaemon starts a daemon with the configuration from load and runs it until
+// ctx is canceled. On SIGHUP, it restarts the daemon with the configuration
+// from reload. A bad reload must not cause an outage, so we keep the old
+// configuration if the new one is invalid, fails to start, or leaves more
+// listeners closed.
 func runDaemon[C any](ctx context.Context, load, reload func() (C, error), start func(C) (daemonHandle, error)) error {
 	hangup := make(chan os.Signal, 1)
 	signal.Notify(hangup, syscall.SIGHUP)
 	defer signal.Stop(hangup)
 
-	// Go ends a process that writes to a closed pipe on standard error, unless it handles the signal. Ignoring
-	// it would pass that on to the programs that a member starts.
+	// By default, a Go program exits if it writes to a broken pipe on standard
+	// error. Catch SIGPIPE rather than ignoring it, because child processes
+	// would inherit an ignored signal.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 
 	cfg, err := load()
@@ -59,8 +62,8 @@ func runDaemon[C any](ctx context.Context, load, reload func() (C, error), start
 			d, err = start(cfg)
 		case <-hangup:
 			d.notify("RELOADING=1")
-			next, invalid := reload()
-			if invalid == nil {
+			next, reloadErr := reload()
+			if reloadErr == nil {
 				log.Info("configuration loaded, restarting")
 				_, closed := d.closedPorts()
 				d.stop()
@@ -68,65 +71,66 @@ func runDaemon[C any](ctx context.Context, load, reload func() (C, error), start
 					return nil
 				}
 
-				// If the daemon does not start with the new configuration, start it with the old one again.
-				if d, invalid = startWithPorts(start, next, closed); invalid == nil {
+				// Fall back to the old configuration if the new one doesn't work.
+				if d, reloadErr = startWithPorts(start, next, closed); reloadErr == nil {
 					cfg = next
 				} else {
 					d, err = start(cfg)
 				}
 			}
-			if invalid != nil {
-				log.Error("new configuration is invalid, keeping the previous one", "error", invalid)
+			if reloadErr != nil {
+				log.Error("new configuration is invalid, keeping the previous one", "error", reloadErr)
 			}
 		}
 	}
 	return err
 }
 
-// startWithPorts starts a daemon. If more than the given number of its listeners are closed, it
-// stops the daemon and returns the reason as an error.
-func startWithPorts[C any](start func(C) (daemonHandle, error), cfg C, closedMax int) (daemonHandle, error) {
+// startWithPorts calls start, but stops the daemon again and returns an error
+// if more than maxClosed of its listeners are closed.
+func startWithPorts[C any](start func(C) (daemonHandle, error), cfg C, maxClosed int) (daemonHandle, error) {
 	d, err := start(cfg)
 	if err != nil {
 		return d, err
 	}
-	if why, closed := d.closedPorts(); closed > closedMax {
+	if why, closed := d.closedPorts(); closed > maxClosed {
 		d.stop()
 		return d, errors.New(why)
 	}
 	return d, nil
 }
 
-// readyTime limits how long "systemctl restart" waits. A member accepts no mail while too few
-// others run, for example if it is the first one after a power failure. That is no reason to let
-// the start fail.
-const readyTime = 15 * time.Second
+// readyTimeout limits how long "systemctl restart" blocks. A member can't
+// accept mail until enough others are running, as when it's the first to boot
+// after a power failure, but that shouldn't make the unit fail.
+const readyTimeout = 15 * time.Second
 
-// reportReady reports to systemd that the service is ready, when it accepts mail or readyTime has
-// passed.
+// reportReady tells systemd that the service is ready, once d.ready is closed
+// or readyTimeout has passed.
 func (d daemonHandle) reportReady() {
 	select {
 	case <-d.ready:
-	case <-time.After(readyTime):
+	case <-time.After(readyTimeout):
 		d.log.Warn("started but not accepting mail yet: too few members are running; see: mailraft status")
 	}
 	d.notify("READY=1")
 }
 
-// notify sends a state to systemd, and logs an error.
+// notify sends state to systemd and logs any failure.
 func (d daemonHandle) notify(state string) {
 	if err := notifySystemd(state); err != nil {
 		d.log.Warn("cannot notify systemd", "state", state, "error", err)
 	}
 }
 
-// notifySystemd sends a state to systemd, if it has started this process with Type=notify. See sd_notify(3).
+// notifySystemd sends state to systemd as described in sd_notify(3). It does
+// nothing unless we were started with Type=notify.
 func notifySystemd(state string) error {
 	socket := os.Getenv("NOTIFY_SOCKET")
 	if socket == "" {
 		return nil
 	}
-	conn, err := net.Dial("unixgram", socket) // Go and systemd both write abstract sockets with a leading @
+	conn, err := net.Dial("unixgram", socket) // like systemd, Go treats a leading @ as an abstract socket
 	if err != nil {
 		return err
 	}

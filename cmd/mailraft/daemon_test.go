@@ -14,8 +14,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// An invalid configuration leaves the old one in use, whether the error is found while
-// it is loaded, when the daemon starts, or because a listener cannot be opened.
+// The daemon should keep its old configuration if the new one fails to load,
+// fails at startup, or has a listener that can't be opened.
 func TestReload(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
@@ -72,8 +72,8 @@ func TestReload(t *testing.T) {
 	}
 }
 
-// "systemctl restart" waits for the message READY=1.
-func TestSystemdLearnsWhenTheDaemonIsReady(t *testing.T) {
+// "systemctl restart" waits for the READY=1 notification.
+func TestSystemdIsNotifiedWhenTheDaemonIsReady(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "notify")
 	socket, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	if err != nil {

@@ -13,7 +13,8 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// databaseCommand tells the boundary where mail is delivered. Its subcommands manage the databases and their copies.
+// databaseCommand returns the "database" commands, which manage the mailbox
+// databases that the cluster delivers to, and their copies.
 func databaseCommand() *cli.Command {
 	copies := listFlag("copy",
 		"`NAME=ADDRESS` of a copy, such as a=lmtp://mbx1:24; also lmtps://, smtp:// or maildir:/path; can be repeated")
@@ -43,11 +44,11 @@ func databaseCommand() *cli.Command {
 		newChange("remove NAME", "remove a database that is not used by any domain or mailbox",
 			oneArgument, func(s *session) error { return changeDatabase(s, ops.Remove) }),
 		newGroup("copy", "add, change or remove database copies",
-			newChange("add DATABASE COPY=ADDRESS", "add a copy", arity{least: 2, most: 3}, addCopy, copyFlags()...),
+			newChange("add DATABASE COPY=ADDRESS", "add a copy", arity{minArgs: 2, maxArgs: 3}, addCopy, copyFlags()...),
 			newChange("set DATABASE COPY", "change a copy's settings",
-				arity{least: 2, most: 2}, setCopy, copyFlags(address)...),
+				arity{minArgs: 2, maxArgs: 2}, setCopy, copyFlags(address)...),
 			newChange("remove DATABASE COPY…", "remove passive copies",
-				arity{least: 2, most: math.MaxInt}, removeCopies,
+				arity{minArgs: 2, maxArgs: math.MaxInt}, removeCopies,
 				confirmFlag("database", "mailboxes that exist only on these copies will be lost")),
 		),
 	}
@@ -56,7 +57,7 @@ func databaseCommand() *cli.Command {
 
 const dataThroughUsage = "`TIME` up to which the copy has all delivered mail, such as 2026-03-01T12:00:00Z, or 2h for two hours ago"
 
-// copyFlags returns the own flags of a command, followed by those that describe one copy.
+// copyFlags returns own followed by the flags that configure a database copy.
 func copyFlags(own ...cli.Flag) []cli.Flag {
 	return append(own,
 		clearableFlag("imap", "IMAP `ADDRESS` for checking which messages the copy has, such as imaps://mbx1; \"\" clears it"),
@@ -70,8 +71,9 @@ func copyFlags(own ...cli.Flag) []cli.Flag {
 	)
 }
 
-// fillCopy changes the properties of a copy for which flags are set.
-func fillCopy(s *session, c *api.Copy) (err error) {
+// applyCopyFlags updates c from the flags that are set, leaving its other
+// fields unchanged.
+func applyCopyFlags(s *session, c *api.Copy) (err error) {
 	setFromFlag(s, "address", &c.Addr)
 	setFromFlag(s, "imap", &c.IMAP)
 	setFromFlag(s, "site", &c.Site)
@@ -101,37 +103,38 @@ func fillCopy(s *session, c *api.Copy) (err error) {
 	return err
 }
 
-// parseTime returns the value of a flag that is a time. A relative time refers to the
-// clock of the boundary.
+// parseTime returns the value of the named time flag as an absolute time.
+// Relative times are resolved against the cluster's clock rather than ours.
 func (s *session) parseTime(name string) (mail.Time, error) {
 	m, err := s.parseMoment(name)
-	if err != nil || !m.Relative() {
-		return m.Of(0), err
+	if err != nil || !m.IsRelative() {
+		return m.Resolve(0), err
 	}
 	now, err := get[api.List[api.Database]](s, "/v1/databases", url.Values{"limit": {"1"}})
-	return m.Of(now.Time), err
+	return m.Resolve(now.Time), err
 }
 
-// readCopy returns the copy that the text "NAME=ADDRESS" and the flags describe.
+// readCopy builds a copy from text, which has the form NAME=ADDRESS, and the
+// copy flags.
 func readCopy(s *session, text string) (api.Copy, error) {
 	name, addr, _ := strings.Cut(text, "=")
 	if name == "" || addr == "" {
 		return api.Copy{}, usageError("copy %q: expected NAME=ADDRESS, such as a=lmtp://host:24", text)
 	}
 	c := api.Copy{Name: name, Addr: addr}
-	err := fillCopy(s, &c)
+	err := applyCopyFlags(s, &c)
 	return c, err
 }
 
 func changeDatabase(s *session, op ops.Op, copies ...api.Copy) error {
-	order := api.DatabaseOrder{Op: op, Name: s.argument, Copies: copies, Consent: s.String("confirm")}
+	req := api.DatabaseRequest{Op: op, Name: s.argument, Copies: copies, Consent: s.String("confirm")}
 	if s.IsSet("verify") {
-		order.Verify = new(s.Bool("verify"))
+		req.Verify = new(s.Bool("verify"))
 	}
 	if s.IsSet("test-mailbox") {
-		order.TestMailbox = new(s.String("test-mailbox"))
+		req.TestMailbox = new(s.String("test-mailbox"))
 	}
-	return s.sendChange("/v1/databases", nil, &order)
+	return s.sendChange("/v1/databases", nil, &req)
 }
 
 func setDatabase(s *session) error {
@@ -165,7 +168,7 @@ func addDatabase(s *session) error {
 }
 
 func addCopy(s *session) error {
-	text := strings.Join(s.Args().Slice()[1:], "=") // "NAME ADDRESS" is accepted too
+	text := strings.Join(s.Args().Slice()[1:], "=") // also accept "NAME ADDRESS"
 	c, err := readCopy(s, text)
 	if err != nil {
 		return err
@@ -173,16 +176,17 @@ func addCopy(s *session) error {
 	return changeDatabase(s, ops.CopyAdd, c)
 }
 
-// setCopy changes a copy. The API replaces the whole copy, so the request begins with its present properties.
+// setCopy implements "database copy set". The API replaces the entire copy, so
+// we start from its current settings.
 func setCopy(s *session) error {
 	d, err := getDatabase(s)
 	if err != nil {
 		return err
 	}
 	name := s.Args().Get(1)
-	c := d.Item.FindCopy(name).Copy
-	c.Name = name // the member refuses an unknown copy
-	if err := fillCopy(s, &c); err != nil {
+	c := d.Item.LookupCopy(name).Copy
+	c.Name = name // if there's no such copy, let the member reject it
+	if err := applyCopyFlags(s, &c); err != nil {
 		return err
 	}
 	return changeDatabase(s, ops.CopySet, c)
@@ -213,7 +217,7 @@ var databaseListing = listing[api.Database]{
 	},
 }
 
-// healthText summarizes the health of a database's copies.
+// healthText summarizes the health of d's copies. A dead active copy is listed first.
 func healthText(d api.Database) string {
 	var dead []string
 	unknown := 0
@@ -237,7 +241,7 @@ func healthText(d api.Database) string {
 	return "healthy"
 }
 
-// getDatabase returns the database that the first argument names.
+// getDatabase fetches the database named by the first argument.
 func getDatabase(s *session) (api.One[api.Database], error) {
 	return get[api.One[api.Database]](s, apiPath("databases", s.argument), nil)
 }
@@ -302,7 +306,7 @@ func showDatabase(s *session) error {
 	return t.Flush()
 }
 
-// suspensionText returns the time, operator and reason of a suspension of automatic activation.
+// suspensionText describes when automatic activation was suspended, by whom and why.
 func suspensionText(now mail.Time, stop *api.Stop) string {
 	return "suspended " + formatAge(now, stop.At) + " ago" + mail.Prefix(" by ", stop.By) + mail.Prefix(": ", stop.Reason)
 }

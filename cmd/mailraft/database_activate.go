@@ -7,9 +7,10 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// activateCopy is the command "database activate", a failover by hand. It activates another copy of a database. The
-// boundary then sends that copy the delivered mail that it may lack. With --away-from and --back-to, it moves all
-// databases of one server, for example for maintenance.
+// activateCopy implements "database activate", a manual switchover or failover.
+// It makes another copy active, and the cluster then resubmits any mail that
+// copy may be missing. With --away-from or --back-to, it moves all of a
+// server's databases instead, for example for maintenance.
 func activateCopy(s *session) error {
 	away, back := s.String("away-from"), s.String("back-to")
 	switch {
@@ -23,13 +24,13 @@ func activateCopy(s *session) error {
 		return usageError("specify a database and --copy, or use --away-from or --back-to")
 	}
 
-	o := api.ActivateOrder{Copy: s.String("copy"), Force: s.Bool("force")}
+	req := api.ActivateRequest{Copy: s.String("copy"), Force: s.Bool("force")}
 	var err error
-	if o.DataThrough, err = s.parseMoment("data-through"); err != nil {
+	if req.DataThrough, err = s.parseMoment("data-through"); err != nil {
 		return err
 	}
 
-	a, err := post[api.Activation](s, apiPath("databases", s.argument, "activate"), nil, &o)
+	a, err := post[api.Activation](s, apiPath("databases", s.argument, "activate"), nil, &req)
 	if err != nil {
 		return err
 	}
@@ -37,8 +38,9 @@ func activateCopy(s *session) error {
 	return printDocument(s, a, a.Request, func(w screen) { printActivation(w, &a) })
 }
 
-// changeHost moves all databases away from a mailbox server, or back to it. It returns an error if a
-// database could not be moved, so that a script does not stop the server.
+// changeHost applies op to all databases on a mailbox server. It returns an
+// error if any of them was skipped, so that a script won't shut down a server
+// that's still in use.
 func changeHost(s *session, host string, op ops.Op) error {
 	if s.NArg() > 0 || s.String("copy") != "" {
 		return usageError("specifying a host selects all of its databases; omit the database and --copy")
@@ -46,7 +48,7 @@ func changeHost(s *session, host string, op ops.Op) error {
 	if s.IsSet("data-through") {
 		return usageError("--data-through applies to a single copy; specify a database and --copy")
 	}
-	c, err := s.change(apiPath("mailbox-hosts", host, string(op)), nil, &api.HostOrder{Force: s.Bool("force")})
+	c, err := s.change(apiPath("mailbox-hosts", host, string(op)), nil, &api.HostRequest{Force: s.Bool("force")})
 	if err != nil {
 		return err
 	}
@@ -78,7 +80,7 @@ func printActivation(w screen, a *api.Activation) {
 	}
 	if a.Plan != nil {
 		w.println()
-		printNeeded(w, a.Plan)
+		printEstimate(w, a.Plan)
 	}
 	w.println("dry run: no copy activated")
 }

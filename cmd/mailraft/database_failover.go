@@ -9,8 +9,10 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// activationCommands are the subcommands of "database" for failover. They change the active copy, record how complete
-// the other copies are (so that a failover sends less mail again), and show the history of activations.
+// activationCommands returns the "database" subcommands related to failover.
+// They activate a copy, control automatic activation, list past activations,
+// and record how current a copy is, which reduces the mail resubmitted after a
+// failover.
 func activationCommands() []*cli.Command {
 	copyFlag := stringFlag("copy", "`NAME` of a copy; default: the whole database")
 	hostFlag := stringFlag("host", "`HOST` that the databases were moved away from; does not move them back")
@@ -65,12 +67,14 @@ func reportCopy(s *session) error {
 	if report.From == "" {
 		return s.sendChange(path, nil, &report)
 	}
-	// A tool reports both directions without knowing the active copy, so a skipped report is no error.
+	// A replication job may report both directions without knowing which copy
+	// is active, so a skipped report isn't an error.
 	_, err = s.change(path, nil, &report)
 	return err
 }
 
-// changeActivation suspends or resumes the automatic activation of a database, or of one copy.
+// changeActivation suspends or resumes automatic activation for a database, or
+// for just the copy named by --copy.
 func changeActivation(s *session, op ops.Op) error {
 	if name := s.String("copy"); name != "" {
 		return changeDatabase(s, op, api.Copy{Name: name})

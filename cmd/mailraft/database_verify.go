@@ -10,8 +10,10 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// verifyDatabaseCommand finds mail that a mailbox server has lost. The Safety Net keeps delivered mail for some time, so
-// a member can ask each mailbox whether it still has these messages, and send the missing ones again.
+// verifyDatabaseCommand returns "database verify", which detects mail that a
+// mailbox server has lost. A member checks each mailbox for the delivered
+// messages that are still in the Safety Net, and with --restore, resubmits any
+// that are missing.
 func verifyDatabaseCommand() *cli.Command {
 	flags := []cli.Flag{
 		stringFlag("copy", "`NAME` of the copy; default: the active copy"),
@@ -26,18 +28,18 @@ func verifyDatabaseCommand() *cli.Command {
 			"The copy must be a Maildir or have an IMAP address. No changes are made without --restore.\n"+
 			"Exits with status 1 if a message is not found or a mailbox cannot be read.\n"+
 			example("mailraft database verify DB1 --copy b --start 6h"),
-		askMember(oneArgument, verifyDatabase), append(flags, connectionFlags()...)...)
+		memberAction(oneArgument, verifyDatabase), append(flags, connectionFlags()...)...)
 }
 
-// verdict sums up the checks of mailboxes.
-type verdict struct {
-	mailboxes, unreadable      int       // mailboxes that were tried, and those of them that could not be read
-	remaining                  int       // mailboxes that were not tried yet
-	present, deleted, notFound int       // messages
-	first, last                mail.Time // earliest and latest delivery of a message that was not found
+// verifySummary accumulates the results of mailbox checks.
+type verifySummary struct {
+	mailboxes, unreadable      int       // mailboxes tried, and how many of those couldn't be read
+	remaining                  int       // mailboxes not yet tried
+	present, deleted, notFound int       // message counts
+	first, last                mail.Time // earliest and latest delivery times of the missing messages
 }
 
-func (v *verdict) add(c api.MailboxCheck) {
+func (v *verifySummary) add(c api.MailboxCheck) {
 	v.mailboxes++
 	v.remaining = c.Remaining
 	v.present += c.Present
@@ -77,7 +79,7 @@ func verifyDatabase(s *session) error {
 	if s.output != outputTable {
 		out = s.errs
 	}
-	printVerdict(out, v, d.Name, name)
+	printVerifySummary(out, v, d.Name, name)
 
 	switch {
 	case v.notFound == 0:
@@ -88,7 +90,8 @@ func verifyDatabase(s *session) error {
 	case name == d.Active:
 		out.println("To resubmit these messages, add --restore.")
 	default:
-		// The time of the first missing message is no value for --data-through, because mail that was not checked may be older.
+		// Don't suggest v.first as a value for --data-through. Older mail that
+		// we didn't check may be missing too.
 		out.println("To update this copy, wait for replication to catch up, or activate it and rerun with --restore.")
 	}
 
@@ -98,12 +101,13 @@ func verifyDatabase(s *session) error {
 	return nil
 }
 
-// progressInterval is the time between two lines about the progress of a verification.
+// progressInterval is the minimum time between progress lines during verification.
 const progressInterval = 5 * time.Second
 
-// checkMailboxes prints the mailboxes that lack mail or cannot be read. With -o jsonl it prints all mailboxes.
-func checkMailboxes(s *session, copy string) (v verdict, err error) {
-	s.warnOfPattern("recipient", s.String("recipient"))
+// checkMailboxes verifies the named copy, printing each mailbox that is
+// unreadable or missing mail. With -o jsonl, it prints every mailbox.
+func checkMailboxes(s *session, copy string) (v verifySummary, err error) {
+	s.warnIfWildcard("recipient", s.String("recipient"))
 	q, err := s.readQuery("recipient", "start")
 	if err != nil {
 		return v, err
@@ -133,7 +137,7 @@ func checkMailboxes(s *session, copy string) (v verdict, err error) {
 	return v, err
 }
 
-func printVerdict(w screen, v verdict, database, copy string) {
+func printVerifySummary(w screen, v verifySummary, database, copy string) {
 	mailboxes := countItems(v.mailboxes-v.unreadable, "mailbox")
 	w.printf("Copy %s of %s, %s: %s present, %s deleted by users, %s not found.\n",
 		copy, database, mailboxes, countItems(v.present, "message"), formatCount(v.deleted), formatCount(v.notFound))
@@ -150,16 +154,17 @@ func printVerdict(w screen, v verdict, database, copy string) {
 	}
 }
 
-// restoreMail adds a resubmit request for the time in which messages were not found. The request asks the
-// mailboxes again, and sends only what they lack.
-func restoreMail(s *session, w screen, v verdict) error {
-	order := api.AddRequestOrder{Database: s.argument}
+// restoreMail creates a resubmit request covering the missing messages'
+// delivery times. The request checks the mailboxes again, so it only sends
+// what's still missing.
+func restoreMail(s *session, w screen, v verifySummary) error {
+	req := api.CreateResubmitRequest{Database: s.argument}
 	if s.IsSet("recipient") {
-		order.Recipients = []string{s.String("recipient")}
+		req.Recipients = []string{s.String("recipient")}
 	}
-	order.Start = api.MomentAt(v.first)
-	order.End = api.MomentAt(v.last + 1) // the end is exclusive
-	added, err := post[api.AddedRequest](s, "/v1/requests", nil, &order)
+	req.Start = api.MomentAt(v.first)
+	req.End = api.MomentAt(v.last + 1) // End is exclusive
+	added, err := post[api.AddedRequest](s, "/v1/requests", nil, &req)
 	if err == nil {
 		s.printWarnings(added.Warnings...)
 		printRequestAdded(w, added.ID)

@@ -26,35 +26,37 @@ const (
 	demoTimeout  = 100 * time.Second
 )
 
-// demoCommand shows a newcomer that failures lose no mail. It runs three real members on this host, sends mail, and breaks
-// one thing after the other. A ledger records each accepted message, and is compared with the mailboxes at the end.
+// demoCommand returns "demo", which shows that failures don't lose mail. It
+// starts three real members on this host, sends mail, and injects a series of
+// failures. Every accepted message is recorded in a ledger, which is checked
+// against the mailboxes at the end.
 func demoCommand() *cli.Command {
 	return newCommand("demo",
 		"inject failures into a local cluster and check for lost mail\n"+
 			"Starts three members, kills the leader, wipes a disk and fails over a mailbox database.",
-		expect(noArguments, func(s *session) error {
+		sessionAction(noArguments, func(s *session) error {
 			ctx, cancel := context.WithTimeout(s.ctx, demoTimeout)
 			defer cancel()
 			return runDemo(ctx, s.out)
 		}))
 }
 
-// demo is the state of one run.
+// demo holds the state of a demo run.
 type demo struct {
 	out     io.Writer
-	bar     bool // out is a terminal
+	hasBar  bool // out is a terminal, so we can draw a progress bar
 	cluster *loopback.Boundary
 	ledger  *ledger.Ledger
-	mail    string // directory of the mailboxes
+	mailDir string // directory containing the mailboxes
 
-	mu sync.Mutex // protects out, because the progress bar is drawn in the background
+	mu sync.Mutex // guards out while the sender is reporting progress
 
-	// How long the boundary needed to recover from each failure.
-	leader    time.Duration // from the kill until there was a new leader
-	takeover  time.Duration // from the kill until other members had taken over the messages of the killed one
-	refill    time.Duration // from the wipe until the member had all content again
-	activated time.Duration // from the failure of copy a until copy b was active
-	complete  time.Duration // from the failure of copy a until copy b had all mail
+	// Measured recovery times.
+	leader    time.Duration // from the kill until a new leader was elected
+	takeover  time.Duration // from the kill until the victim's messages were taken over
+	refill    time.Duration // from the wipe until the member had fetched all content
+	activated time.Duration // from copy a's failure until copy b was active
+	complete  time.Duration // from copy a's failure until copy b had all mail
 }
 
 func runDemo(ctx context.Context, out io.Writer) (err error) {
@@ -63,7 +65,7 @@ func runDemo(ctx context.Context, out io.Writer) (err error) {
 		return err
 	}
 
-	began := time.Now()
+	start := time.Now()
 	fmt.Fprintf(out, "Starting a local three-member cluster in %s …\n", dir)
 	b, err := loopback.Start(ctx, loopback.Options{Dir: dir, Members: 3, Domain: "example.test", Params: devParams})
 	if err != nil {
@@ -78,12 +80,12 @@ func runDemo(ctx context.Context, out io.Writer) (err error) {
 		}
 	}()
 
-	d := &demo{out: out, bar: isTerminal(out), cluster: b, ledger: ledger.New(), mail: filepath.Join(dir, "mail")}
+	d := &demo{out: out, hasBar: isTerminal(out), cluster: b, ledger: ledger.New(), mailDir: filepath.Join(dir, "mail")}
 	var addresses []string
 	for _, m := range b.Members {
 		addresses = append(addresses, m.Name+" listening on "+m.SMTP)
 	}
-	fmt.Fprintf(out, "Ready after %s: %s.\n\n", formatSeconds(time.Since(began)), strings.Join(addresses, ", "))
+	fmt.Fprintf(out, "Ready after %s: %s.\n\n", formatSeconds(time.Since(start)), strings.Join(addresses, ", "))
 
 	for _, step := range []func(context.Context) error{d.sendMail, d.wipeMember, d.failDatabase} {
 		if err := step(ctx); err != nil {
@@ -94,19 +96,20 @@ func runDemo(ctx context.Context, out io.Writer) (err error) {
 	return d.printResult()
 }
 
-// sendMail sends all messages. Meanwhile, it kills and restarts the leader.
+// sendMail sends all the demo's messages, killing and restarting the leader
+// partway through.
 func (d *demo) sendMail(ctx context.Context) error {
 	fmt.Fprintf(d.out, "Sending %d messages (1 KB to 5 MB) across all members and killing the leader partway through.\n", demoMessages)
 	sender := &ledger.Sender{
-		Ledger:    d.ledger,
-		From:      "sender@example.org",
-		Count:     demoMessages,
-		Sessions:  6,
-		Pause:     200 * time.Millisecond,
-		Every:     100 * time.Millisecond,
-		Recipient: func(n int) string { return []string{"alice", "bob", "carol", "dave"}[n%4] + "@example.test" },
-		Size:      demoSize,
-		Progress:  d.showProgress,
+		Ledger:     d.ledger,
+		From:       "sender@example.org",
+		Count:      demoMessages,
+		Sessions:   6,
+		RetryDelay: 200 * time.Millisecond,
+		Interval:   100 * time.Millisecond,
+		Recipient:  func(n int) string { return []string{"alice", "bob", "carol", "dave"}[n%4] + "@example.test" },
+		Size:       demoSize,
+		Progress:   d.showProgress,
 	}
 	for _, m := range d.cluster.Members {
 		sender.Targets = append(sender.Targets, m.SMTP)
@@ -121,7 +124,8 @@ func (d *demo) sendMail(ctx context.Context) error {
 	return err
 }
 
-// demoSize returns the size of message n. Most messages are small, as in real mail.
+// demoSize returns the size in bytes of message n. As with real mail, most
+// messages are small.
 func demoSize(n int) int {
 	switch {
 	case n%50 == 49:
@@ -133,30 +137,33 @@ func demoSize(n int) int {
 	}
 }
 
-// showProgress draws a progress bar on a terminal, and otherwise prints some lines.
+// showProgress redraws the progress bar on a terminal. Otherwise, it prints a
+// line every 20%.
 func (d *demo) showProgress(accepted int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	switch {
-	case d.bar:
+	case d.hasBar:
 		fmt.Fprintf(d.out, "\r  %s %d accepted\x1b[K", progressBar(float64(accepted)/demoMessages), accepted)
 	case accepted%(demoMessages/5) == 0:
 		fmt.Fprintf(d.out, "  %d accepted\n", accepted)
 	}
 }
 
-// printLine prints a line in place of the progress bar, which is drawn again later.
+// printLine prints a line over the progress bar, which reappears with the next update.
 func (d *demo) printLine(format string, a ...any) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.bar {
+	if d.hasBar {
 		format = "\r\x1b[K" + format
 	}
 	fmt.Fprintf(d.out, format+"\n", a...)
 }
 
-// killLeader kills the leader after a third of the messages. It suspends deliveries
-// before, so that the leader has undelivered messages when it dies.
+// killLeader kills the leader once a third of the messages have been accepted,
+// waits for the takeover, and restarts it. Delivery is suspended beforehand so
+// that the leader dies with mail in its queue. We also use that time to create
+// copy b.
 func (d *demo) killLeader(ctx context.Context) error {
 	if err := d.waitAccepted(ctx, demoMessages/3); err != nil {
 		return err
@@ -196,7 +203,7 @@ func (d *demo) killLeader(ctx context.Context) error {
 	if err := victim.Start(); err != nil {
 		return err
 	}
-	if err := d.cluster.Ready(ctx); err != nil { // the next test needs all three members
+	if err := d.cluster.Ready(ctx); err != nil { // the next step needs all three members
 		return err
 	}
 	d.printLine("  %s restarted; the other members keep the messages they took over", victim.Name)
@@ -219,7 +226,7 @@ func (d *demo) waitLeader(ctx context.Context, killed time.Time) error {
 	})
 }
 
-// waitTakeover waits until other members have taken over all messages of the killed one.
+// waitTakeover waits until the other members have taken over all of victim's messages.
 func (d *demo) waitTakeover(ctx context.Context, victim *loopback.Member, killed time.Time) error {
 	countOwned := func() (int, error) {
 		out, err := d.cluster.CLI(ctx, "message", "list", "--member", victim.Name, "--state", "active", "-o", "id")
@@ -244,8 +251,8 @@ func (d *demo) waitTakeover(ctx context.Context, victim *loopback.Member, killed
 	return nil
 }
 
-// wipeMember deletes the data of a follower, lets it join again with the same name, and
-// waits until it has all content again.
+// wipeMember erases a follower's data, rejoins it under the same name, and
+// waits until it has fetched all message content.
 func (d *demo) wipeMember(ctx context.Context) error {
 	victim := d.cluster.Members[len(d.cluster.Members)-1]
 	if leader, err := d.cluster.Leader(ctx); err != nil {
@@ -255,13 +262,13 @@ func (d *demo) wipeMember(ctx context.Context) error {
 	}
 
 	d.printLine("  wiping %s's disk", victim.Name)
-	began := time.Now()
+	start := time.Now()
 	if err := d.cluster.Replace(ctx, victim); err != nil {
 		return err
 	}
 
 	return waitUntil(ctx, "for "+victim.Name+" to fetch all message content", func() (bool, error) {
-		if victim.Ready(ctx) != nil { // it still replays log entries about the member that it replaces
+		if victim.Ready(ctx) != nil { // still replaying log entries about its predecessor
 			return false, nil
 		}
 		s, err := d.cluster.Status(ctx, victim)
@@ -271,8 +278,8 @@ func (d *demo) wipeMember(ctx context.Context) error {
 
 		for _, m := range s.Members {
 			if m.Name == victim.Name && isReadyVoter(&m) {
-				d.refill = time.Since(began)
-				size := mail.FormatSize(s.Member.ContentBytes >> 20 << 20) // whole MiB
+				d.refill = time.Since(start)
+				size := mail.FormatSize(s.Member.ContentBytes >> 20 << 20) // round down to whole MiB
 				d.printLine("  %s rejoined, fetched all %s of mail and became a voter after %s",
 					victim.Name, size, formatSeconds(d.refill))
 				return true, nil
@@ -282,7 +289,8 @@ func (d *demo) wipeMember(ctx context.Context) error {
 	})
 }
 
-// printResult compares the mailboxes of the active copy with the accepted messages.
+// printResult checks copy b against the ledger and prints the results. It
+// returns an error unless every message was accepted and arrived intact.
 func (d *demo) printResult() error {
 	audit, err := d.ledger.Audit(d.copyDir("b"))
 	if err != nil {
@@ -293,7 +301,7 @@ func (d *demo) printResult() error {
 	w := tabwriter.NewWriter(d.out, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintln(w, "accepted\tin copy b\tlost\tcorrupt\tduplicates\tnew leader\ttakeover\trefill\tfailover\tall resubmitted\t")
 	fmt.Fprintf(w, "%d\t%d\t%d\t%d\t%d\t%s\t%s\t%s\t%s\t%s\t\n",
-		audit.Accepted, audit.Delivered, len(audit.Lost), len(audit.Damaged), audit.Duplicates,
+		audit.Accepted, audit.Delivered, len(audit.Lost), len(audit.Corrupted), audit.Duplicates,
 		formatSeconds(d.leader), formatSeconds(d.takeover), formatSeconds(d.refill),
 		formatSeconds(d.activated), formatSeconds(d.complete))
 	if err := w.Flush(); err != nil {
@@ -301,7 +309,7 @@ func (d *demo) printResult() error {
 	}
 
 	switch {
-	case len(audit.Lost) > 0 || len(audit.Damaged) > 0:
+	case len(audit.Lost) > 0 || len(audit.Corrupted) > 0:
 		return errors.New("mail was lost")
 	case audit.Accepted < demoMessages:
 		return fmt.Errorf("only %d of %d messages were accepted in time", audit.Accepted, demoMessages)
@@ -310,7 +318,8 @@ func (d *demo) printResult() error {
 	return nil
 }
 
-// waitUntil polls a condition. what names the wait in an error.
+// waitUntil polls isDone until it returns true or an error, or ctx is canceled.
+// what describes the wait in errors, as in "for a new leader".
 func waitUntil(ctx context.Context, what string, isDone func() (bool, error)) error {
 	for {
 		done, err := isDone()

@@ -10,17 +10,19 @@ import (
 	"mailraft/admin/api"
 )
 
-// The last part of "mailraft demo" loses a mailbox server. The database DB1 has two copies, which are directories: a gets
-// the mail, and b is an old backup of a. The demo destroys a, and shows that the boundary switches to b and sends the
-// missing mail again.
+// This file implements the last part of "mailraft demo", a mailbox server
+// failure. Database DB1 has two copies, each a directory: a receives mail, and
+// b is an old backup of it. We destroy a, and the cluster fails over to b and
+// resubmits the missing mail.
 
-// demoSlack is the replication slack of copy b: the safety margin by which a failover goes further back in time.
-// It can be short, because the demo knows exactly when it made the copy.
+// demoSlack is copy b's replication slack, the safety margin by which a
+// failover extends resubmission into the past. It can be short because we know
+// exactly when the copy was made.
 const demoSlack = "2s"
 
-func (d *demo) copyDir(name string) string { return filepath.Join(d.mail, "DB1", name) }
+func (d *demo) copyDir(name string) string { return filepath.Join(d.mailDir, "DB1", name) }
 
-// copyDatabase creates copy b from copy a, like a backup. Deliveries to the database
+// copyDatabase creates copy b as a backup of copy a. Delivery to the database
 // must be suspended.
 func (d *demo) copyDatabase(ctx context.Context) error {
 	through := time.Now()
@@ -37,8 +39,7 @@ func (d *demo) copyDatabase(ctx context.Context) error {
 	return err
 }
 
-// failDatabase destroys the active copy, and waits until the other one is active and
-// has all mail.
+// failDatabase destroys copy a, then waits until copy b is active and has all the mail.
 func (d *demo) failDatabase(ctx context.Context) error {
 	if err := d.waitDelivered(ctx, "a"); err != nil {
 		return err
@@ -47,7 +48,8 @@ func (d *demo) failDatabase(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// A file in place of the directory lets deliveries and health checks fail as with a broken disk.
+	// Replace the directory with a file so that deliveries and health checks
+	// fail, as they would on a broken disk.
 	dir := d.copyDir("a")
 	if err := os.Rename(dir, dir+".dead"); err != nil {
 		return err
@@ -86,7 +88,7 @@ func (d *demo) failDatabase(ctx context.Context) error {
 	return nil
 }
 
-// waitDelivered waits until a copy has all accepted messages.
+// waitDelivered waits until every accepted message is in the named copy.
 func (d *demo) waitDelivered(ctx context.Context, name string) error {
 	return waitUntil(ctx, "for all mail to reach copy "+name, func() (bool, error) {
 		a, err := d.ledger.Audit(d.copyDir(name))

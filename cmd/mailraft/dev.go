@@ -17,18 +17,20 @@ import (
 	"mailraft/internal/mail"
 )
 
-// devParams shorten timeouts, so that takeover and failover can be seen in seconds.
+// devParams shortens the timeouts so that takeovers and failovers happen within
+// seconds.
 var devParams = map[string]string{"shadow-resubmit-time-span": "5s", "failover-after": "3s"}
 
-// devCommand runs a cluster of real members and a web console on one host, without any setup, so that users can try
-// mailraft and scripts can test against it. Package loopback starts the processes.
+// devCommand returns "dev", which runs a real cluster and a web console on one
+// host without any setup. It's useful for trying out mailraft and for testing
+// scripts. Package loopback manages the processes.
 func devCommand() *cli.Command {
 	return newCommand("dev",
 		"run a complete local cluster for testing\n"+
 			"The members listen on the loopback interface until SIGINT or SIGTERM. Mail for any address in the domain is delivered to\n"+
 			"Maildirs in DIR/mail/DB1/a. Copy b of that database stays empty until a failover.\n"+
 			"Run it again with the same DIR to reuse the existing data.",
-		expect(noArguments, runDev),
+		sessionAction(noArguments, runDev),
 		requiredFlag("dir", "`DIR` for data, mail and logs"),
 		&cli.IntFlag{Name: "members", Value: 3, Usage: "run `N` members, not counting the witness"},
 		&cli.IntFlag{Name: "shards", Value: 1, Usage: "divide the members into `N` shards (experimental)"},
@@ -39,7 +41,7 @@ func devCommand() *cli.Command {
 			Value: 2525,
 			Usage: "SMTP `PORT` of the first member; the others use consecutive ports",
 		},
-		presetFlag("domain", "example.test", "`DOMAIN` to accept mail for"),
+		flagWithDefault("domain", "example.test", "`DOMAIN` to accept mail for"),
 		outputFlag(outputTable, outputJSON))
 }
 
@@ -55,16 +57,16 @@ func runDev(s *session) error {
 	}
 
 	b, err := loopback.Start(s.ctx, loopback.Options{
-		Dir:      dir,
-		Members:  n,
-		Shards:   shards,
-		Witness:  s.Bool("witness"),
-		SMTPPort: s.Int("smtp-port"),
-		Domain:   s.String("domain"),
-		FrontEnd: s.Bool("frontend"),
-		Standby:  true,
-		Params:   devParams,
-		Wait:     2 * time.Minute,
+		Dir:          dir,
+		Members:      n,
+		Shards:       shards,
+		Witness:      s.Bool("witness"),
+		SMTPPort:     s.Int("smtp-port"),
+		Domain:       s.String("domain"),
+		FrontEnd:     s.Bool("frontend"),
+		Standby:      true,
+		Params:       devParams,
+		StartTimeout: 2 * time.Minute,
 	})
 	if err != nil {
 		return err
@@ -78,9 +80,9 @@ func runDev(s *session) error {
 	if err != nil {
 		return err
 	}
-	notices := s.screen
+	infoOut := s.screen
 	if s.output == outputJSON {
-		notices = s.errs // so that standard output has only JSON
+		infoOut = s.errs // keep standard output valid JSON
 		err = json.NewEncoder(s.out).Encode(d)
 	} else {
 		err = describeDev(s.out, dir, d)
@@ -90,7 +92,7 @@ func runDev(s *session) error {
 	}
 
 	for _, m := range b.Members {
-		go reportEnd(s.ctx, notices, m)
+		go reportExit(s.ctx, infoOut, m)
 	}
 
 	l, err := console.Listen(0) // any free port
@@ -101,12 +103,13 @@ func runDev(s *session) error {
 	for _, m := range d.Members {
 		clients = append(clients, api.NewClient(m.Socket))
 	}
-	return serveConsole(s.ctx, l, notices, console.Config{Clients: clients})
+	return serveConsole(s.ctx, l, infoOut, console.Config{Clients: clients})
 }
 
-// reportEnd says how to restart a member that has ended before dev does. The user may have killed it to see a
-// takeover, so dev does not restart it.
-func reportEnd(ctx context.Context, w screen, m *loopback.Member) {
+// reportExit waits for m to exit and, unless we're shutting down, prints how to
+// restart it. We don't restart it automatically, since the user may have killed
+// it to watch a takeover.
+func reportExit(ctx context.Context, w screen, m *loopback.Member) {
 	<-m.Done()
 	if ctx.Err() == nil {
 		w.printf("%s exited; see its log at %s. To restart it, run this in another terminal:\n  %s\n",
@@ -114,15 +117,16 @@ func reportEnd(ctx context.Context, w screen, m *loopback.Member) {
 	}
 }
 
-// writeDevEnv writes the file "env", which lets the command "mailraft" in a shell reach this boundary. It names the
-// running program, because that is not in the PATH after "go run".
+// writeDevEnv writes a shell script, "env", that points the mailraft command at
+// this cluster. The script uses the running executable's path, since that isn't
+// in $PATH under "go run".
 func writeDevEnv(b *loopback.Boundary) error {
 	text := fmt.Sprintf("%s\nmailraft() { %s \"$@\"; }\nunset MAILRAFT_ADDR\n",
 		mail.ShellCommand("export", "MAILRAFT_SOCKET="+b.Members[0].Socket), mail.ShellCommand("command", b.Exe))
 	return os.WriteFile(filepath.Join(b.Dir, "env"), []byte(text), 0o600)
 }
 
-// describeDev prints the addresses of the processes, and the first commands to try.
+// describeDev prints each process's addresses and some commands to try.
 func describeDev(w io.Writer, dir string, d loopback.Description) error {
 	t := newTable(w, "member\tpid\tsmtp\thealth\tsocket")
 	addServer := func(name string, s loopback.ServerDescription) {

@@ -14,8 +14,10 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// directoryCommand manages the directory, which decides for which recipients mail is accepted and where it is delivered.
-// Its four kinds of objects have the same subcommands (add, set, list, remove), which objectCommand builds from an objectKind.
+// directoryCommand returns the "directory" commands. The directory determines
+// which recipients we accept mail for and where it's delivered. It contains
+// domains, mailboxes, groups and next hops, each of which gets the same
+// subcommands from [objectCommand].
 func directoryCommand() *cli.Command {
 	return newGroup("directory", "manage domains, mail addresses, groups and next hops",
 		objectCommand(domainKind()),
@@ -26,26 +28,28 @@ func directoryCommand() *cli.Command {
 		newChange("flush-cache ADDRESS…|-",
 			"clear cached recipient verification results\n"+
 				"In a verified domain, the recipient is checked with the mailbox server again the next time mail arrives for it.",
-			someArguments, forgetRecipients),
+			someArguments, flushRecipientCache),
 		directoryExportCommand(),
 		directoryImportCommand(),
 	)
 }
 
-// objectKind describes one kind of object in the directory. All kinds have the same
-// commands.
+// An objectKind describes one kind of directory object, such as domains, to
+// [objectCommand].
 type objectKind[T any] struct {
 	name, plural string
-	api          string // resource, relative to /v1
-	usage        string // describes the kind; "" if the plural is clear enough
-	argument     string // names an object in the help, such as ADDRESS
-	example      string // arguments of "add"
+	api          string // API resource, relative to /v1
+	usage        string // additional help text; may be empty
+	argument     string // placeholder for the object's name in help, such as ADDRESS
+	example      string // example arguments for "add"
 	flags        []cli.Flag
 	list         listing[T]
-	// put adds an object to an order, with the properties for which flags are set. A new object is zero before that.
-	put func(s *session, order *api.DirectoryOrder, object T) error
+	// put applies the flags that are set to object and adds it to req. For
+	// "add", object is the zero value.
+	put func(s *session, req *api.DirectoryRequest, object T) error
 }
 
+// objectCommand returns the add, set, list and remove commands for kind.
 func objectCommand[T any](kind objectKind[T]) *cli.Command {
 	put := func(mode ops.Op) func(*session) error {
 		return func(s *session) error { return putObject(s, kind, mode) }
@@ -67,7 +71,8 @@ func objectCommand[T any](kind objectKind[T]) *cli.Command {
 	)
 }
 
-// putObject adds an object, or changes the given properties of an existing one.
+// putObject implements "add" and "set". The API replaces the entire object, so
+// "set" fetches the current one first.
 func putObject[T any](s *session, kind objectKind[T], mode ops.Op) error {
 	var one api.One[T]
 	if mode == ops.Set {
@@ -76,14 +81,14 @@ func putObject[T any](s *session, kind objectKind[T], mode ops.Op) error {
 			return err
 		}
 	}
-	o := api.DirectoryOrder{Mode: mode, Force: s.Bool("force")}
-	if err := kind.put(s, &o, one.Item); err != nil {
+	req := api.DirectoryRequest{Mode: mode, Force: s.Bool("force")}
+	if err := kind.put(s, &req, one.Item); err != nil {
 		return err
 	}
-	return s.sendChange("/v1/directory", nil, &o)
+	return s.sendChange("/v1/directory", nil, &req)
 }
 
-// getObject returns the object that the first argument names.
+// getObject fetches the object named by the first argument.
 func getObject[T any](s *session, kind objectKind[T]) (api.One[T], error) {
 	return get[api.One[T]](s, apiPath(kind.api, s.argument), nil)
 }
@@ -112,11 +117,11 @@ func removeObjects(s *session, kind ops.Object) error {
 	if err != nil {
 		return err
 	}
-	o := api.DirectoryOrder{Force: s.Bool("force")}
+	req := api.DirectoryRequest{Force: s.Bool("force")}
 	for _, n := range names {
-		o.Remove = append(o.Remove, api.ObjectName{Kind: kind, Name: n})
+		req.Remove = append(req.Remove, api.ObjectName{Kind: kind, Name: n})
 	}
-	return s.sendChange("/v1/directory", nil, &o)
+	return s.sendChange("/v1/directory", nil, &req)
 }
 
 func domainKind() objectKind[api.Domain] {
@@ -136,7 +141,7 @@ func domainKind() objectKind[api.Domain] {
 			stringFlag("next-hop",
 				"`URL` to relay to: smtp://HOST:PORT, mx: for the recipient domain's MX records, or mx:DOMAIN for another domain's"),
 		},
-		put: func(s *session, o *api.DirectoryOrder, d api.Domain) error {
+		put: func(s *session, req *api.DirectoryRequest, d api.Domain) error {
 			if d.Name == "" {
 				d.Name, d.Kind = s.argument, api.Accepted
 			}
@@ -160,7 +165,7 @@ func domainKind() objectKind[api.Domain] {
 				return usageError("--next-hop is for relay domains and cannot be combined with --database or --any-mailbox")
 			}
 
-			o.Domains = []api.Domain{d}
+			req.Domains = []api.Domain{d}
 			return nil
 		},
 		list: listing[api.Domain]{
@@ -196,11 +201,11 @@ func mailboxKind() objectKind[api.Mailbox] {
 			listFlag("add-alias", "`ADDRESS` of an alias to add"),
 			listFlag("remove-alias", "`ADDRESS` of an alias to remove"),
 		},
-		put: func(s *session, o *api.DirectoryOrder, m api.Mailbox) error {
+		put: func(s *session, req *api.DirectoryRequest, m api.Mailbox) error {
 			m.Address = cmp.Or(m.Address, s.argument)
 			setFromFlag(s, "database", &m.Database)
 			m.Aliases = editAddresses(s, m.Aliases, "alias")
-			o.Mailboxes = []api.Mailbox{m}
+			req.Mailboxes = []api.Mailbox{m}
 			return nil
 		},
 		list: listing[api.Mailbox]{
@@ -228,10 +233,10 @@ func groupKind() objectKind[api.AddressGroup] {
 			listFlag("add-member", "`ADDRESS` of a member to add"),
 			listFlag("remove-member", "`ADDRESS` of a member to remove"),
 		},
-		put: func(s *session, o *api.DirectoryOrder, g api.AddressGroup) error {
+		put: func(s *session, req *api.DirectoryRequest, g api.AddressGroup) error {
 			g.Address = cmp.Or(g.Address, s.argument)
 			g.Members = editAddresses(s, g.Members, "member")
-			o.Groups = []api.AddressGroup{g}
+			req.Groups = []api.AddressGroup{g}
 			return nil
 		},
 		list: listing[api.AddressGroup]{
@@ -244,15 +249,16 @@ func groupKind() objectKind[api.AddressGroup] {
 	}
 }
 
-// setFromFlag changes a value if its flag is set. The flag must have the same type.
+// setFromFlag stores the named flag's value in *value if the flag is set. It
+// panics if the value isn't a T.
 func setFromFlag[T any](s *session, name string, value *T) {
 	if s.IsSet(name) {
 		*value = s.Value(name).(T)
 	}
 }
 
-// editAddresses applies the flags --NAME, --add-NAME and --remove-NAME to a list of
-// addresses.
+// editAddresses applies the flags --NAME, --add-NAME and --remove-NAME to list,
+// in that order, and returns the result.
 func editAddresses(s *session, list []string, name string) []string {
 	isSame := func(a, b string) bool { return strings.EqualFold(mail.NormalizeAddress(a), mail.NormalizeAddress(b)) }
 	if s.IsSet(name) {
@@ -285,15 +291,16 @@ func resolveAddresses(s *session) error {
 				where = r.Reply.String()
 			}
 			if r.Server != nil {
-				where += " (" + describeAnswers(now, r.Server) + ")"
+				where += " (" + describeVerification(now, r.Server) + ")"
 			}
 			return cells{r.Original, r.Address, r.Kind, where, strings.Join(r.Via, " > ")}
 		},
 	})
 }
 
-// describeAnswers describes the last answer of a mailbox server about a recipient.
-func describeAnswers(now mail.Time, a *api.ServerAnswers) string {
+// describeVerification describes the mailbox server's latest reply to
+// verification of a recipient.
+func describeVerification(now mail.Time, a *api.RecipientVerification) string {
 	switch {
 	case a.Refused != 0:
 		return fmt.Sprintf("known for %s, rejected for %s: %s", formatAge(now, a.Since), formatAge(now, a.Refused), a.Refusal)
@@ -305,10 +312,10 @@ func describeAnswers(now mail.Time, a *api.ServerAnswers) string {
 	return "not checked yet"
 }
 
-func forgetRecipients(s *session) error {
+func flushRecipientCache(s *session) error {
 	names, err := s.readNames(0)
 	if err != nil {
 		return err
 	}
-	return s.sendChange("/v1/recipients/forget", nil, &api.RecipientsOrder{Addresses: names})
+	return s.sendChange("/v1/recipients/forget", nil, &api.RecipientsRequest{Addresses: names})
 }

@@ -11,8 +11,9 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// directoryExportCommand writes the parameters, databases, domains and addresses as one JSON document. An administrator can keep
-// or edit the document, and load it again with "directory import".
+// directoryExportCommand returns "directory export", which writes the
+// parameters, databases and directory as one JSON document. The document can be
+// edited and loaded back with "directory import".
 func directoryExportCommand() *cli.Command {
 	return newQuery("export [FILE|-]", "export parameters, databases and the directory to a file",
 		optionalArgument, exportDirectory)
@@ -40,7 +41,8 @@ func exportDirectory(s *session) error {
 	return err
 }
 
-// parseDocument reads an exported document. It rejects unknown fields, so that a typing error does not go unnoticed.
+// parseDocument parses the output of "directory export". It rejects unknown
+// fields to catch typos. name is used in errors.
 func parseDocument(name string, b []byte) (d api.Document, err error) {
 	j := json.NewDecoder(bytes.NewReader(b))
 	j.DisallowUnknownFields()

@@ -15,8 +15,9 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// directoryImportCommand keeps the directory in step with a list of addresses that is maintained elsewhere, such as a
-// table of Postfix. The command parses the file, and the member decides what to add, change and remove.
+// directoryImportCommand returns "directory import", which syncs the directory
+// with an address list maintained elsewhere, such as a Postfix table. We parse
+// the file locally, and the member works out what to add, change and remove.
 func directoryImportCommand() *cli.Command {
 	return newChange("import FILE|-",
 		"add, update and remove addresses or settings to match a file\n"+
@@ -52,7 +53,7 @@ func importFile(s *session) error {
 		return err
 	}
 
-	order := api.ImportOrder{
+	req := api.ImportRequest{
 		Source:   s.String("source"),
 		Database: s.String("database"),
 		Force:    s.Bool("force"),
@@ -60,13 +61,15 @@ func importFile(s *session) error {
 		Consent:  s.String("confirm"),
 	}
 
-	// An export can change where mail goes, and the author of a list of addresses must not do that. So the content never
-	// makes a file an export; only the command line does. A list on standard input always needs --source.
+	// An exported document can reroute mail, which whoever maintains an address
+	// list must not be able to do. So only the command line, never the content,
+	// can mark a file as an export. On standard input, address lists are
+	// distinguished by requiring --source.
 	format := s.String("format")
 	if format == "ldif" || addressfile.IsLDIF(name, content) {
 		return exit{exitConfig, fmt.Errorf("%s: %s", name, noLDIF)}
 	}
-	isPipedExport := name == "-" && order.Source == ""
+	isPipedExport := name == "-" && req.Source == ""
 	switch {
 	case format != "":
 	case strings.EqualFold(filepath.Ext(name), ".json"), isPipedExport:
@@ -76,24 +79,25 @@ func importFile(s *session) error {
 	}
 
 	if format == "json" {
-		if order.Document, err = parseDocument(name, content); err != nil {
+		if req.Document, err = parseDocument(name, content); err != nil {
 			return err
 		}
-		return s.sendChange("/v1/import", nil, &order)
+		return s.sendChange("/v1/import", nil, &req)
 	}
 
-	if order.Source == "" {
+	if req.Source == "" {
 		if name == "-" {
 			return usageError("--source NAME is required when reading from standard input")
 		}
-		order.Source = filepath.Base(name)
+		req.Source = filepath.Base(name)
 	}
-	return importAddresses(s, name, format, content, order)
+	return importAddresses(s, name, format, content, req)
 }
 
-// importAddresses imports a file of another mail system. If the file has problems, it changes nothing, and lists them
-// with their lines.
-func importAddresses(s *session, name, format string, content []byte, order api.ImportOrder) error {
+// importAddresses imports an address list in another mail system's format. If
+// the file has errors, it changes nothing and reports them with their line
+// numbers.
+func importAddresses(s *session, name, format string, content []byte, req api.ImportRequest) error {
 	if !slices.Contains(addressfile.Formats(), format) {
 		return usageError("%s: cannot determine the file format; use --format with one of %s",
 			name, strings.Join(addressfile.Formats(), ", "))
@@ -112,16 +116,17 @@ func importAddresses(s *session, name, format string, content []byte, order api.
 		s.printWarnings(fmt.Sprintf("%s: %v", name, p))
 	}
 
-	order.Document = file.Document
-	order.ListsRecipients = format == addressfile.Recipients
-	order.SkipForeign = s.Bool("skip-unsupported")
+	req.Document = file.Document
+	req.ListsRecipients = format == addressfile.Recipients
+	req.SkipForeign = s.Bool("skip-unsupported")
 	if len(file.Problems) == 0 {
-		return explainProblems(name, file, s.sendChange("/v1/import", nil, &order))
+		return addLineNumbers(name, file, s.sendChange("/v1/import", nil, &req))
 	}
 
-	// The rest of the file may have more problems, which only the boundary can find.
-	order.Order = api.Order{DryRun: true, Reason: s.String("reason"), By: currentUser()}
-	err := s.client.Post(s.ctx, "/v1/import", nil, order, new(api.Change))
+	// The import has already failed, but do a dry run of the valid entries so
+	// that we can also report the errors only the cluster can detect.
+	req.ChangeRequest = api.ChangeRequest{DryRun: true, Reason: s.String("reason"), By: currentUser()}
+	err := s.client.Post(s.ctx, "/v1/import", nil, req, new(api.Change))
 	var p *api.Problem
 	if errors.As(err, &p) && !p.Forceable {
 		file.Problems = append(file.Problems, locateProblems(file, p)...)
@@ -129,8 +134,9 @@ func importAddresses(s *session, name, format string, content []byte, order api.
 	return exit{exitConfig, newFileError(name, "no changes made:", file.Problems)}
 }
 
-// explainProblems adds the lines of the file to an error of the boundary.
-func explainProblems(name string, file *addressfile.File, err error) error {
+// addLineNumbers rewrites an API error about specific objects so that it points
+// to their lines in file. Other errors, including nil, are returned unchanged.
+func addLineNumbers(name string, file *addressfile.File, err error) error {
 	var p *api.Problem
 	if !errors.As(err, &p) || len(p.Objects) == 0 {
 		return err
@@ -142,7 +148,7 @@ func explainProblems(name string, file *addressfile.File, err error) error {
 	return newFileError(name, result, locateProblems(file, p))
 }
 
-// locateProblems finds the line of the file for each object that the boundary has rejected.
+// locateProblems maps each object rejected in p to its line in file.
 func locateProblems(file *addressfile.File, p *api.Problem) (problems []addressfile.Problem) {
 	for _, object := range p.Objects {
 		problems = append(problems, addressfile.Problem{Line: file.Line(object.Kind, object.Name), Text: object.Text})
@@ -159,7 +165,7 @@ func newFileError(name, result string, problems []addressfile.Problem) error {
 	return errors.New(b.String())
 }
 
-// readFile reads a file, or standard input if its name is "-".
+// readFile reads the named file, or standard input if name is "-".
 func readFile(s *session, name string) ([]byte, error) {
 	if name == "-" {
 		return io.ReadAll(s.App.Reader)

@@ -10,8 +10,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// nextHopKind defines the commands "directory next-hop". A next hop is a server to which members deliver mail. It needs an
-// entry only if its deliveries need special settings, such as TLS, a login or limits.
+// nextHopKind defines the "directory next-hop" commands. A next hop is any
+// server that members deliver to. It only needs an entry if it requires special
+// settings, such as TLS, authentication or limits.
 func nextHopKind() objectKind[api.NextHop] {
 	return objectKind[api.NextHop]{
 		name:     "next-hop",
@@ -43,9 +44,10 @@ func nextHopKind() objectKind[api.NextHop] {
 	}
 }
 
-// putNextHop adds a next hop to an order, with the properties for which flags are set. The file of --ca is read here and
-// stored with the next hop, so that the members need no copy of it.
-func putNextHop(s *session, o *api.DirectoryOrder, h api.NextHop) error {
+// putNextHop applies the flags that are set to h and adds it to req. We send
+// the contents of the --ca file rather than its name, so the members don't need
+// their own copies.
+func putNextHop(s *session, req *api.DirectoryRequest, h api.NextHop) error {
 	h.Address = cmp.Or(h.Address, s.argument)
 
 	if s.IsSet("tls") {
@@ -72,11 +74,11 @@ func putNextHop(s *session, o *api.DirectoryOrder, h api.NextHop) error {
 	setFromFlag(s, "credential", &h.Credential)
 	setFromFlag(s, "keep-detail", &h.KeepDetail)
 	setFromFlag(s, "ip-version", &h.IPVersion)
-	setFromFlag(s, "recipients-max", &h.RecipientsMax)
-	setFromFlag(s, "messages-max", &h.MessagesMax)
+	setFromFlag(s, "recipients-max", &h.MaxRecipients)
+	setFromFlag(s, "messages-max", &h.MaxMessages)
 	setFromFlag(s, "helo-name", &h.Hello)
 	setFromFlag(s, "no-dsn", &h.NoDSN)
 
-	o.NextHops = []api.NextHop{h}
+	req.NextHops = []api.NextHop{h}
 	return nil
 }

@@ -8,12 +8,13 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// diskCommand checks the files of a member without starting it, for example after a disk error or a power failure.
+// diskCommand returns the "disk" commands, which check a stopped member's data
+// directory, for example after a disk error or power failure.
 func diskCommand() *cli.Command {
 	return newGroup("disk", "check a data directory for corruption",
 		newCommand("check",
 			"check a stopped member's data directory for corruption (read-only)",
-			expect(noArguments, checkDisk),
+			sessionAction(noArguments, checkDisk),
 			requiredFlag("dir", "the member's data `DIR`")),
 	)
 }

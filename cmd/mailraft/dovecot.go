@@ -2,11 +2,14 @@ package main
 
 import "github.com/urfave/cli/v2"
 
-// dovecotCommand groups the commands that run on a mailbox server with Dovecot, and not on a member. They configure Dovecot
-// and keep a pair of servers synchronized, so that either server can take over. The folder mailhost does the work.
+// dovecotCommand returns the "dovecot" commands, which run on a mailbox server
+// rather than against a member. They configure Dovecot and replicate mailboxes
+// between a pair of servers so that either can take over. The packages under
+// mailhost implement them.
 func dovecotCommand() *cli.Command {
 	return newGroup("dovecot", "set up Dovecot for failover and manage mailbox replication",
-		dovecotSetupCommand(), dovecotQuarantineCommand(), dovecotRecoverCommand(), dovecotAcceptCommand(), dovecotCleanedCommand(),
+		dovecotSetupCommand(), dovecotQuarantineCommand(), dovecotRecoverCommand(),
+		dovecotAcceptLossCommand(), dovecotPurgedFoldersCommand(),
 		dovecotSyncCommand())
 }
 

@@ -16,7 +16,9 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// These commands decide about mail that has vanished on the active server of a pair, and that the other server still has.
+// When messages disappear from a pair's active server without being deleted,
+// the passive server quarantines its copies. The commands in this file let an
+// administrator review that mail, and then recover it or accept the loss.
 
 func dovecotQuarantineCommand() *cli.Command {
 	help := "list mailboxes with quarantined mail or suspended replication, or one user's quarantined messages\n" +
@@ -46,7 +48,7 @@ func dovecotRecoverCommand() *cli.Command {
 		boolFlag("accepted", "recover mail previously written off with \"mailraft dovecot accept-loss\""), dovecotConfigFlag)
 }
 
-func dovecotAcceptCommand() *cli.Command {
+func dovecotAcceptLossCommand() *cli.Command {
 	help := "accept the loss of a mailbox's missing messages\n" +
 		"Run this on either server to clear the warning and resume replication if it was suspended. " +
 		"The missing messages are kept for 30 days. Without --confirm, the command only counts them.\n\n" +
@@ -55,16 +57,17 @@ func dovecotAcceptCommand() *cli.Command {
 		confirmFlag("user", "the missing messages will be deleted after 30 days"), dovecotConfigFlag)
 }
 
-func dovecotCleanedCommand() *cli.Command {
+func dovecotPurgedFoldersCommand() *cli.Command {
 	help := "list or add folders that are purged externally (for example, by cron)\n" +
 		"Messages that disappear from these folders, in any mailbox, are treated as deleted and don't trigger a warning. " +
 		"Run this on either server.\n\n" +
 		example("mailraft dovecot purged-folders Junk")
-	return newCommand("purged-folders [FOLDER...]", help, controlService(anyArguments, declareCleaned),
+	return newCommand("purged-folders [FOLDER...]", help, controlService(anyArguments, editPurgedFolders),
 		boolFlag("remove", "remove the given folders from the list"), dovecotConfigFlag)
 }
 
-// controlService returns an action that needs the synchronization of the pair.
+// controlService returns an action that calls run with a handle to the pair's
+// replication service.
 func controlService(arguments arity, run func(*cli.Context, scheduler.Control) error) cli.ActionFunc {
 	return arguments.guard(func(c *cli.Context) error {
 		service, err := scheduler.OpenControl(c.Context, localDovecot(c))
@@ -88,11 +91,11 @@ func printAffectedMailboxes(c *cli.Context, mailboxes []scheduler.AffectedMailbo
 	table := tabwriter.NewWriter(c.App.Writer, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "MAILBOX\tREPLICATION\tQUARANTINED\tACCEPTED")
 	for _, m := range mailboxes {
-		copying := "running"
+		replicationState := "running"
 		if m.IsSuspended {
-			copying = "suspended"
+			replicationState = "suspended"
 		}
-		fmt.Fprintf(table, "%s\t%s\t%d\t%d\n", m.User, copying, m.Quarantined, m.Accepted)
+		fmt.Fprintf(table, "%s\t%s\t%d\t%d\n", m.User, replicationState, m.Quarantined, m.Accepted)
 	}
 	return table.Flush()
 }
@@ -124,7 +127,8 @@ func printMissingMessages(c *cli.Context, service scheduler.Control, user string
 		if m.IsAccepted {
 			state = "accepted"
 		}
-		// Strangers have written these texts, so quotes keep their control characters from the terminal.
+		// Senders control these strings, so quote them to keep control
+		// characters away from the terminal.
 		fmt.Fprintf(table, "%s\t%q\t%s\t%.40q\t%.60q\n", state, m.Folder, m.Received.Format(time.DateTime), m.From, m.Subject)
 	}
 	return table.Flush()
@@ -170,15 +174,15 @@ func acceptLoss(c *cli.Context, service scheduler.Control) error {
 	return err
 }
 
-func declareCleaned(c *cli.Context, service scheduler.Control) error {
+func editPurgedFolders(c *cli.Context, service scheduler.Control) error {
 	named := c.Args().Slice()
-	folders := slices.DeleteFunc(service.CleanedFolders(), func(name string) bool { return slices.Contains(named, name) })
+	folders := slices.DeleteFunc(service.PurgedFolders(), func(name string) bool { return slices.Contains(named, name) })
 	if !c.Bool("remove") {
 		folders = append(folders, named...)
 	}
 
 	if len(named) > 0 {
-		if err := service.SetCleanedFolders(c.Context, folders); err != nil {
+		if err := service.SetPurgedFolders(c.Context, folders); err != nil {
 			return err
 		}
 	}

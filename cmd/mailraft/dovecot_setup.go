@@ -13,8 +13,9 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// dovecotSetupCommand spares the administrator from editing Dovecot's configuration by hand. It adds the settings that a
-// failover needs. With --peer, it also gets a certificate for the service that synchronizes two servers, and starts the service.
+// dovecotSetupCommand returns "dovecot setup", which adds the settings needed
+// for failover to the local Dovecot's configuration. With --peer, it also
+// obtains a certificate for the replication service and starts it.
 func dovecotSetupCommand() *cli.Command {
 	return newCommand("setup", "configure the local Dovecot for failover\n"+
 		"Opens an LMTP port, keeps deleted mail in the Expunged folder, "+
@@ -47,7 +48,7 @@ func dovecotSetupCommand() *cli.Command {
 		stringFlag("copy", "`NAME` of the copy on this server"),
 		stringFlag("peer-copy", "`NAME` of the copy on the other server"),
 		stringFlag("addr", "members' cluster addresses, as a comma-separated list of `HOST:PORT`"),
-		presetFlag("identity", install.SyncIdentityDir, "`DIR` for the replication service's certificate"),
+		flagWithDefault("identity", install.SyncIdentityDir, "`DIR` for the replication service's certificate"),
 		boolFlag("dry-run", "show the changes without making them"),
 		dovecotConfigFlag,
 	)
@@ -55,18 +56,18 @@ func dovecotSetupCommand() *cli.Command {
 
 func setUpDovecot(c *cli.Context) error {
 	s := newSession(c, nil)
-	driven, err := readSyncFlags(c)
+	syncConfig, err := readSyncFlags(c)
 	if err := cmp.Or(noArguments.check(c), err); err != nil {
 		return err
 	}
 
 	options := install.SetupOptions{
-		Dovecot:   localDovecot(c),
-		Sync:      driven,
-		ReadToken: s.readToken,
-		Consents:  listConsents(c),
-		IsDryRun:  s.isDryRun,
-		Out:       s.out,
+		Dovecot:       localDovecot(c),
+		Sync:          syncConfig,
+		ReadToken:     s.readToken,
+		Confirmations: confirmations(c),
+		IsDryRun:      s.isDryRun,
+		Out:           s.out,
 		Edit: func(o *dovecot.Options) {
 			setFromFlag(s, "lmtp-port", &o.LMTPPort)
 			setFromFlag(s, "doveadm-port", &o.DoveadmPort)
@@ -78,12 +79,14 @@ func setUpDovecot(c *cli.Context) error {
 	return install.SetUpDovecot(s.ctx, options)
 }
 
-// listConsents returns the values of --confirm, which commas separate.
-func listConsents(c *cli.Context) []string {
+// confirmations returns the comma-separated values of --confirm.
+func confirmations(c *cli.Context) []string {
 	return strings.FieldsFunc(c.String("confirm"), func(r rune) bool { return r == ',' })
 }
 
-// readSyncFlags returns nil unless the flags make this server the driver of a pair.
+// readSyncFlags returns the replication settings given on the command line. It
+// returns nil if there are none, meaning that this server doesn't run
+// replication for a pair.
 func readSyncFlags(c *cli.Context) (*hostconfig.Sync, error) {
 	required := []string{"peer", "database", "copy", "peer-copy", "addr"}
 	if !slices.ContainsFunc(required, c.IsSet) {

@@ -20,8 +20,10 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// dovecotSyncCommand copies the mailboxes of the active Dovecot server to the passive one, in rounds. After each round it
-// reports to the boundary up to which time the passive server is complete, so that a failover sends only newer mail again.
+// dovecotSyncCommand returns "dovecot sync", which replicates mailboxes from
+// the active Dovecot server to the passive one. After each round, it reports
+// the passive copy's data-through time to the cluster, so that a failover only
+// has to resubmit newer mail.
 func dovecotSyncCommand() *cli.Command {
 	help := "replicate mailboxes between two Dovecot servers, remove duplicates, and report progress to the cluster\n" +
 		"\"host serve\" runs this on one of the two servers. " +
@@ -43,7 +45,8 @@ func localDovecot(c *cli.Context) doveadm.Server {
 	return doveadm.Server{Config: c.String("dovecot-config")}
 }
 
-// printRound prints the number of mailboxes, or returns an error that names those that have failed.
+// printRound prints the number of mailboxes synced in a successful round.
+// Otherwise, it returns an error listing the failures.
 func printRound(c *cli.Context, r scheduler.Result) error {
 	err := r.Err
 	for _, f := range r.Failed {
@@ -56,17 +59,17 @@ func printRound(c *cli.Context, r scheduler.Result) error {
 }
 
 func syncDovecot(c *cli.Context) error {
-	peer := strings.TrimPrefix(c.String("peer"), "tcp:") // as doveadm sync wants it
-	_, _, invalid := net.SplitHostPort(peer)
-	namesCopies := c.String("copy") != "" && c.String("peer-copy") != ""
+	peer := strings.TrimPrefix(c.String("peer"), "tcp:") // also accept doveadm sync's address syntax
+	_, _, peerErr := net.SplitHostPort(peer)
+	hasCopyNames := c.String("copy") != "" && c.String("peer-copy") != ""
 	switch {
 	case peer == "":
 		return usageError("specify the other server with --peer HOST:PORT")
 	case peer == "-":
 		return servePeer(c)
-	case invalid != nil:
-		return usageError("--peer: %w; expected HOST:PORT", invalid)
-	case c.String("database") != "" && !namesCopies:
+	case peerErr != nil:
+		return usageError("--peer: %w; expected HOST:PORT", peerErr)
+	case c.String("database") != "" && !hasCopyNames:
 		return usageError("--database requires --copy and --peer-copy")
 	case c.Duration("interval") <= 0:
 		return usageError("--interval must be greater than 0")
@@ -82,13 +85,14 @@ func syncDovecot(c *cli.Context) error {
 		return errors.Join(printRound(c, r), err)
 	}
 
-	c.App.ErrWriter = logbuffer.Stderr // newClient prints warnings
+	c.App.ErrWriter = logbuffer.Stderr // so that newClient's warnings can't block replication
 	return service.Run(c.Context, c.Duration("interval"))
 }
 
-// servePeer is the far end of the synchronization.
+// servePeer implements "--peer -", the remote end of replication. It serves the
+// other server's commands over standard input and output.
 func servePeer(c *cli.Context) error {
-	server, err := dovecot.FindConfig(c.Context, localDovecot(c))
+	server, err := dovecot.ResolveConfig(c.Context, localDovecot(c))
 	if err != nil {
 		return err
 	}

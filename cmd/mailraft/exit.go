@@ -15,7 +15,7 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// Exit codes tell scripts why a command has failed. The numbers above 63 are those of sysexits.h.
+// Exit codes. Those from 64 up come from sysexits.h.
 const (
 	exitFailed      = 1
 	exitUsage       = 64
@@ -26,7 +26,8 @@ const (
 	exitConfig      = 78
 )
 
-// exit is an error with an exit code. If err is nil, no message is printed.
+// exit is an error that carries an exit code. If err is nil, the command exits
+// without printing a message.
 type exit struct {
 	code int
 	err  error
@@ -50,12 +51,14 @@ func usageError(format string, a ...any) error {
 
 func configurationError(err error) error { return exit{exitConfig, err} }
 
-// wrapUsageError adds the command's help to an error of the flag parser.
+// wrapUsageError turns a flag parsing error into a usage error that points to
+// the command's help.
 func wrapUsageError(c *cli.Context, err error, _ bool) error {
 	return usageError("%w; see: %s --help", err, c.Command.HelpName)
 }
 
-// exitCodeForHTTP has the exit codes for those errors of the API that scripts need to tell apart.
+// exitCodeForHTTP maps API status codes to exit codes. Any other status results
+// in exitFailed.
 var exitCodeForHTTP = map[int]int{
 	http.StatusBadRequest:         exitUsage,
 	http.StatusNotFound:           exitNotFound,
@@ -63,7 +66,7 @@ var exitCodeForHTTP = map[int]int{
 	http.StatusServiceUnavailable: exitNoQuorum,
 }
 
-// exitCode returns the exit code for the error with which a command has ended.
+// exitCode returns the exit code for a command that returned err.
 func exitCode(err error) int {
 	var coder cli.ExitCoder
 	var problem *api.Problem
@@ -76,7 +79,7 @@ func exitCode(err error) int {
 		return exitConfig
 	case errors.As(err, new(install.UsageError)):
 		return exitUsage
-	case strings.HasPrefix(err.Error(), "Required flag"): // package cli exports no type for this error
+	case strings.HasPrefix(err.Error(), "Required flag"): // package cli doesn't export a type for this error
 		return exitUsage
 	case errors.As(err, &problem):
 		return cmp.Or(exitCodeForHTTP[problem.Status], exitFailed)
@@ -91,8 +94,8 @@ func exitCode(err error) int {
 	}
 }
 
-// explainError returns the message to print for an error, with a remedy if one is
-// known. It returns "" if nothing is to be printed.
+// explainError returns the message to print for err, with a hint if we have
+// one. It returns "" if nothing should be printed.
 func explainError(err error) string {
 	var p *api.Problem
 	switch {

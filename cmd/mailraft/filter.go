@@ -11,15 +11,18 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// A filter, such as --sender or --older-than, selects messages or events. Package api defines the filters and their help. This
-// file turns them into flags, and the flags back into a query, so that a filter means the same in every command.
+// Filters such as --sender and --older-than select messages or events. Package
+// api defines them, along with their help text. This file converts them to
+// flags, and flags back to query parameters, so that a filter behaves the same
+// way in every command.
 
-// filterFlags returns the own flags of a command, followed by those that select messages.
+// filterFlags returns own followed by the flags that select messages.
 func filterFlags(own ...cli.Flag) []cli.Flag {
 	return slices.Concat(own, newFilterFlags(api.FilterNames, api.States()))
 }
 
-// newFilterFlags returns the flags for filters of the API. choices are the values of --state or --kind.
+// newFilterFlags returns flags for the named API filters. choices lists the
+// valid values of --state or --kind.
 func newFilterFlags[T ~string](filters []string, choices []T) (flags []cli.Flag) {
 	for _, filter := range filters {
 		name, usage := flagName(filter), api.FilterHelp[filter]
@@ -28,7 +31,7 @@ func newFilterFlags[T ~string](filters []string, choices []T) (flags []cli.Flag)
 		}
 
 		switch filter {
-		case "id": // IDs are arguments
+		case "id": // IDs are positional arguments
 		case "limit":
 			flags = append(flags, limitFlag(flagsFilter))
 		case "state", "kind":
@@ -59,7 +62,8 @@ func limitFlag(category string) cli.Flag {
 	return &cli.IntFlag{Name: "limit", Category: category, Usage: api.FilterHelp["limit"]}
 }
 
-// readQuery returns the query parameters for those of the filters whose flags are set.
+// readQuery returns query parameters for the named filters, omitting any whose
+// flags aren't set.
 func (s *session) readQuery(filters ...string) (url.Values, error) {
 	q := url.Values{}
 	for _, filter := range filters {
@@ -82,9 +86,10 @@ func (s *session) readQuery(filters ...string) (url.Values, error) {
 	return q, nil
 }
 
-// readFilter returns the query for the flags of filterFlags and the arguments. arguments is the filter that
-// the arguments belong to: "id" or "queue".
-func (s *session) readFilter(arguments string) (url.Values, error) {
+// readFilter returns a validated query built from [filterFlags] and the
+// positional arguments. The arguments become values of argFilter, which is "id"
+// or "queue".
+func (s *session) readFilter(argFilter string) (url.Values, error) {
 	q, err := s.readQuery(api.FilterNames...)
 	if err != nil {
 		return nil, err
@@ -94,7 +99,7 @@ func (s *session) readFilter(arguments string) (url.Values, error) {
 		return nil, err
 	}
 	if len(names) > 0 {
-		q[arguments] = append(q[arguments], names...)
+		q[argFilter] = append(q[argFilter], names...)
 	}
 	if _, err := api.ParseLabeledFilter(q, flagName); err != nil {
 		return nil, usageError("--%w", err)
@@ -102,10 +107,11 @@ func (s *session) readFilter(arguments string) (url.Values, error) {
 	return q, nil
 }
 
-// hasSelection reports whether a query of readFilter has any filter other than --limit.
+// hasSelection reports whether q contains any filter other than the limit.
 func hasSelection(q url.Values) bool { return len(q) > 1 || len(q) == 1 && !q.Has("limit") }
 
-// limitTable limits a table for which the user has not set --limit.
+// limitTable adds a default limit to q if we're printing a table and the user
+// didn't set --limit.
 func (s *session) limitTable(q url.Values) {
 	const rows = "100"
 	if s.output == outputTable && !q.Has("limit") {
@@ -113,9 +119,10 @@ func (s *session) limitTable(q url.Values) {
 	}
 }
 
-// warnOfPattern warns if a flag that takes only complete addresses has a pattern, which would select no mail.
-// It is no error, because an address may contain "*".
-func (s *session) warnOfPattern(name string, values ...string) {
+// warnIfWildcard prints a warning if a value of the named flag, which only
+// takes full addresses, looks like a pattern. It probably won't match anything,
+// but it isn't an error because "*" is legal in an address.
+func (s *session) warnIfWildcard(name string, values ...string) {
 	if strings.Contains(strings.Join(values, ""), "*") {
 		s.printWarnings("--" + name + " requires a full address here; * is not treated as a wildcard")
 	}

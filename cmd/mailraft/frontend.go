@@ -8,22 +8,24 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// frontendCommand runs a front end, which passes the connections of SMTP clients to the members.
+// frontendCommand returns "frontend", which runs a proxy that forwards SMTP
+// connections to the members.
 func frontendCommand() *cli.Command {
 	return newCommand("frontend",
 		"run a frontend that proxies SMTP connections to the members\n"+
 			"Runs until SIGINT or SIGTERM. SIGHUP reloads the configuration without interrupting sessions.\n"+
 			example("mailraft frontend --config /etc/mailraft-frontend/frontend.toml"),
-		expect(noArguments, runFrontend),
+		sessionAction(noArguments, runFrontend),
 		&cli.StringFlag{Name: "config", Usage: "configuration `FILE`", TakesFile: true, Required: true})
 }
 
-// frontendStopTime is how long open sessions can continue when a front end stops. It is short, because the ports are closed.
-const frontendStopTime = 5 * time.Second
+// frontendGracePeriod is how long open sessions get to finish at shutdown. It's
+// short because we aren't accepting new connections during that time.
+const frontendGracePeriod = 5 * time.Second
 
 func runFrontend(s *session) error {
 	var sessions frontend.Sessions
-	defer sessions.Wait(frontendStopTime)
+	defer sessions.Wait(frontendGracePeriod)
 	load := func() (frontend.Config, error) { return frontend.Load(s.String("config")) }
 	return runDaemon(s.ctx, load, load, func(cfg frontend.Config) (daemonHandle, error) {
 		log := newLogger("frontend", cfg.LogLevel, cfg.LogJSON)
@@ -31,7 +33,7 @@ func runFrontend(s *session) error {
 		if err != nil {
 			return daemonHandle{}, err
 		}
-		ready := make(chan struct{}) // it accepts connections at once, whether members run or not
+		ready := make(chan struct{}) // a frontend is ready even if no members are running
 		close(ready)
 		noClosedPorts := func() (string, int) { return "", 0 }
 		return daemonHandle{stop: f.Stop, ready: ready, closedPorts: noClosedPorts, log: log}, nil

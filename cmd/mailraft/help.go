@@ -1,7 +1,8 @@
 package main
 
-// helpTemplate is the template of "mailraft --help". The commands of an ordinary week fill its first screen.
-// Package cli aligns the text after tabs.
+// helpTemplate is the template for "mailraft --help". The most common commands
+// come first so that they fit on one screen. Package cli aligns the
+// tab-separated columns.
 const helpTemplate = `mailraft is a {{.Usage}}.
 
 Usage: mailraft COMMAND [FLAG…] [ARGUMENT…]

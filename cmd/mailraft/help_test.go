@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// everydayCommands are the lines of the help that have a command and its purpose.
+// everydayCommands holds the commands listed in the help template, with their
+// descriptions.
 var everydayCommands = func() (all []struct{ name, purpose string }) {
 	for line := range strings.Lines(helpTemplate) {
 		if name, purpose, found := strings.Cut(strings.TrimSpace(line), "\t"); found {
@@ -42,7 +43,7 @@ func TestFirstScreenOfHelpHasEverydayCommands(t *testing.T) {
 	}
 }
 
-func TestCommandsOfAMailServerNeedLinux(t *testing.T) {
+func TestHostCommandsRequireLinux(t *testing.T) {
 	for _, c := range requireLinux(hostCommand(), "darwin").Subcommands {
 		if err := c.Action(nil); err == nil || !strings.Contains(err.Error(), "requires Linux") {
 			t.Errorf("host %s: got %v", c.Name, err)

@@ -17,11 +17,13 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// hostCommand groups the commands for a server that has Postfix, Dovecot and a member. Package mailhost does the work.
+// hostCommand returns the "host" commands, which manage a server that runs
+// Postfix, Dovecot and a member together. The packages under mailhost implement
+// them.
 func hostCommand() *cli.Command {
 	dryRun := boolFlag("dry-run", "run the checks and show the changes without making them")
 	verbose := boolFlag("verbose", "show every step and changed line")
-	consent := confirmFlag("risk given in the error message", "it remains unresolved; separate multiple names with commas")
+	confirm := confirmFlag("risk given in the error message", "it remains unresolved; separate multiple names with commas")
 
 	return newGroup("host", "set up and manage Postfix and Dovecot integration",
 		newCommand("init ADDRESS",
@@ -30,41 +32,41 @@ func hostCommand() *cli.Command {
 				"then creates the cluster and prints a join token for each of the other hosts. It doesn't change Postfix or Dovecot. "+
 				"If the tokens expire, run it again.\n\n"+
 				example("mailraft host init 192.0.2.12"),
-			onHostWithAddress(install.Init), consent, dryRun, verbose),
+			onHostWithAddress(install.Init), confirm, dryRun, verbose),
 		newCommand("join",
 			"join the cluster as the witness or the second server\n"+
 				"Prompts for a token from \"host init\" or \"host replace\", or reads it from standard input. On a mail server, "+
 				"it also sets up Dovecot and runs the steps of \"host connect\".\n\n"+
 				example("mailraft host join"),
-			onHost(install.Join), consent, dryRun, verbose, tokenFlag),
+			onHost(install.Join), confirm, dryRun, verbose, tokenFlag),
 		newCommand("replace ADDRESS",
 			"permanently remove the other server and prepare for its replacement\n"+
 				"ADDRESS is the new server's IP address, which can be the same as the old one's. The command updates the firewall, "+
 				"HAProxy and Postfix, changes the pair's shared secret (unless it is your own doveadm_password), "+
 				"and prints a token for \"host join\". Mail clients are disconnected once.\n\n"+
 				example("mailraft host replace 192.0.2.14"),
-			onHostWithAddress(install.Replace), consent, dryRun, verbose),
+			onHostWithAddress(install.Replace), confirm, dryRun, verbose),
 		newCommand("firewall",
 			"restrict access to internal ports\n"+
 				"Adds an nftables table that protects the member's ports, LMTP, doveadm and Dovecot's relocated ports, "+
 				"including from local users. Your own rules are left in place. Run it again whenever a member's address changes.\n\n"+
 				example("mailraft host firewall --allow 192.0.2.50"),
-			onHost(install.Protect),
-			listFlag("allow", "`ADDRESS` or network allowed to access the HTTP port for monitoring"), consent, dryRun, verbose),
+			onHost(install.ConfigureFirewall),
+			listFlag("allow", "`ADDRESS` or network allowed to access the HTTP port for monitoring"), confirm, dryRun, verbose),
 		newCommand("connect",
 			"route deliveries and mail clients to the active Dovecot\n"+
 				"Configures Postfix to deliver to mailboxes through the cluster, and puts a dedicated HAProxy instance on the IMAP, "+
 				"POP3 and ManageSieve ports. Restarts the member, Postfix and Dovecot, and starts a watchdog to monitor them. "+
 				"Run it to complete the installation started by \"host init\", or to restore lost settings.\n\n"+
 				example("mailraft host connect --dry-run"),
-			onHost(install.Connect), consent, dryRun, verbose),
+			onHost(install.Connect), confirm, dryRun, verbose),
 		newCommand("reconfigure",
 			"regenerate mailraft's Dovecot, HAProxy and nftables configuration\n"+
 				"Runs automatically on every package upgrade, including on hosts configured only with \"dovecot setup\". "+
 				"It uses the saved settings. If a service rejects its new files, the old ones are kept. "+
 				"Mail clients may be disconnected once.\n\n"+
 				example("mailraft host reconfigure"),
-			expect(noArguments, func(s *session) error { return install.Renew(s.ctx, localDovecot(s.Context), s.screen) }),
+			sessionAction(noArguments, func(s *session) error { return install.Reconfigure(s.ctx, localDovecot(s.Context), s.screen) }),
 			dovecotConfigFlag),
 		hostCompareCommand(),
 		newCommand("is-active",
@@ -80,7 +82,7 @@ func hostCommand() *cli.Command {
 				"Use this if the other server won't be back soon. If it does come back, it won't resend these messages. "+
 				"If the queue mirror may be stale, the command reports its age and requires --confirm.\n\n"+
 				example("mailraft host takeover-queue"),
-			onHost(install.TakeOver),
+			onHost(install.TakeOverQueue),
 			confirmFlag("action (send-stale or discard-copies)", "possibly stale mirrored messages will be sent or deleted")),
 		newCommand("queue-mirror on|off",
 			"enable or disable mirroring of the Postfix queue\n"+
@@ -98,13 +100,13 @@ func hostCommand() *cli.Command {
 			"set aside queued mail that the other server has taken over\n"+
 				"Runs at boot as mailraft-fence.service, before Postfix starts, and waits up to 30 seconds for the other server.\n\n"+
 				example("mailraft host reconcile-queue"),
-			expect(noArguments, func(s *session) error { return daemon.Fence(s.ctx, newLogger("host", "info", false)) }))),
+			sessionAction(noArguments, func(s *session) error { return daemon.ReconcileQueue(s.ctx, newLogger("host", "info", false)) }))),
 		hide(newCommand("hand-over",
 			"switch over to the other server at shutdown, if it is ready\n"+
 				"Runs when mailraft-handover.service stops, and takes up to 30 seconds. "+
 				"It does nothing unless this host is shutting down.\n\n"+
 				example("mailraft host hand-over"),
-			askMember(noArguments, func(s *session) error {
+			memberAction(noArguments, func(s *session) error {
 				s.client.Administrator = "mailraft-handover.service"
 				return daemon.HandOver(s.ctx, daemon.Options{Member: s.client, Logger: newLogger("host", "info", false)})
 			}))),
@@ -161,7 +163,7 @@ func hostPullConfigCommand() *cli.Command {
 			"Password files and DKIM keys are only overwritten if you name them. "+
 			"It never deletes files, and never copies main.cf, master.cf or Dovecot settings.\n\n"+
 			example("mailraft host pull-config /etc/postfix/virtual"),
-		surviveHangup(askMember(anyArguments, pull)),
+		surviveHangup(memberAction(anyArguments, pull)),
 		confirmFlag("source server", "local files will be overwritten without a prompt; use the server's address"),
 		boolFlag("dry-run", "list the files without copying them"))
 }
@@ -197,26 +199,29 @@ func serveHost(c *cli.Context) error {
 	defer member.Close()
 
 	return daemon.Serve(c.Context, daemon.Options{
-		Dovecot:   localDovecot(c),
-		Every:     c.Duration("interval"),
-		LostAfter: c.Duration("lost-after"),
-		Member:    member,
-		Reload:    hangup,
-		Logger:    newLogger("host", "info", false),
+		Dovecot:       localDovecot(c),
+		CheckInterval: c.Duration("interval"),
+		TakeoverAfter: c.Duration("lost-after"),
+		Member:        member,
+		Reload:        hangup,
+		Logger:        newLogger("host", "info", false),
 	})
 }
 
-// onHost returns an action that calls run with the flags, and with a way to ask the member.
+// onHost adapts an installer function to a command without arguments. The
+// action passes the flags and an API client to run, and ignores SIGHUP.
 func onHost(run func(context.Context, install.Options) error) cli.ActionFunc {
-	return surviveHangup(askMember(noArguments, func(s *session) error { return run(s.ctx, s.readHostOptions()) }))
+	return surviveHangup(memberAction(noArguments, func(s *session) error { return run(s.ctx, s.readHostOptions()) }))
 }
 
-// onHostWithAddress is onHost for a command whose argument is the address of another host.
+// onHostWithAddress is like [onHost], for a command that takes another host's
+// address as its argument.
 func onHostWithAddress(run func(context.Context, install.Options, string) error) cli.ActionFunc {
-	return surviveHangup(askMember(oneArgument, func(s *session) error { return run(s.ctx, s.readHostOptions(), s.argument) }))
+	return surviveHangup(memberAction(oneArgument, func(s *session) error { return run(s.ctx, s.readHostOptions(), s.argument) }))
 }
 
-// surviveHangup lets an action go on after its terminal is lost, as nohup does. It could otherwise leave the service stopped.
+// surviveHangup wraps action to ignore SIGHUP, like nohup. Otherwise, a dropped
+// SSH session could leave a service stopped.
 func surviveHangup(action cli.ActionFunc) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		signal.Ignore(syscall.SIGHUP)
@@ -231,28 +236,30 @@ func (s *session) readHostOptions() install.Options {
 	}
 
 	return install.Options{
-		Allow:        s.StringSlice("allow"),
-		Consents:     listConsents(s.Context),
-		IsDryRun:     s.isDryRun,
-		Accept:       s.StringSlice("accept"),
-		AcceptsAll:   s.Bool("accept-all"),
-		TriedUser:    s.String("try"),
-		Screen:       s.screen,
-		Out:          details,
-		Member:       s.client,
-		ReadToken:    s.readToken,
-		ReadPassword: func() (string, error) { return readSecret(s.Context, "Password: ") },
-		Confirm:      s.confirm,
-		CreateMember: s.createHostMember,
+		Allow:         s.StringSlice("allow"),
+		Confirmations: confirmations(s.Context),
+		IsDryRun:      s.isDryRun,
+		Accept:        s.StringSlice("accept"),
+		AcceptAll:     s.Bool("accept-all"),
+		TryUser:       s.String("try"),
+		Screen:        s.screen,
+		Out:           details,
+		Member:        s.client,
+		ReadToken:     s.readToken,
+		ReadPassword:  func() (string, error) { return readSecret(s.Context, "Password: ") },
+		Confirm:       s.confirm,
+		CreateMember:  s.createHostMember,
 	}
 }
 
-// createHostMember does the work of "boundary init" or "boundary join" for the installer, which prints its own next steps.
+// createHostMember runs "boundary init" or, if o.Peer is set, "boundary join"
+// on behalf of the installer. It doesn't print the next steps, since the
+// installer has its own.
 func (s *session) createHostMember(o install.MemberOptions) (err error) {
-	own := *s // the setup replaces the client
+	own := *s // copy the session, because setup replaces its client
 	member := &setup{session: &own, MemberOptions: o, token: func() (string, error) { return o.Token, nil }}
 	if o.Peer == "" {
-		_, err = member.found(usualBoundaryName)
+		_, err = member.createBoundary(defaultBoundaryName)
 	} else {
 		_, err = member.join()
 	}

@@ -12,20 +12,21 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// mailboxCommand runs a minimal LMTP server that writes to Maildirs. Members can deliver to it on another host, and fail
-// over between two of them, without a mailbox server such as Dovecot.
-func mailboxCommand() *cli.Command {
+// lmtpServerCommand returns "lmtp-server", which runs a minimal LMTP server
+// that writes to Maildirs. It allows remote delivery and failover without a
+// full mailbox server such as Dovecot.
+func lmtpServerCommand() *cli.Command {
 	return newCommand("lmtp-server",
 		"run a minimal LMTP server that delivers to Maildirs\n"+
 			"Use it as a database copy, with the address lmtp://ADDR.\n"+
 			"There is no authentication, so make sure that only members can connect to ADDR.\n"+
 			"To add a user's address, use \"mailraft directory mailbox add ADDRESS --database NAME\" instead.",
-		noArguments.guard(serveMailbox),
-		presetFlag("listen", "127.0.0.1:2424", "`ADDR` to listen on"),
+		noArguments.guard(serveLMTP),
+		flagWithDefault("listen", "127.0.0.1:2424", "`ADDR` to listen on"),
 		requiredFlag("dir", "`DIR` containing one Maildir per mailbox; Maildirs are created as needed"))
 }
 
-func serveMailbox(c *cli.Context) error {
+func serveLMTP(c *cli.Context) error {
 	dir, err := filepath.Abs(c.String("dir"))
 	if err != nil {
 		return err

@@ -14,8 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The journal of systemd knows the priority of a line only if the line begins with one of these prefixes. This file adds
-// them when standard error is connected with the journal. See sd-daemon(3).
+// Line prefixes that set a message's priority in the systemd journal. We only
+// add them if standard error is connected to the journal. See sd-daemon(3).
 const (
 	priorityError   = "<3>"
 	priorityWarning = "<4>"
@@ -23,7 +23,8 @@ const (
 	priorityDebug   = "<7>"
 )
 
-// newLogger returns the logger of a command that keeps running. It writes to standard error, and never waits for the reader.
+// newLogger returns a logger for a long-running command. It writes to standard
+// error, dropping lines rather than blocking if the reader stalls.
 func newLogger(name, level string, asJSON bool) hclog.Logger {
 	var out io.Writer = mail.EscapingWriter{Writer: logbuffer.Stderr}
 	isJournal := writesToJournal(os.Stderr)
@@ -37,7 +38,7 @@ func newLogger(name, level string, asJSON bool) hclog.Logger {
 		Output:             out,
 		JSONFormat:         asJSON,
 		JSONEscapeDisabled: true,
-		DisableTime:        isJournal && !asJSON, // the journal records the time itself
+		DisableTime:        isJournal && !asJSON, // the journal adds its own timestamps
 	})
 
 	logbuffer.Stderr.Use(func(lines int) {
@@ -47,12 +48,12 @@ func newLogger(name, level string, asJSON bool) hclog.Logger {
 	return log
 }
 
-// errorWriter returns a writer for the error that ends a command. If out is connected with the
-// journal, the error gets its priority there.
+// errorWriter wraps out for printing a command's final error. If out is
+// connected to the journal, the message is logged with error priority.
 func errorWriter(out io.Writer) io.Writer {
 	f, isFile := out.(*os.File)
 	if f == os.Stderr && logbuffer.Stderr.IsUsed() {
-		out = logbuffer.Stderr // the error must follow the log, and must not block the exit
+		out = logbuffer.Stderr // print after any buffered log lines, without blocking exit
 	}
 	if isFile && writesToJournal(f) {
 		return priorityWriter{out, priorityError}
@@ -60,7 +61,7 @@ func errorWriter(out io.Writer) io.Writer {
 	return out
 }
 
-// writesToJournal reports whether a file is connected with the journal of systemd. See
+// writesToJournal reports whether f is connected to the systemd journal. See
 // JOURNAL_STREAM in systemd.exec(5).
 func writesToJournal(f *os.File) bool {
 	var stat unix.Stat_t
@@ -70,8 +71,8 @@ func writesToJournal(f *os.File) bool {
 	return os.Getenv("JOURNAL_STREAM") == fmt.Sprintf("%d:%d", stat.Dev, stat.Ino)
 }
 
-// newJournalWriter returns a writer that passes the level of log lines to the journal, so that
-// "journalctl -p warning" selects them.
+// newJournalWriter returns a writer that maps log levels to journal priorities,
+// so that filters like "journalctl -p warning" work.
 func newJournalWriter(out io.Writer) io.Writer {
 	return hclog.NewLeveledWriter(priorityWriter{out, priorityInfo}, map[hclog.Level]io.Writer{
 		hclog.Error: priorityWriter{out, priorityError},
@@ -81,8 +82,8 @@ func newJournalWriter(out io.Writer) io.Writer {
 	})
 }
 
-// priorityWriter writes the priority of sd-daemon(3) in front of each line. Each call of Write
-// must contain whole lines.
+// priorityWriter adds an sd-daemon(3) priority prefix to every line. Each Write
+// must consist of whole lines.
 type priorityWriter struct {
 	out    io.Writer
 	prefix string

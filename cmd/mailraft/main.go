@@ -1,9 +1,16 @@
-// Command mailraft is a replicated mail queue. The same program runs a member,
-// a front end or a small mailbox server, and has the commands for administrators.
+// Mailraft is a replicated mail queue. This one binary contains both the
+// servers (a cluster member, a frontend and a minimal LMTP server) and the
+// commands that administer them.
 //
-// There is a file for each top-level command. Most commands parse their
-// arguments, send a request to a member over its socket, and print the answer.
-// The member makes all decisions; package admin defines requests and answers.
+// Most commands are thin API clients: they parse their arguments, send a
+// request to a member, and print the response. The member makes all the
+// decisions. The requests and responses are defined in package admin/api.
+//
+// Start with listCommands, which lists the top-level commands. Each is
+// generally defined in a file of the same name, using the constructors in
+// command.go. A running command gets its flags, API client and output streams
+// from a session (session.go), and prints results with the helpers in
+// output.go. queue.go is a typical example.
 package main
 
 import (
@@ -25,7 +32,7 @@ import (
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // a second signal ends the process immediately
+	context.AfterFunc(ctx, stop) // let a second signal kill the process immediately
 	code := run(ctx, os.Args, os.Stdin, os.Stdout, os.Stderr)
 	stop()
 	logbuffer.Stderr.Close()
@@ -33,8 +40,8 @@ func main() {
 }
 
 // listCommands returns the top-level commands. Help and the manual page group
-// them by category, in alphabetical order of the categories. Commands that only
-// scripts and tests need are hidden from the help and from completion.
+// them by category and sort the categories alphabetically. Commands meant only
+// for scripts and tests are hidden from help and completion.
 func listCommands() []*cli.Command {
 	return slices.Concat(
 		inCategory("Health", statusCommand(), checkCommand(), consoleCommand()),
@@ -42,7 +49,7 @@ func listCommands() []*cli.Command {
 		inCategory("Members", boundaryCommand(), snapshotCommand(), salvageCommand(), stateCommand(), diskCommand()),
 		inCategory("Servers", serveCommand(), frontendCommand(),
 			requireLinux(dovecotCommand(), runtime.GOOS), requireLinux(hostCommand(), runtime.GOOS),
-			mailboxCommand(), versionCommand()),
+			lmtpServerCommand(), versionCommand()),
 		inCategory("Settings", configCommand(), directoryCommand(), databaseCommand(), userCommand()),
 		inCategory("Try it out", demoCommand(), devCommand()),
 	)
@@ -58,7 +65,7 @@ func inCategory(category string, commands ...*cli.Command) []*cli.Command {
 // run executes one command line and returns the exit code.
 func run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) int {
 	app := newApp(in, out, errs)
-	args, name, err := arrangeArguments(app, args)
+	args, name, err := reorderArguments(app, args)
 	if err == nil {
 		err = app.RunContext(ctx, args)
 	}
@@ -66,7 +73,8 @@ func run(ctx context.Context, args []string, in io.Reader, out, errs io.Writer) 
 		if name == checkName {
 			return reportCheckFailure(out, text)
 		}
-		// An error can quote the output of other programs, or the names in a foreign certificate.
+		// Escape the message, since it can quote another program's output or
+		// names from an untrusted certificate.
 		fmt.Fprintln(mail.EscapingWriter{Writer: errorWriter(errs)}, "mailraft: "+localizeSentence(text))
 	}
 	return exitCode(err)
@@ -83,7 +91,7 @@ func newApp(in io.Reader, out, errs io.Writer) *cli.App {
 		Writer:                    out,
 		ErrWriter:                 errs,
 		Commands:                  listCommands(),
-		ExitErrHandler:            func(*cli.Context, error) {}, // run prints the error, and main exits
+		ExitErrHandler:            func(*cli.Context, error) {}, // run prints the error and main exits
 		OnUsageError:              wrapUsageError,
 		Action:                    showGroupHelp,
 		CustomAppHelpTemplate:     helpTemplate,
@@ -101,7 +109,7 @@ configuration. For status: 0 healthy, 1 degraded, 2 critical, 3 unknown.`,
 	return app
 }
 
-// prepareCommand applies the settings that all commands share.
+// prepareCommand applies our common settings to c and its subcommands.
 func prepareCommand(c *cli.Command) {
 	c.HideHelpCommand = true
 	c.OnUsageError = wrapUsageError
@@ -113,7 +121,8 @@ func prepareCommand(c *cli.Command) {
 	}
 }
 
-// showGroupHelp is the action of a command that requires a subcommand.
+// showGroupHelp handles a missing subcommand by printing help to standard error
+// and exiting with exitUsage.
 func showGroupHelp(c *cli.Context) error {
 	c.App.Writer = c.App.ErrWriter
 	if c.Command.Name == c.App.Name {

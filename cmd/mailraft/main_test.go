@@ -24,7 +24,7 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "update the expected output in testdata/cli, and docs/reference/commands.md")
 
-// TestMain runs the program itself if the test binary is started as mailraft.
+// TestMain runs the real program if the test binary is invoked as mailraft.
 func TestMain(m *testing.M) {
 	if filepath.Base(os.Args[0]) == "mailraft" {
 		main()
@@ -33,28 +33,37 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// Each script in testdata/cli runs with its own boundary. In addition to the commands
-// of package testscript, scripts have
+// TestScripts runs each script in testdata/cli against its own fake cluster.
+// Scripts can use these commands in addition to testscript's built-in ones:
 //
-//	mailraft ARGUMENT…   runs a command, which must succeed
+//	mailraft ARGUMENT…   run a command, which must succeed
 //	exits CODE mailraft ARGUMENT…
-//	                     runs a command and checks its exit code
-//	happens EVENT…       changes the boundary:
-//	                     lost, found: the quorum is lost, or is there again
-//	                     full, squeezed, eased: the disk is full, nearly full, or free again
-//	                     faulty, correct: m1 has a certificate with a wrong key, or a correct one
-//	                     damaged: m1 lacks a content that only m3 has
-//	                     odd: the states of the members differ
-//	                     down, gone: m3 is down, or m1 is down
-//	                     later: an hour passes
-//	                     healthy DATABASE/COPY, dead DATABASE/COPY: a health check of a copy
-//	                     sent: resubmit requests create their messages
-//	                     arrived, bounced: these are delivered, or fail
-//	                     shared: a message to three recipients arrives
-//	                     known ADDRESS: a mailbox server has accepted a recipient
-//	                     reported DATABASE/COPY=FINDING: the server of copy a (m1) or b (m2) reports a finding, or none
-//	                     quarantined DATABASE: the replication has quarantined mail of a mailbox
-//	                     poisoned: two members crash while they deliver the deferred messages
+//	                     run a command and check its exit code
+//	happens EVENT…       simulate events in the cluster
+//
+// The events are:
+//
+//   - lost, found: quorum is lost or regained
+//   - full: the disk is full
+//   - squeezed, eased: the disk is nearly full, or no longer is
+//   - faulty, correct: m1's certificate has the wrong key, or the right one
+//   - damaged: m1 is missing message content that only m3 has
+//   - odd: the members' states diverge
+//   - down, gone: m3 or m1, respectively, goes down
+//   - upgraded: the cluster schedules a move to the next state format
+//   - switching: a switchover of DB1 starts
+//   - later: an hour passes
+//   - healthy DATABASE/COPY, dead DATABASE/COPY: a copy passes or fails a
+//     health check
+//   - sent: resubmit requests create their messages
+//   - arrived, bounced: the resubmitted messages are delivered, or fail
+//   - shared: a message for three recipients arrives
+//   - known ADDRESS: a mailbox server accepts a recipient
+//   - reported DATABASE/COPY=FINDING: the server for copy a (m1) or b (m2)
+//     reports a finding, or none if FINDING is empty
+//   - quarantined DATABASE: the replication service quarantines mail from a
+//     mailbox
+//   - poisoned: delivering the deferred messages causes two crashes
 func TestScripts(t *testing.T) {
 	dir, err := filepath.Abs("../../testdata/cli") // because commands change the working directory
 	if err != nil {
@@ -102,12 +111,12 @@ func exits(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
-// runs is locked while a command runs, because the working directory and the environment
-// belong to the whole process.
+// runs serializes commands, because the working directory and environment are
+// process-wide.
 var runs sync.Mutex
 
-// runCommand runs a command of the program and returns its exit code. It starts no process,
-// because that takes ten times as long as most commands.
+// runCommand runs a mailraft command in-process and returns its exit code.
+// Starting a process would take ten times as long as most commands do.
 func runCommand(ts *testscript.TestScript, args []string) int {
 	runs.Lock()
 	defer runs.Unlock()
@@ -128,8 +137,8 @@ func runCommand(ts *testscript.TestScript, args []string) int {
 	return code
 }
 
-// scriptInput reads what the script has prepared with "stdin". Package testscript passes it
-// only to processes.
+// scriptInput reads the input that a script set up with "stdin", which
+// testscript only passes to subprocesses.
 type scriptInput struct {
 	ts   *testscript.TestScript
 	text io.Reader
@@ -199,7 +208,7 @@ func happens(ts *testscript.TestScript, _ bool, args []string) {
 	}
 }
 
-// reportServer sends the report of a server, which is described as "DATABASE/COPY=FINDING".
+// reportServer submits a server report, given in the form "DATABASE/COPY=FINDING".
 func (b *testBoundary) reportServer(description string) {
 	name, kind, _ := strings.Cut(description, "=")
 	database, copy, _ := strings.Cut(name, "/")
@@ -228,7 +237,7 @@ func (b *testBoundary) poison() {
 	}
 }
 
-// advance lets all open requests create their messages.
+// advance runs all open resubmit requests until they've created their messages.
 func (b *testBoundary) advance() {
 	v := b.f.View()
 	ids := slices.Collect(v.OpenRequests())
@@ -239,7 +248,7 @@ func (b *testBoundary) advance() {
 	}
 }
 
-// finish records that all pending resubmissions were delivered, or failed.
+// finish marks all pending resubmitted messages as delivered or failed.
 func (b *testBoundary) finish(delivered bool) {
 	v := b.f.View()
 	var list []*tables.Message
@@ -266,8 +275,8 @@ func (b *testBoundary) finish(delivered bool) {
 	}
 }
 
-// recordHealth records that a majority of the members found a copy, "DATABASE/COPY",
-// healthy or dead.
+// recordHealth records that a majority of the members found a copy healthy or
+// dead. name has the form "DATABASE/COPY".
 func (b *testBoundary) recordHealth(ts *testscript.TestScript, name string, healthy bool) {
 	database, copy, _ := strings.Cut(name, "/")
 	v := b.f.View()

@@ -17,8 +17,10 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// messageCommand lets an administrator look at single messages and intervene in their delivery. A message is either in the
-// queue or, after its delivery, in the Safety Net, which keeps it for some time so that it can be sent again.
+// messageCommand returns the "message" commands, which inspect individual
+// messages and control their delivery. A message stays in the queue until it's
+// delivered, and is then kept in the Safety Net for a while so that it can be
+// resubmitted.
 func messageCommand() *cli.Command {
 	raw := boolFlag("raw", "print the message as stored, without the headers added at delivery")
 	remove := messageChange(ops.Remove, "remove messages for all pending recipients without notifying the sender")
@@ -60,7 +62,7 @@ var messageListing = listing[api.Message]{
 		}
 		recipients := fmt.Sprintf("%d/%d", m.RecipientsDone, m.RecipientsTotal)
 		state := string(m.State)
-		if m.Request != "" { // it would look like a duplicate of its original
+		if m.Request != "" { // otherwise it looks like a duplicate of the original
 			state += " (resubmitted)"
 		}
 		return cells{
@@ -84,15 +86,18 @@ func listMessages(s *session) error {
 		return err
 	}
 	messageListing.printTable(s.screen, doc)
-	s.mentionFinished(q, len(doc.Items))
+	s.printFinishedHint(q, len(doc.Items))
 	return nil
 }
 
-// mentionFinished prints how many finished messages match a filter that selects only undelivered ones.
-// Otherwise a delivered message looks as if it was lost. Without a filter, it does so only if no message
-// was shown.
-func (s *session) mentionFinished(q url.Values, shown int) {
-	const countMax, countTime = 100, 2 * time.Second
+// printFinishedHint prints how many finished messages would also match q.
+// Filters select only undelivered mail by default, so without this hint, a
+// delivered message would appear to be lost.
+//
+// shown is the number of messages already printed. The hint is omitted if q
+// selects states itself, or if it has no filter and some messages were shown.
+func (s *session) printFinishedHint(q url.Values, shown int) {
+	const maxCount, countTimeout = 100, 2 * time.Second
 	f, err := api.ParseFilter(q)
 	choosesStates := len(f.States) > 0 || f.IncludesFinished()
 	showsWholeQueue := !f.Given && shown > 0
@@ -102,15 +107,15 @@ func (s *session) mentionFinished(q url.Values, shown int) {
 
 	q = maps.Clone(q)
 	q.Set("state", string(api.StateSafetyNet))
-	q.Set("limit", fmt.Sprint(countMax))
-	ctx, cancel := context.WithTimeout(s.ctx, countTime)
+	q.Set("limit", fmt.Sprint(maxCount))
+	ctx, cancel := context.WithTimeout(s.ctx, countTimeout)
 	defer cancel()
 	var finished api.List[api.Message]
 	err = s.client.Get(ctx, "/v1/messages", q, &finished)
 
 	text := countItems(len(finished.Items), "finished message")
 	switch {
-	case err != nil: // probably too many messages to search in time
+	case err != nil: // most likely the search timed out
 		text = "finished messages"
 	case finished.More:
 		text = "more than " + text
@@ -120,7 +125,7 @@ func (s *session) mentionFinished(q url.Values, shown int) {
 	s.printf("not shown: %s; to include delivered mail, add: --state all\n", text)
 }
 
-// senderText returns the address of a sender, or "<>" for the null reverse-path.
+// senderText formats a sender address for a table, using "<>" for the null sender.
 func senderText(address string) string { return truncateText(cmp.Or(address, "<>"), 40) }
 
 func showMessages(s *session) error {
@@ -152,12 +157,12 @@ func showMessages(s *session) error {
 	})
 	if err == nil && shown == 0 {
 		s.println("0 messages")
-		s.mentionFinished(q, shown)
+		s.printFinishedHint(q, shown)
 	}
 	return err
 }
 
-// printMessage prints the envelope, the recipients and the events of a message.
+// printMessage prints m's envelope, recipients and history. m.Detail must be set.
 func printMessage(w screen, m *api.Message) {
 	detail := m.Detail
 	t := newTable(w, "")
@@ -216,7 +221,7 @@ func printMessage(w screen, m *api.Message) {
 	events.Flush()
 }
 
-// primaryText says what the primary server does with a message now.
+// primaryText describes the primary server's current responsibility for m.
 func primaryText(m *api.Message) string {
 	switch {
 	case m.State != api.StateSafetyNet:
@@ -227,7 +232,7 @@ func primaryText(m *api.Message) string {
 	return m.Primary + " retains it in the Primary Safety Net"
 }
 
-// shadowText says what the shadow server does with a message now.
+// shadowText describes the shadow server's current responsibility for m.
 func shadowText(m *api.Message) string {
 	switch {
 	case m.Shadow == "":
@@ -242,7 +247,7 @@ func shadowText(m *api.Message) string {
 	return m.Shadow + " will move it to the Shadow Safety Net on receiving the discard status"
 }
 
-// expiryText says when a message expires, and what happens then.
+// expiryText describes when m expires and what will happen then.
 func expiryText(m *api.Message) string {
 	switch {
 	case m.Detail.Expires.IsZero():
@@ -253,10 +258,11 @@ func expiryText(m *api.Message) string {
 	return formatTime(m.Detail.Expires) + ", when delivery to any pending recipients fails"
 }
 
-// repeatsReply reports whether the text of an event is a reply that the table of recipients already shows.
+// repeatsReply reports whether e's text is a reply that already appears in the
+// recipient table.
 func repeatsReply(e api.Event, recipients []api.Recipient) bool {
 	return e.Text != "" && slices.ContainsFunc(recipients, func(r api.Recipient) bool {
-		// The text of the event may be shortened.
+		// The event's text may be truncated.
 		return r.Address == e.Recipient && r.Reply != nil && strings.HasPrefix(r.Reply.String(), e.Text)
 	})
 }
@@ -286,7 +292,8 @@ func allMessagesFlag() *cli.BoolFlag {
 	return boolFlag("all", "select all undelivered messages")
 }
 
-// messageChange returns a command that changes the messages which ids or filters select. own are the flags of this operation.
+// messageChange returns a command that applies op to the messages selected by
+// ID or filter. own lists any flags specific to op.
 func messageChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 	all := allMessagesFlag()
 	if op == ops.Redirect {
@@ -299,23 +306,23 @@ func messageChange(op ops.Op, usage string, own ...cli.Flag) *cli.Command {
 				return err
 			}
 
-			o := api.MessageOrder{
+			req := api.MessageRequest{
 				All:      s.Bool("all"),
 				Database: s.String("to-database"),
 				To:       s.String("to"),
 				Text:     s.String("text"),
 			}
-			if o.IDs, err = parseIDs(q["id"]); err != nil {
+			if req.IDs, err = parseIDs(q["id"]); err != nil {
 				return err
 			}
 
-			q.Del("id") // ids are sent in the body, because a URL has a limited length
-			return s.sendChange(apiPath("messages", string(op)), q, &o)
+			q.Del("id") // send IDs in the body, since they might not fit in a URL
+			return s.sendChange(apiPath("messages", string(op)), q, &req)
 		},
 		filterFlags(append(own, all)...)...)
 }
 
-// parseIDs parses the queue ids that the user has typed.
+// parseIDs parses queue IDs, returning a usage error if any is invalid.
 func parseIDs(texts []string) (ids []mail.ID, err error) {
 	for _, text := range texts {
 		id, err := mail.ParseID(text)

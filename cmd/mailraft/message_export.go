@@ -12,15 +12,15 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// messageExportCommand saves messages as files, so that an administrator can examine them, or keep them before removing them
-// from the queue.
+// messageExportCommand returns "message export", which saves messages as files,
+// either for inspection or as a backup before removing them from the queue.
 func messageExportCommand() *cli.Command {
 	return newQuery("export [ID…|-]",
 		"export messages to files\n"+
 			"ID.eml contains the message as it is delivered, and ID.json contains its envelope, recipients and history.\n"+
 			"The messages stay in the queue. Suspend them first if they must not change during the export.",
 		anyArguments, exportMessages,
-		filterFlags(allMessagesFlag(), presetFlag("dir", ".", "output `DIR`, created if necessary"))...)
+		filterFlags(allMessagesFlag(), flagWithDefault("dir", ".", "output `DIR`, created if necessary"))...)
 }
 
 func exportMessages(s *session) error {
@@ -58,8 +58,8 @@ func exportMessages(s *session) error {
 	return err
 }
 
-// exportMessage writes the content before ID.json, so that ID.json exists only if
-// the export of the message is complete.
+// exportMessage writes m to dir as ID.eml and ID.json. The JSON file is written
+// last, so its presence means the export is complete.
 func exportMessage(s *session, dir string, m api.Message) error {
 	base, route := filepath.Join(dir, m.ID.String()), apiPath("messages", m.ID.String(), "content")
 	if err := writeFile(base+".eml", func(w io.Writer) error { return s.download(w, route, nil, "*/*") }); err != nil {
@@ -68,8 +68,9 @@ func exportMessage(s *session, dir string, m api.Message) error {
 	return writeFile(base+".json", func(w io.Writer) error { return writeJSON(w, m) })
 }
 
-// writeFile creates or replaces a file, which only its owner can read. After an
-// error, the file is unchanged.
+// writeFile atomically creates or replaces the named file with the output of
+// write. Only the owner can read it. If write fails, any existing file is left
+// unchanged.
 func writeFile(name string, write func(io.Writer) error) error {
 	f, err := os.CreateTemp(filepath.Dir(name), "."+filepath.Base(name)+"-*")
 	if err != nil {

@@ -6,16 +6,20 @@ import (
 	"mailraft/admin/api"
 )
 
-// momentForms are the forms of a time that flags such as --start accept. The API knows only times with a zone and
-// relative times, so the command line converts the other forms: only it knows the time zone of the user.
+// momentForms lists the formats accepted by time flags such as --start, for use
+// in help and errors.
 const momentForms = "2h (two hours ago), 13:50, today, yesterday, friday, 2026-12-21 (all in local time) or 2026-12-21T13:50:00+01:00"
 
-// parseMoment parses the value of a flag that is a time. See momentForms.
+// parseMoment parses the named flag as a time in one of the [momentForms]. The
+// API only accepts relative times and times with a zone, and only we know the
+// user's zone, so local times are converted here.
 func (s *session) parseMoment(name string) (api.Moment, error) {
 	text := s.String(name)
-	edge := api.Beginning // also for data-through, after which mail is sent again
+	// A local time can occur twice when daylight saving time ends. Choose the
+	// occurrence that selects more mail.
+	edge := api.EdgeStart // errs on the early side, which is also safe for --data-through
 	if name == "end" || name == flagName("older") {
-		edge = api.End
+		edge = api.EdgeEnd
 	}
 	m, err := api.ParseLocalMoment(text, time.Now(), edge)
 	if err != nil {

@@ -24,17 +24,19 @@ func TestTimesAreShownInTheTimeZoneOfTheUser(t *testing.T) {
 	}
 }
 
-// An operator copies a time from a table into a flag, perhaps on a host in another time zone.
-func TestShownTimeMeansTheSameInAFlag(t *testing.T) {
+// An admin may paste a time from a table into a flag, possibly on a host in
+// another time zone.
+func TestDisplayedTimeRoundTripsThroughAFlag(t *testing.T) {
 	at := mail.At(time.Date(2026, 10, 25, 0, 30, 7, 0, time.UTC))
 	shown := mail.LocalizeTimes(at.String(), time.FixedZone("", -9000))
-	if m, err := api.ParseLocalMoment(shown, time.Now(), api.Beginning); err != nil || m.Of(0) != at {
-		t.Errorf("%s means %s, want %s: %v", shown, m.Of(0), at, err)
+	if m, err := api.ParseLocalMoment(shown, time.Now(), api.EdgeStart); err != nil || m.Resolve(0) != at {
+		t.Errorf("%s means %s, want %s: %v", shown, m.Resolve(0), at, err)
 	}
 }
 
-// A subject or a reply is evidence, and an operator searches for it in other logs.
-func TestTimesInForeignTextAreNotRewritten(t *testing.T) {
+// Subjects and SMTP replies must appear verbatim, because admins search for
+// them in other logs.
+func TestTimesInSubjectsAndRepliesAreNotRewritten(t *testing.T) {
 	const foreign = "backup of 2026-03-01T09:00:00.123Z"
 	m := api.Message{Subject: foreign, Detail: &api.MessageDetail{Events: []api.Event{{Text: foreign}}}}
 	var b strings.Builder

@@ -18,20 +18,23 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Commands print the answers of a member in the form that --output selects: a table for people, or json, jsonl or id
-// for programs. There are three kinds of answers: a list (printList), one document (printDocument), and the result of
-// a change (sendChange). The functions at the end of this file format the cells of tables.
+// This file prints API responses in the format selected by --output: a table
+// for people, or json, jsonl or id for scripts. Use printList for a list,
+// printDocument for a single object, and sendChange for the result of a change.
+// The helpers at the end format table cells.
 
-// The values of --output.
+// Values of --output.
 const (
 	outputTable = "table"
 	outputJSON  = "json"
-	outputLines = "jsonl" // one line of JSON for each item
-	outputID    = "id"    // one line with the name or the id of each item
+	outputLines = "jsonl" // one JSON object per line
+	outputID    = "id"    // one name or ID per line
 )
 
-// screen is the output for people. It replaces control characters, because addresses, subjects and replies come from
-// untrusted hosts, and must not control the terminal or change the direction of the text.
+// screen is a writer for human-readable output. It replaces control characters
+// other than newline with "?". Addresses, subjects and replies come from
+// untrusted hosts, which must not be able to inject escape sequences or change
+// the text direction.
 type screen struct{ io.Writer }
 
 // Write implements io.Writer.
@@ -48,19 +51,20 @@ func (w screen) Write(p []byte) (int, error) {
 func (w screen) printf(format string, args ...any) { fmt.Fprintf(w, format, args...) }
 func (w screen) println(args ...any)               { fmt.Fprintln(w, args...) }
 
-// listing defines how items of one kind are printed.
+// A listing describes how to print a list of T.
 type listing[T any] struct {
-	noun   string                            // singular
-	header string                            // columns, separated by tabs
-	row    func(now mail.Time, item T) cells // now is the time of the member's answer
-	id     func(T) any                       // the line that "-o id" prints; nil if that is the first column
-	fit    bool                              // shorten the last column to the width of the terminal
+	noun   string                            // singular name of an item
+	header string                            // tab-separated column names
+	row    func(now mail.Time, item T) cells // now is the cluster time of the response
+	id     func(T) any                       // output for "-o id"; nil means the first column
+	fit    bool                              // truncate the last column to fit the terminal
 
-	// compare sorts the rows of the table. It is nil if the API has the right order already.
+	// compare sorts the table's rows. If it's nil, they stay in the API's order.
 	compare func(a, b T) int
 }
 
-// printList fetches a list from the API and prints it. It copies JSON unchanged.
+// printList fetches a list from the API and prints it in the selected format.
+// JSON is passed through unchanged.
 func printList[T any](s *session, route string, q url.Values, l listing[T]) error {
 	switch s.output {
 	case outputJSON:
@@ -117,8 +121,8 @@ func (l listing[T]) printTable(w screen, doc api.List[T]) {
 	}
 }
 
-// printDocument prints one document in the format that the user has chosen. id is the output of "-o id", and printText
-// writes the form for people.
+// printDocument prints doc in the selected format. "-o id" prints id, and the
+// table format calls printText, which may be nil if that format isn't selected.
 func printDocument(s *session, doc, id any, printText func(screen)) error {
 	var err error
 	switch s.output {
@@ -140,13 +144,13 @@ func writeJSON(w io.Writer, doc any) error {
 	return e.Encode(doc)
 }
 
-// changesShown limits how many changed objects a table lists.
-const changesShown = 50
+// maxChangeRows limits the table of changed objects.
+const maxChangeRows = 50
 
-// sendChange sends a request for a change and prints the result. It returns an error
-// if everything that the user has selected was skipped.
-func (s *session) sendChange(route string, q url.Values, order anyOrder) error {
-	c, err := s.change(route, q, order)
+// sendChange submits a change and prints the result. It returns an error if
+// nothing changed and at least one item was skipped.
+func (s *session) sendChange(route string, q url.Values, req anyRequest) error {
+	c, err := s.change(route, q, req)
 	if err != nil {
 		return err
 	}
@@ -158,14 +162,16 @@ func (s *session) sendChange(route string, q url.Values, order anyOrder) error {
 	return nil
 }
 
-// sendEmptyOrder returns a function that requests a change which has no options.
-func sendEmptyOrder(route string) func(*session) error {
-	return func(s *session) error { return s.sendChange(route, nil, &api.Order{}) }
+// sendEmptyRequest returns the implementation of a command that posts a change
+// with no options to route.
+func sendEmptyRequest(route string) func(*session) error {
+	return func(s *session) error { return s.sendChange(route, nil, &api.ChangeRequest{}) }
 }
 
-// change sends a request for a change, and prints and returns the result.
-func (s *session) change(route string, q url.Values, order anyOrder) (api.Change, error) {
-	c, err := post[api.Change](s, route, q, order)
+// change submits a change, prints the result and returns it. Unlike sendChange,
+// it never treats skipped items as an error.
+func (s *session) change(route string, q url.Values, req anyRequest) (api.Change, error) {
+	c, err := post[api.Change](s, route, q, req)
 	if err != nil {
 		return c, err
 	}
@@ -202,20 +208,20 @@ func (s *session) printChange(c api.Change) error {
 		if item.Action == ops.None {
 			continue
 		}
-		if rows++; rows <= changesShown {
+		if rows++; rows <= maxChangeRows {
 			detail := truncateText(localizeSentence(changeText(item.From, item.To)+item.Reason), changeWidth)
 			t.addRow(string(item.Action), string(item.Kind), item.Name, detail)
 		}
 	}
 	t.Flush()
-	if rows > changesShown {
-		s.printf("… and %s more\n", formatCount(rows-changesShown))
+	if rows > maxChangeRows {
+		s.printf("… and %s more\n", formatCount(rows-maxChangeRows))
 	}
 
 	switch {
 	case c.DryRun:
 		s.printf("dry run: %d would be changed\n", c.Count)
-	case c.Index > 0: // the change has an entry in the Raft log
+	case c.Index > 0: // the change was written to the Raft log
 		s.printf("%d changed\n", c.Count)
 	default:
 		s.println("nothing to change")
@@ -223,11 +229,12 @@ func (s *session) printChange(c api.Change) error {
 	return nil
 }
 
-// changeWidth limits the characters of the column that describes a change.
+// changeWidth is the maximum width, in characters, of a change's description.
 const changeWidth = 100
 
-// changeText describes a change from one value to another. If the text is too long
-// for a line, it leaves out the words that both values have.
+// changeText formats a change as "from -> to", or just "to" if either is empty.
+// If the result would exceed changeWidth, it omits the words that both values
+// share.
 func changeText(from, to string) string {
 	if from == "" || to == "" {
 		return to
@@ -236,22 +243,23 @@ func changeText(from, to string) string {
 	if len(text) <= changeWidth {
 		return text
 	}
-	was, is := strings.Fields(from), strings.Fields(to)
+	fromWords, toWords := strings.Fields(from), strings.Fields(to)
 	without := func(words, others []string) string {
 		isShared := func(word string) bool { return slices.Contains(others, word) }
 		return orDash(strings.Join(slices.DeleteFunc(slices.Clone(words), isShared), " "))
 	}
-	return without(was, is) + " -> " + without(is, was)
+	return without(fromWords, toWords) + " -> " + without(toWords, fromWords)
 }
 
-// formatTime returns t in the time zone of the user, or "" if t is 0.
+// formatTime formats t in the local time zone. It returns "" if t is zero.
 func formatTime(t mail.Time) string { return localizeSentence(t.String()) }
 
-// localizeSentence shows the times in a sentence of a member in the time zone of the user, which the member does not know.
-// It cannot tell who wrote a time, so do not use it for a subject or a reply, which must be shown as it was received.
+// localizeSentence converts any timestamps in text to the local time zone. It's
+// for text generated by a member, which doesn't know the user's zone. Don't use
+// it on subjects or SMTP replies, which must be shown as received.
 func localizeSentence(text string) string { return mail.LocalizeTimes(text, time.Local) }
 
-// formatAge returns how long before now t was, or "-" if t is 0.
+// formatAge returns the time elapsed from t to now, or "-" if t is zero.
 func formatAge(now, t mail.Time) string {
 	if t == 0 {
 		return "-"
@@ -259,7 +267,8 @@ func formatAge(now, t mail.Time) string {
 	return shortDuration(now.Sub(t))
 }
 
-// formatDue returns the time from now until t, or "due" if t has passed.
+// formatDue returns the time remaining until t, such as "in 5m", or "due" if t
+// is zero or has passed.
 func formatDue(now, t mail.Time) string {
 	if t == 0 || t <= now {
 		return "due"
@@ -267,7 +276,8 @@ func formatDue(now, t mail.Time) string {
 	return "in " + shortDuration(t.Sub(now))
 }
 
-// shortDuration rounds a duration to its two largest units.
+// shortDuration formats d, rounded to at most two units. Negative durations are
+// shown as zero.
 func shortDuration(d time.Duration) string {
 	switch {
 	case d >= 24*time.Hour:
@@ -282,16 +292,18 @@ func shortDuration(d time.Duration) string {
 
 func formatSize(n int64) string { return humanize.IBytes(uint64(max(n, 0))) }
 
-// formatCount returns a number with commas between the thousands.
+// formatCount formats n with thousands separators.
 func formatCount[N int | int64](n N) string { return humanize.Comma(int64(n)) }
 
-// countItems returns a number with the right form of a noun, such as "1,200 messages".
+// countItems returns n followed by the singular or plural of noun, such as
+// "1,200 messages".
 func countItems[N int | int64](n N, noun string) string { return english.Plural(int(n), noun, "") }
 
-// joinLines returns s as one line.
+// joinLines trims s and collapses each run of whitespace, including newlines,
+// to a single space.
 func joinLines(s string) string { return strings.Join(strings.Fields(s), " ") }
 
-// truncateText returns s as one line of at most n characters.
+// truncateText returns s as a single line of at most n characters.
 func truncateText(s string, n int) string {
 	return mail.Truncate(joinLines(s), n)
 }

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// Text from other hosts cannot control the terminal.
+// Text from remote hosts must not be able to inject terminal escape sequences.
 func TestTableReplacesControlCharacters(t *testing.T) {
 	var b strings.Builder
 	w := newTable(&b, "a\tb")

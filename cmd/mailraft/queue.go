@@ -12,10 +12,12 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// queueCommand shows where mail waits and why, and stops or restarts deliveries. A queue is all pending mail for one
-// destination: a mailbox database or another mail system.
+// queueCommand returns the "queue" commands, which show where mail is queued
+// and why, and suspend, resume or retry delivery. A queue consists of all
+// pending mail for one destination, either a mailbox database or another mail
+// system.
 func queueCommand() *cli.Command {
-	by := presetFlag("by", "destination", "`KEY` to group by: "+ops.List(api.Groupings()))
+	by := flagWithDefault("by", "destination", "`KEY` to group by: "+ops.List(api.Groupings()))
 	ages := boolFlag("ages", "count each group's recipients by message age; for example, the 15m column covers 5 to 15 minutes")
 	return newGroup("queue",
 		"manage pending mail by destination\n"+
@@ -64,7 +66,7 @@ func listQueues(s *session) error {
 	})
 }
 
-// groupColumns are the columns of groupRow.
+// groupColumns is the table header for [groupRow].
 const groupColumns = "messages\trecipients\tdeferred\tsize\toldest\tnext try"
 
 func groupRow(now mail.Time, g api.QueueGroup) cells {
@@ -78,7 +80,7 @@ func groupRow(now mail.Time, g api.QueueGroup) cells {
 	}
 }
 
-// summarizeQueues counts the pending mail in the groups that --by selects.
+// summarizeQueues prints totals for pending mail, grouped by the --by key.
 func summarizeQueues(s *session, q url.Values) error {
 	by := s.String("by")
 	q.Set("by", by)
@@ -98,7 +100,8 @@ func summarizeQueues(s *session, q url.Values) error {
 	return printList(s, "/v1/queues/summary", q, l)
 }
 
-// agesHeader has a column for each of api.QueueGroup.Ages, with the upper limit of the age.
+// agesHeader returns the table header for [agesRow]. Each age bucket is labeled
+// with its upper bound.
 func agesHeader(by string) string {
 	names := []string{"recipients"}
 	for _, limit := range api.QueueAges {
@@ -115,7 +118,8 @@ func agesRow(_ mail.Time, group api.QueueGroup) cells {
 	return append(row, joinLines(group.Name))
 }
 
-// queueChange returns a command that changes the queues of some destinations.
+// queueChange returns a command that applies op to the named queues, or to
+// every queue with --all.
 func queueChange(op ops.Op, usage string) *cli.Command {
 	all := boolFlag("all", "select all destinations")
 	return newChange(string(op)+" QUEUE…|-", usage,
@@ -128,17 +132,17 @@ func queueChange(op ops.Op, usage string) *cli.Command {
 				return err
 			}
 
-			order := api.QueueOrder{All: s.Bool("all")}
+			req := api.QueueRequest{All: s.Bool("all")}
 			for _, key := range keys {
-				order.Keys = append(order.Keys, mail.QueueKey(key))
+				req.Keys = append(req.Keys, mail.QueueKey(key))
 			}
-			return s.sendChange(apiPath("queues", string(op)), nil, &order)
+			return s.sendChange(apiPath("queues", string(op)), nil, &req)
 		},
 		all)
 }
 
-// checkSelection returns an error unless the user has either selected something or
-// set --all, so that a forgotten argument does not change everything.
+// checkSelection requires either a selection or --all, but not both, so that a
+// forgotten argument can't affect everything.
 func (s *session) checkSelection(selected bool) error {
 	switch {
 	case !selected && !s.Bool("all"):

@@ -10,9 +10,12 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file prints resubmit requests: their progress, the skipped messages with reasons, and the plan of a dry run. Each
-// message is normally sent by its primary, the member that delivered it. If a primary does not answer, a shadow request
-// lets the shadow servers send its messages.
+// This file prints resubmit requests: their progress, what they skipped and
+// why, and the plan from a dry run.
+//
+// A message is normally resubmitted by its primary server, the member that
+// delivered it. If that member isn't responding, a shadow request has the
+// shadow servers resubmit its messages instead.
 
 func showRequest(s *session) error {
 	if s.Bool("watch") {
@@ -29,10 +32,11 @@ func getRequest(s *session, id string) (api.OneRequest, error) {
 	return get[api.OneRequest](s, apiPath("requests", id), nil)
 }
 
-// watchInterval is the time between two updates.
+// watchInterval is how often --watch polls a request.
 const watchInterval = time.Second
 
-// watchRequest follows a request, and then prints it. It returns an error if the request has ended without being completed.
+// watchRequest shows a request's progress until it ends, then prints it in
+// full. It returns an error unless the request completed.
 func watchRequest(s *session, id string) error {
 	request, err := followRequest(s, id)
 	if err != nil && s.ctx.Err() != nil {
@@ -52,8 +56,9 @@ func watchRequest(s *session, id string) error {
 	return err
 }
 
-// followRequest prints the progress of a request, and returns the request when it has ended. It draws a progress bar
-// on a terminal, and otherwise prints a line for each change.
+// followRequest polls a request until it ends and returns its final state. It
+// draws a progress bar on a terminal, and otherwise prints a line whenever the
+// progress changes.
 func followRequest(s *session, id string) (api.OneRequest, error) {
 	hasBar := s.output == outputTable && isTerminal(s.out)
 	if hasBar {
@@ -70,7 +75,7 @@ func followRequest(s *session, id string) (api.OneRequest, error) {
 		line := progressText(&request)
 		switch {
 		case hasBar:
-			fmt.Fprintf(s.out, "\r%s %s\x1b[K", progressBar(request.Progress), line) // \x1b[K clears the rest of a longer line
+			fmt.Fprintf(s.out, "\r%s %s\x1b[K", progressBar(request.Progress), line) // \x1b[K erases the rest of the line
 		case line == last:
 		case s.output == outputLines:
 			err = mail.NewJSONEncoder(s.out).Encode(request)
@@ -91,12 +96,13 @@ func followRequest(s *session, id string) (api.OneRequest, error) {
 
 const barWidth = 30
 
-func progressBar(share float64) string {
-	n := min(max(int(share*barWidth), 0), barWidth)
+func progressBar(fraction float64) string {
+	n := min(max(int(fraction*barWidth), 0), barWidth)
 	return "[" + strings.Repeat("=", n) + strings.Repeat(" ", barWidth-n) + "]"
 }
 
-// progressText describes the progress of a request and its shadow requests in a line.
+// progressText summarizes the progress of a request, including its shadow
+// requests, in one line.
 func progressText(request *api.OneRequest) string {
 	if request.NoMatch {
 		return formatProgress(&request.Request)
@@ -107,7 +113,7 @@ func progressText(request *api.OneRequest) string {
 		formatPercent(request.Progress), request.State, formatCount(total.Sent), formatCount(total.Delivered))
 
 	if total.Delivered > 0 {
-		text += " (" + findingsText(request) + ")"
+		text += " (" + duplicateCheckText(request) + ")"
 	}
 	if n := request.CountLeftOut(); n > 0 {
 		text += fmt.Sprintf(", %s skipped", formatCount(n))
@@ -125,8 +131,9 @@ func progressText(request *api.OneRequest) string {
 	return text
 }
 
-// findingsText says how many of the delivered messages were stored, and how many the mailboxes had, as far as this is known.
-func findingsText(request *api.OneRequest) string {
+// duplicateCheckText breaks down the delivered messages by whether they were
+// stored, were already in the mailbox, or weren't checked.
+func duplicateCheckText(request *api.OneRequest) string {
 	c := &request.Total
 	if request.Again && c.Duplicates == 0 {
 		return formatCount(c.Delivered) + " stored without a duplicate check"
@@ -183,7 +190,7 @@ func printRequest(w screen, request *api.OneRequest) {
 	t.Flush()
 }
 
-// stateText returns the state of a request, and the user and reason behind it.
+// stateText returns a request's state, along with who set it and why.
 func stateText(request *api.Request) string {
 	by := request.StateBy
 	if request.BackPressure {
@@ -199,7 +206,7 @@ func intervalText(f api.RequestFilter) string {
 	return fmt.Sprintf("from %s to %s", formatTime(f.Start), formatTime(f.End))
 }
 
-// printCounts prints the figures of a request, or the expected figures of a dry run.
+// printCounts prints a request's statistics, or the estimates from a dry run.
 func printCounts(w screen, c *api.RequestCounts) {
 	w.printf("%s matched", countItems(c.Matched, "delivery"))
 	if c.Matched > 0 {
@@ -220,13 +227,13 @@ func printCounts(w screen, c *api.RequestCounts) {
 		w.println()
 		t := newTable(w, "skipped\treason")
 		for _, x := range c.LeftOut {
-			t.addRow(formatCount(x.Count), string(x.Reason)+mail.Prefix(": ", leftOutTexts[x.Reason]))
+			t.addRow(formatCount(x.Count), string(x.Reason)+mail.Prefix(": ", skipReasonTexts[x.Reason]))
 		}
 		t.Flush()
 	}
 
 	for _, a := range c.Aliases {
-		w.printf("to send this mail to its owner: %s\n", api.AdviseAlias(a))
+		w.printf("to send this mail to its owner: %s\n", api.AliasResubmitCommand(a))
 	}
 	if c.Failed > 0 {
 		w.println("\nto list failed messages: mailraft message list --state undelivered")
@@ -240,8 +247,8 @@ func printCounts(w screen, c *api.RequestCounts) {
 	}
 }
 
-// leftOutTexts explain the reasons for which recipients are left out.
-var leftOutTexts = map[api.LeftOutReason]string{
+// skipReasonTexts explains each reason for skipping a recipient.
+var skipReasonTexts = map[api.LeftOutReason]string{
 	api.LeftOutAlready:  "this request already resubmits the message to the same mailbox",
 	api.LeftOutUnderway: "another request is resubmitting the message",
 	api.LeftOutMoved:    "the mailbox has moved to another database",
@@ -250,7 +257,7 @@ var leftOutTexts = map[api.LeftOutReason]string{
 	api.LeftOutAlias:    "the address is now an alias and may belong to someone else",
 }
 
-// gapText describes a period of time whose mail cannot be sent again.
+// gapText describes a period whose mail can't be resubmitted.
 func gapText(g api.RequestGap) string {
 	text := fmt.Sprintf("from %s to %s", formatTime(g.Start), formatTime(g.End)) + mail.Prefix(", Primary Safety Net on ", g.Member)
 	if g.Count > 0 {
@@ -265,12 +272,12 @@ func gapText(g api.RequestGap) string {
 // printPlan prints the result of a dry run.
 func printPlan(w screen, p *api.Plan) {
 	w.printf("%s, %s %s\n", filterText(p.RequestFilter), p.Verb(), intervalText(p.RequestFilter))
-	printNeeded(w, p)
+	printEstimate(w, p)
 	w.println("dry run: nothing was sent")
 }
 
-// printNeeded prints the number, size and duration of the planned resubmissions.
-func printNeeded(w screen, p *api.Plan) {
+// printEstimate prints how much mail p would resubmit and how long that would take.
+func printEstimate(w screen, p *api.Plan) {
 	printCounts(w, &p.RequestCounts)
 	if len(p.Waiting) > 0 {
 		w.println()
@@ -294,7 +301,8 @@ func printNeeded(w screen, p *api.Plan) {
 	}
 }
 
-// waitingText describes deliveries that cannot be sent again until a member is up.
+// waitingText describes deliveries whose resubmission has to wait for a member
+// that is down.
 func waitingText(x api.RequestWait) string {
 	text := fmt.Sprintf("%s must wait for %s", countItems(x.Count, "delivery"), x.Member)
 	if x.ContentMissing {

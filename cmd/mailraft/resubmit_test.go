@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// interrupter does what Ctrl-C does, as soon as a command prints something.
+// interrupter simulates Ctrl-C as soon as a command prints anything.
 type interrupter context.CancelFunc
 
 func (interrupt interrupter) Write(p []byte) (int, error) {

@@ -9,14 +9,16 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// safetynetCommand shows the Safety Net, and purges mail from it. It answers how much a failover would send, and how
-// much disk space the mail needs.
+// safetynetCommand returns the "safetynet" commands. The Safety Net retains
+// delivered mail so that it can be resubmitted. These commands show how much a
+// failover would resubmit and how much disk space it takes up, and can purge
+// mail early.
 func safetynetCommand() *cli.Command {
 	disk := boolFlag("disk", "show disk usage per member; this scans all messages")
 	hours := boolFlag("hours", "show deliveries per hour")
-	consent := confirmFlag("cluster", "this mail can no longer be resubmitted")
+	confirm := confirmFlag("cluster", "this mail can no longer be resubmitted")
 	retained := stringFlag("retained", "only mail kept past its hold time because of an outage of the database `NAME`")
-	purgeFlags := append(newFilterFlags(api.PurgeFilterNames, api.States()), retained, consent)
+	purgeFlags := append(newFilterFlags(api.PurgeFilterNames, api.States()), retained, confirm)
 	return newGroup("safetynet", "show or purge delivered mail retained for resubmission",
 		newQuery("summary",
 			"show how much mail is in the Safety Net, and how much would be resubmitted to each passive copy if it were "+
@@ -38,8 +40,8 @@ func purgeMail(s *session) error {
 	if err != nil {
 		return err
 	}
-	order := api.PurgeOrder{Consent: s.String("confirm"), Retained: s.String("retained")}
-	return s.sendChange("/v1/safetynet/purge", q, &order)
+	req := api.PurgeRequest{Consent: s.String("confirm"), Retained: s.String("retained")}
+	return s.sendChange("/v1/safetynet/purge", q, &req)
 }
 
 func summarizeSafetyNet(s *session) error {
@@ -80,8 +82,9 @@ func summarizeSafetyNet(s *session) error {
 	})
 }
 
-// printCoverage prints a row for each passive copy, which is a mailbox server that could take over. Only the first row of a
-// database has its totals.
+// printCoverage prints one row per passive copy, showing what would be
+// resubmitted if it were activated. A database's totals appear only in its
+// first row.
 func printCoverage(w screen, list api.CoverageList) {
 	t := newTable(w, "database\tdeliveries\tsize\tpassive copy\tto resubmit\tsize\tdelivered since\tduration")
 	for _, c := range list.Items {

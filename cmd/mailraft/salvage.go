@@ -12,9 +12,11 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// salvageCommand rescues mail from the disk of a former member. After "boundary recover" or the restore of a backup, such a
-// disk may have accepted messages that the running boundary does not know. The command reads the directory, asks a member
-// which messages are unknown, and submits these again.
+// salvageCommand returns "salvage", which recovers mail from a former member's
+// data directory. After "boundary recover" or a restore from backup, that
+// directory may contain accepted messages that the running cluster has never
+// seen. The command asks a member which messages it's missing, then submits
+// them.
 func salvageCommand() *cli.Command {
 	return newCommand("salvage DIR",
 		"recover undelivered mail from a data directory no longer in use\n"+
@@ -24,16 +26,16 @@ func salvageCommand() *cli.Command {
 			"Each message is accepted only once, so it is safe to interrupt and rerun the command, "+
 			"or to salvage several members' directories.\n"+
 			"Start with the directory that has the most recent log, because it shows which messages have been delivered.",
-		askMember(oneArgument, salvageMessages),
+		memberAction(oneArgument, salvageMessages),
 		append(connectionFlags(), outputFlag(outputTable, outputJSON),
 			confirmFlag("cluster", "some messages may be delivered twice"),
 			forceFlag("the state in DIR is corrupt; messages that can't be listed are abandoned"))...)
 }
 
-// salvageReport is the JSON output of the command.
+// salvageReport is the result of "salvage", and also its JSON output.
 type salvageReport struct {
-	Boundary  string                     `json:"boundary,omitempty"` // name; empty if no member could compare the messages
-	LastIndex uint64                     `json:"last_index"`         // where the log of the directory ends
+	Boundary  string                     `json:"boundary,omitempty"` // cluster name; empty if no member could check the messages
+	LastIndex uint64                     `json:"last_index"`         // last entry in the directory's log
 	LastTerm  uint64                     `json:"last_term"`
 	LastTime  mail.Time                  `json:"last_time"`
 	Sent      int                        `json:"sent"`
@@ -52,10 +54,10 @@ func salvageMessages(s *session) error {
 			"then add --force to send the readable messages and abandon the rest", err)
 	}
 
-	// Compare the directory with the boundary in a dry run first.
+	// Start with a dry run to find out what the cluster is missing.
 	var report salvageReport
-	report.LastIndex, report.LastTerm, report.LastTime = dir.End()
-	report.Boundary, report.Messages, err = dir.Find(s.ctx, s.client, api.Order{DryRun: true})
+	report.LastIndex, report.LastTerm, report.LastTime = dir.LastEntry()
+	report.Boundary, report.Messages, err = dir.Find(s.ctx, s.client, api.ChangeRequest{DryRun: true})
 	if err != nil {
 		report.Messages = dir.All()
 		err = fmt.Errorf("showing all undelivered messages in the directory. The cluster may already have some of them, "+
@@ -72,8 +74,9 @@ func salvageMessages(s *session) error {
 		return err
 	}
 
-	// With consent, let the boundary record the list, so that it accepts these messages.
-	if _, report.Messages, err = dir.Find(s.ctx, s.client, api.Order{By: currentUser()}); err != nil {
+	// The user has confirmed. Repeat the comparison for real, which makes the
+	// cluster record the list and accept the messages on it.
+	if _, report.Messages, err = dir.Find(s.ctx, s.client, api.ChangeRequest{By: currentUser()}); err != nil {
 		return err
 	}
 
@@ -94,8 +97,8 @@ func salvageMessages(s *session) error {
 	return errors.Join(s.printSalvage(report), err)
 }
 
-// salvageShown is how many messages a table lists.
-const salvageShown = 20
+// maxSalvageRows limits the table of salvaged messages.
+const maxSalvageRows = 20
 
 func (s *session) printSalvage(r salvageReport) error {
 	if s.output == outputJSON {
@@ -111,8 +114,8 @@ func (s *session) printSalvage(r salvageReport) error {
 		}
 	}
 	if len(r.Messages) > 0 {
-		printStranded(s.screen, r.Messages[:min(len(r.Messages), salvageShown)])
-		if n := len(r.Messages) - salvageShown; n > 0 {
+		printSalvagedMessages(s.screen, r.Messages[:min(len(r.Messages), maxSalvageRows)])
+		if n := len(r.Messages) - maxSalvageRows; n > 0 {
 			s.printf("and %d more; use -o json for the full list\n", n)
 		}
 		s.println()
@@ -136,7 +139,7 @@ func (s *session) printSalvage(r salvageReport) error {
 	return nil
 }
 
-func printStranded(w screen, list []recovery.SalvagedMessage) {
+func printSalvagedMessages(w screen, list []recovery.SalvagedMessage) {
 	t := newTable(w, "queue id\taccepted\tsize\tsender\trecipients\tnote")
 	for _, m := range list {
 		note := ""
@@ -151,9 +154,9 @@ func printStranded(w screen, list []recovery.SalvagedMessage) {
 			note = "only its content is needed"
 		}
 
-		const recipientsShown = 3
-		recipients := strings.Join(m.Recipients[:min(len(m.Recipients), recipientsShown)], ", ")
-		if n := len(m.Recipients) - recipientsShown; n > 0 {
+		const maxRecipients = 3
+		recipients := strings.Join(m.Recipients[:min(len(m.Recipients), maxRecipients)], ", ")
+		if n := len(m.Recipients) - maxRecipients; n > 0 {
 			recipients += fmt.Sprintf(" and %d more", n)
 		}
 

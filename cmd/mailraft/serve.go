@@ -13,17 +13,19 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// serveCommand runs a member in the foreground. It is the command that the systemd unit starts.
+// serveCommand returns "serve", which runs a member in the foreground. This is
+// what the systemd unit runs.
 func serveCommand() *cli.Command {
 	return newCommand("serve",
 		"run a cluster member\n"+
 			"Runs until SIGINT or SIGTERM. SIGHUP reloads the configuration.",
-		expect(noArguments, func(s *session) error { return runDaemon(s.ctx, s.loadMember, s.reloadMember, startMember) }),
+		sessionAction(noArguments, func(s *session) error { return runDaemon(s.ctx, s.loadMember, s.reloadMember, startMember) }),
 		configFlag())
 }
 
-// loadMember reads a member's configuration file. If the file is invalid, the member starts
-// with the last valid version, because the boundary needs its vote and its content.
+// loadMember loads the configuration at startup. If the file is invalid, it
+// falls back to the last valid version, because the cluster needs this member's
+// vote and message content.
 func (s *session) loadMember() (config.Config, error) {
 	path := s.String("config")
 	cfg, err := config.Load(path)
@@ -36,8 +38,9 @@ func (s *session) loadMember() (config.Config, error) {
 	return cfg, err
 }
 
-// reloadMember reads a member's configuration for a running member. It also checks the files
-// that the configuration names, because the member can go on with the old ones.
+// reloadMember loads the configuration after SIGHUP. It's stricter than
+// loadMember, and also checks the files named in the SMTP settings, because a
+// running member can simply keep its current configuration.
 func (s *session) reloadMember() (config.Config, error) {
 	cfg, err := config.Load(s.String("config"))
 	if err == nil {
@@ -58,34 +61,38 @@ func startMember(cfg config.Config) (daemonHandle, error) {
 
 const noMemoryLimit = 0
 
-// heapGrowth returns by how many percent the heap may grow between two collections. The caches of the stores
-// are on the heap. When a search has filled them, three times their size would be hundreds of megabytes of garbage.
+// heapGrowth returns the GC percentage to use for a live heap of the given size
+// in bytes. It aims for at most 128 MiB of garbage, within a range of 100% to
+// 300%. A fixed 300% would waste hundreds of megabytes once a search had filled
+// the stores' caches, which are on the heap.
 func heapGrowth(live uint64) int {
-	const garbageMax, step = 128 << 20, 50
-	percent := 100 * garbageMax / max(live, 1) / step * step
+	const maxGarbage, step = 128 << 20, 50
+	percent := 100 * maxGarbage / max(live, 1) / step * step
 	return int(min(max(percent, 100), 300))
 }
 
-// adaptHeapGrowth sets the growth for the present heap, and calls itself after each collection. was is the last growth.
-func adaptHeapGrowth(was int) {
+// adaptHeapGrowth sets the GC percentage for the current heap size and
+// schedules itself to run again after the next collection. previous is the
+// percentage it last set, or 0.
+func adaptHeapGrowth(previous int) {
 	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	metrics.Read(live)
 	growth := heapGrowth(live[0].Value.Uint64())
-	if growth != was {
+	if growth != previous {
 		debug.SetGCPercent(growth)
 	}
-	runtime.AddCleanup(new(*byte), adaptHeapGrowth, growth) // the next collection frees this object
+	runtime.AddCleanup(new(*byte), adaptHeapGrowth, growth) // runs once the next collection frees this object
 }
 
-// setGarbageCollection makes garbage collection less frequent than Go's default.
-// Live data is small (tens of megabytes, mostly caches), but each message allocates
-// much. With a memory limit, collection becomes frequent again near 90 % of it. The
-// environment variables GOGC and GOMEMLIMIT take precedence.
-func setGarbageCollection(memoryMax int64) {
+// setGarbageCollection tunes the garbage collector to run less often than by
+// default. Our live heap is small (tens of megabytes, mostly caches), but every
+// message allocates heavily. If maxMemory is positive, the soft memory limit is
+// set to 90% of that many bytes. $GOGC and $GOMEMLIMIT take precedence.
+func setGarbageCollection(maxMemory int64) {
 	if os.Getenv("GOGC") == "" {
 		adaptHeapGrowth(0)
 	}
-	if os.Getenv("GOMEMLIMIT") == "" && memoryMax > noMemoryLimit {
-		debug.SetMemoryLimit(memoryMax / 10 * 9)
+	if os.Getenv("GOMEMLIMIT") == "" && maxMemory > noMemoryLimit {
+		debug.SetMemoryLimit(maxMemory / 10 * 9)
 	}
 }

@@ -2,7 +2,7 @@ package main
 
 import "testing"
 
-func TestFullCachesDoNotMultiplyTheMemory(t *testing.T) {
+func TestHeapGrowthShrinksAsLiveHeapGrows(t *testing.T) {
 	for liveMB, want := range map[uint64]int{0: 300, 40: 300, 60: 200, 90: 100, 4000: 100} {
 		if got := heapGrowth(liveMB << 20); got != want {
 			t.Errorf("%d MB in use: growth %d %%, want %d", liveMB, got, want)

@@ -23,11 +23,12 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// Administrators run commands as root, but systemd runs the member as a user of its own. This file lets commands work with
-// that service: they ask systemd about it, and write to the data directory only as its owner.
+// This file helps commands work alongside the systemd service. Administrators
+// run commands as root, but the service has its own user, so anything that
+// writes to the data directory must do so as the directory's owner.
 
-// configFlag returns a new flag, because a command changes the default value of its flag if
-// $MAILRAFT_CONFIG is set.
+// configFlag returns the --config flag. Each command needs its own instance,
+// because package cli modifies the flag's default when $MAILRAFT_CONFIG is set.
 func configFlag() *cli.StringFlag {
 	return &cli.StringFlag{
 		Name:      "config",
@@ -39,28 +40,31 @@ func configFlag() *cli.StringFlag {
 	}
 }
 
-// configPath returns the value of --config, or the usual file for a command without that flag.
+// configPath returns the value of --config, or the default path if the command
+// doesn't have that flag.
 func (s *session) configPath() string { return cmp.Or(s.String("config"), config.DefaultPath) }
 
-// withMemberConfig returns the action of a command without arguments that works on the files of the member on this
-// host, and needs no running member. The action reads the configuration, and calls run as the owner of the data directory.
+// withMemberConfig returns an action for an offline command that takes no
+// arguments and works directly on the local member's files. The action loads
+// the configuration and calls run as the data directory's owner.
 func withMemberConfig(run func(*session, config.Config) error) cli.ActionFunc {
-	return expect(noArguments, func(s *session) error {
+	return sessionAction(noArguments, func(s *session) error {
 		cfg, err := config.Load(s.configPath())
 		if err != nil {
 			return configurationError(err)
 		}
-		if err := useRightsOfOwner(cfg.Dir); err != nil {
+		if err := dropPrivileges(cfg.Dir); err != nil {
 			return err
 		}
 		return run(s, cfg)
 	})
 }
 
-// useRightsOfOwner gives up the rights of root and continues as the owner of a directory,
-// because the service could not use files that belong to root.
-func useRightsOfOwner(dir string) error {
-	owner, err := findOwner(dir)
+// dropPrivileges permanently switches from root to dir's owner, since the
+// service couldn't use files created by root. It does nothing if
+// [ownerCredential] returns nil.
+func dropPrivileges(dir string) error {
+	owner, err := ownerCredential(dir)
 	if err != nil || owner == nil {
 		return err
 	}
@@ -68,7 +72,7 @@ func useRightsOfOwner(dir string) error {
 	for i, g := range owner.Groups {
 		groups[i] = int(g)
 	}
-	err = errors.Join(os.Setenv("SUDO_USER", currentUser()), // for the record of changes
+	err = errors.Join(os.Setenv("SUDO_USER", currentUser()), // keep attributing changes to the invoking user
 		syscall.Setgroups(groups), syscall.Setgid(int(owner.Gid)), syscall.Setuid(int(owner.Uid)))
 	if err != nil {
 		return fmt.Errorf("switch to the owner of %s: %w", dir, err)
@@ -76,9 +80,9 @@ func useRightsOfOwner(dir string) error {
 	return nil
 }
 
-// findOwner returns the rights of the owner of a directory. It returns nil if this process
-// already has them, or if the directory does not exist.
-func findOwner(dir string) (*syscall.Credential, error) {
+// ownerCredential returns the user and groups to switch to before writing to
+// dir. It returns nil if we aren't root, dir doesn't exist, or root owns it.
+func ownerCredential(dir string) (*syscall.Credential, error) {
 	info, err := os.Stat(dir)
 	if os.Geteuid() != 0 || errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -95,9 +99,9 @@ func findOwner(dir string) (*syscall.Credential, error) {
 	c := &syscall.Credential{Uid: owner.Uid, Gid: owner.Gid}
 	u, err := user.LookupId(fmt.Sprint(owner.Uid))
 	if err != nil {
-		return c, nil // in a container, the user may have no name
+		return c, nil // in a container, the UID may not have a passwd entry
 	}
-	groups, _ := u.GroupIds() // one of them may be allowed to read the key of a certificate
+	groups, _ := u.GroupIds() // may be needed to read a TLS private key
 	for _, text := range groups {
 		if id, err := strconv.ParseUint(text, 10, 32); err == nil {
 			c.Groups = append(c.Groups, uint32(id))
@@ -106,12 +110,14 @@ func findOwner(dir string) (*syscall.Credential, error) {
 	return c, nil
 }
 
-// hasService reports whether systemd runs the member with the configuration of --config.
+// hasService reports whether there's a systemd unit that runs the member with
+// the selected configuration file.
 func (s *session) hasService() bool {
 	return s.configPath() == config.DefaultPath && program.HasUnit(config.ServiceName)
 }
 
-// startCommand returns the command that starts the member with the configuration of --config.
+// startCommand returns the shell command that starts the member with the
+// selected configuration file.
 func (s *session) startCommand() string {
 	if s.hasService() {
 		return "systemctl enable --now " + config.ServiceName
@@ -119,14 +125,15 @@ func (s *session) startCommand() string {
 	return mail.ShellCommand("mailraft serve --config", s.configPath())
 }
 
-// isServiceRunning reports whether systemd has started the service, or tries to.
+// isServiceRunning reports whether the systemd service is running or starting.
 func isServiceRunning() bool {
-	state, _ := exec.Command("systemctl", "is-active", config.ServiceName).Output() // fails in other states
-	return strings.HasPrefix(string(state), "activ")                                // active or activating
+	state, _ := exec.Command("systemctl", "is-active", config.ServiceName).Output() // the exit status is nonzero unless it's active
+	return strings.HasPrefix(string(state), "activ")                                // "active" or "activating"
 }
 
-// prepareDataDir creates the data directory of the service if it is missing, and gives it to the
-// user of the service if it contains no member yet, because a new disk belongs to root.
+// prepareDataDir creates dir if necessary and makes the service user its owner,
+// since a newly mounted disk belongs to root. It does nothing unless we're
+// root, the member runs under systemd, and dir is unused.
 func (s *session) prepareDataDir(dir string) error {
 	setsUpService := os.Geteuid() == 0 && s.hasService()
 	if !setsUpService || datadir.CheckUnused(dir) != nil {
@@ -150,13 +157,14 @@ func (s *session) prepareDataDir(dir string) error {
 	return nil
 }
 
-// listeningProcess matches the name and the PID of a process in the output of ss(8).
+// listeningProcess matches a process name and PID in the output of ss(8).
 var listeningProcess = regexp.MustCompile(`\("([^"]+)",pid=(\d+)`)
 
-// findListener returns the name of the service or the program that listens on a TCP port, or "".
-func findListener(addr string) (name string, isService bool) {
+// detectListener returns the name of the systemd service or, failing that, the
+// program that is listening on addr's TCP port. It returns "" if it can't tell.
+func detectListener(addr string) (name string, isService bool) {
 	_, port, _ := net.SplitHostPort(addr)
-	out, _ := exec.Command("ss", "-Hltnp", "sport = :"+port).Output() // the name is only a help
+	out, _ := exec.Command("ss", "-Hltnp", "sport = :"+port).Output() // best effort; only used in an error message
 	m := listeningProcess.FindSubmatch(out)
 	if m == nil {
 		return "", false
@@ -171,8 +179,8 @@ func findListener(addr string) (name string, isService bool) {
 	return name, true
 }
 
-// runProgram runs another program whose output is not needed.
-func (s *session) runProgram(words ...string) error {
-	_, err := program.Run(s.ctx, "", words...)
+// runProgram runs an external program and discards its output.
+func (s *session) runProgram(argv ...string) error {
+	_, err := program.Run(s.ctx, "", argv...)
 	return err
 }

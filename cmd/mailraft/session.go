@@ -15,13 +15,13 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// Most commands send requests to a running member and print the answer. This file has what these commands share:
-// their common flags, and the session through which they reach the member's API.
+// This file defines session, the state passed to a running command, along with
+// the common flags and the helpers for calling a member's API.
 
 const defaultSocket = "/var/lib/mailraft/mailraft.sock"
 
-// Categories of flags that many commands share. The manual page describes these
-// flags only once.
+// Categories for common flags. The manual page describes these flags once,
+// rather than under every command.
 const (
 	flagsConnection = "Connection"
 	flagsChange     = "Changes"
@@ -30,7 +30,7 @@ const (
 	flagsMember     = "Local member"
 )
 
-// connectionFlags select the member that a command sends its request to.
+// connectionFlags returns the flags that select which member to connect to.
 func connectionFlags() []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
@@ -53,36 +53,37 @@ func connectionFlags() []cli.Flag {
 	}
 }
 
-// memberFlags returns the flags of a command that sends requests to a member: its own flags, then the shared ones.
+// memberFlags returns own followed by the connection and output flags.
 func memberFlags(own ...cli.Flag) []cli.Flag {
 	return slices.Concat(own, connectionFlags(), []cli.Flag{outputFlag()})
 }
 
-// outputFlag selects the form of the output. The first form is the default.
-// Without forms, it offers all that printList supports.
-func outputFlag(forms ...string) cli.Flag {
-	if forms == nil {
-		forms = []string{outputTable, outputJSON, outputLines, outputID}
+// outputFlag returns an --output flag that accepts the given formats and
+// defaults to the first. With no arguments, it accepts every format that
+// [printList] supports.
+func outputFlag(formats ...string) cli.Flag {
+	if formats == nil {
+		formats = []string{outputTable, outputJSON, outputLines, outputID}
 	}
 
-	last := len(forms) - 1
-	choice := strings.Join(forms[:last], ", ") + " or " + forms[last]
+	last := len(formats) - 1
+	choice := strings.Join(formats[:last], ", ") + " or " + formats[last]
 	return &cli.StringFlag{
 		Name:     "output",
 		Aliases:  []string{"o"},
 		Category: flagsOutput,
-		Value:    forms[0],
+		Value:    formats[0],
 		Usage:    "output `FORMAT`: " + choice,
-		Action: func(_ *cli.Context, form string) error {
-			if !slices.Contains(forms, form) {
-				return usageError("-o %s: expected %s", form, choice)
+		Action: func(_ *cli.Context, format string) error {
+			if !slices.Contains(formats, format) {
+				return usageError("-o %s: expected %s", format, choice)
 			}
 			return nil
 		},
 	}
 }
 
-// changeFlags are the flags of every command that changes the boundary.
+// changeFlags returns the flags shared by all commands that change the cluster.
 func changeFlags() []cli.Flag {
 	return []cli.Flag{
 		&cli.BoolFlag{Name: "dry-run", Category: flagsChange, Usage: "show the changes without making them"},
@@ -96,19 +97,21 @@ var reasonFlag = clearable{&cli.StringFlag{
 	Usage:    "`TEXT` to record along with your name and the time",
 }}
 
-// These functions define the many flags that have only a name and a help text. A word in backquotes
-// in the help text names the value of the flag.
+// The following are shorthands for simple flags. A backquoted word in usage
+// becomes the placeholder for the flag's value in help.
 
 func stringFlag(name, usage string) *cli.StringFlag { return &cli.StringFlag{Name: name, Usage: usage} }
 
-// clearable is a flag whose value may be empty, which means "none". No flag that selects something may be clearable.
+// clearable marks a string flag that accepts an empty value, meaning "none".
+// Never use it for a flag that selects objects, since an unset shell variable
+// could then select everything.
 type clearable struct{ *cli.StringFlag }
 
 func clearableFlag(name, usage string) cli.Flag { return clearable{stringFlag(name, usage)} }
 
-// presetFlag defines a flag whose value is preset unless the user gives another one.
-func presetFlag(name, preset, usage string) cli.Flag {
-	return &cli.StringFlag{Name: name, Value: preset, Usage: usage}
+// flagWithDefault returns a string flag with a default value.
+func flagWithDefault(name, defaultValue, usage string) cli.Flag {
+	return &cli.StringFlag{Name: name, Value: defaultValue, Usage: usage}
 }
 
 func requiredFlag(name, usage string) cli.Flag {
@@ -119,18 +122,18 @@ func boolFlag(name, usage string) *cli.BoolFlag { return &cli.BoolFlag{Name: nam
 func intFlag(name, usage string) cli.Flag       { return &cli.IntFlag{Name: name, Usage: usage} }
 func listFlag(name, usage string) cli.Flag      { return &cli.StringSliceFlag{Name: name, Usage: usage} }
 
-// session is one run of a command.
+// A session is a single invocation of a command.
 type session struct {
-	*cli.Context // has the flags and the arguments
-	screen       // standard output, for people
+	*cli.Context // flags and arguments
+	screen       // sanitized standard output, for people
 
-	ctx      context.Context // ends when the user interrupts the command
-	argument string          // the first argument, which most commands have as their only one
-	client   *api.Client     // nil if the command needs no running member
+	ctx      context.Context // canceled when the user interrupts the command
+	argument string          // first positional argument, or ""
+	client   *api.Client     // nil if the command doesn't connect to a member
 	output   string          // value of --output
 	isDryRun bool
-	out      io.Writer // standard output, for programs
-	errs     screen    // standard error
+	out      io.Writer // raw standard output, for programs
+	errs     screen    // sanitized standard error
 }
 
 func newSession(c *cli.Context, client *api.Client) *session {
@@ -147,10 +150,10 @@ func newSession(c *cli.Context, client *api.Client) *session {
 	}
 }
 
-// askMember returns the action of a command that sends requests to a member. The action checks the number of
-// arguments, connects to the member, and calls run.
-func askMember(arguments arity, run func(*session) error) cli.ActionFunc {
-	return expect(arguments, func(s *session) (err error) {
+// memberAction returns an action that checks the arguments and calls run with a
+// session that has an API client.
+func memberAction(arguments arity, run func(*session) error) cli.ActionFunc {
+	return sessionAction(arguments, func(s *session) (err error) {
 		if s.client, err = newClient(s.Context); err != nil {
 			return err
 		}
@@ -159,7 +162,7 @@ func askMember(arguments arity, run func(*session) error) cli.ActionFunc {
 	})
 }
 
-// get fetches a document from the API.
+// get sends a GET request to the API and decodes the response as a T.
 func get[T any](s *session, route string, q url.Values) (doc T, err error) {
 	err = s.client.Get(s.ctx, route, q, &doc)
 	return doc, err
@@ -167,7 +170,7 @@ func get[T any](s *session, route string, q url.Values) (doc T, err error) {
 
 func (s *session) getStatus() (api.Status, error) { return get[api.Status](s, "/v1/status", nil) }
 
-// download copies a reply of the API to w, unchanged.
+// download copies an API response to w unchanged. accept is the media type to request.
 func (s *session) download(w io.Writer, route string, q url.Values, accept string) error {
 	body, err := s.client.Open(s.ctx, route, q, accept)
 	if err != nil {
@@ -178,17 +181,19 @@ func (s *session) download(w io.Writer, route string, q url.Values, accept strin
 	return err
 }
 
-// anyOrder is a pointer to the body of a request for a change.
-type anyOrder interface{ Common() *api.Order }
+// anyRequest is a pointer to any request body that embeds [api.ChangeRequest].
+type anyRequest interface{ Common() *api.ChangeRequest }
 
-// post sends an order to the API. It adds what all orders share: who asks, why, and whether it is a dry run.
-func post[T any](s *session, route string, q url.Values, order anyOrder) (answer T, err error) {
-	*order.Common() = api.Order{DryRun: s.isDryRun, Reason: s.String("reason"), By: currentUser()}
-	err = s.client.Post(s.ctx, route, q, order, &answer)
-	return answer, err
+// post sends req to the API and decodes the response as a T. It first
+// overwrites req's common fields with the current user, --reason and --dry-run.
+func post[T any](s *session, route string, q url.Values, req anyRequest) (resp T, err error) {
+	*req.Common() = api.ChangeRequest{DryRun: s.isDryRun, Reason: s.String("reason"), By: currentUser()}
+	err = s.client.Post(s.ctx, route, q, req, &resp)
+	return resp, err
 }
 
-// currentUser returns the name of the user who typed the command, also with sudo.
+// currentUser returns the name of the user who ran the command, even under
+// sudo, or "" if it's unknown.
 func currentUser() string {
 	if name := os.Getenv("SUDO_USER"); name != "" {
 		return name
@@ -199,8 +204,9 @@ func currentUser() string {
 	return ""
 }
 
-// readNames returns the arguments, without the first skip ones. It replaces "-" by the first word of each line of
-// standard input, so that the user can pipe the output of "-o id" into a command.
+// readNames returns the positional arguments, omitting the first skip of them.
+// An argument of "-" expands to the first word of each line on standard input,
+// so the output of "-o id" can be piped into a command.
 func (s *session) readNames(skip int) ([]string, error) {
 	var names []string
 	for _, arg := range s.Args().Slice()[min(skip, s.NArg()):] {
@@ -225,7 +231,7 @@ func (s *session) readNames(skip int) ([]string, error) {
 	return names, nil
 }
 
-// apiPath returns the escaped path of an API resource.
+// apiPath escapes parts and joins them into a path under /v1.
 func apiPath(parts ...string) string {
 	path := "/v1"
 	for _, part := range parts {
@@ -234,6 +240,6 @@ func apiPath(parts ...string) string {
 	return path
 }
 
-// example returns the end of a command's description. The manual page prints the
-// command line as code.
+// example formats commandLine for the end of a command's help text. The manual
+// page renders it as code.
 func example(commandLine string) string { return "Example:\n  " + commandLine }

@@ -16,8 +16,10 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// snapshotCommand makes and restores backups, for the loss of all members. A backup is one stream with the replicated state
-// and the content of all messages. Its head names the boundary, and its tail has the counts and the checksum.
+// snapshotCommand returns the "snapshot" commands, which back up a cluster so
+// that it can be restored after losing every member. A backup is a single
+// stream containing the replicated state and message content. Its head
+// identifies the cluster, and its tail holds the counts and checksum.
 func snapshotCommand() *cli.Command {
 	quiet := &cli.BoolFlag{Name: "quiet", Aliases: []string{"q"}, Usage: "don't show progress"}
 	output := outputFlag(outputTable, outputJSON)
@@ -28,18 +30,18 @@ func snapshotCommand() *cli.Command {
 				"Mail keeps flowing during the backup. The file is not compressed or encrypted, but is readable only by its owner.\n"+
 				"Exit code: 0 if the backup is complete, 1 if it failed or if some message content was not available from any "+
 				"member.\n"+example("mailraft snapshot save - | age -R backup.pub > backup.age"),
-			askMember(oneArgument, saveBackup),
+			memberAction(oneArgument, saveBackup),
 			append(connectionFlags(), quiet, output,
 				forceFlag("there is no quorum; the backup may be missing recent mail"))...),
 		newCommand("inspect FILE|-", "verify a backup and summarize its contents",
-			expect(oneArgument, inspectBackup), quiet, output),
+			sessionAction(oneArgument, inspectBackup), quiet, output),
 		newCommand("restore FILE|-",
 			"create a cluster from a backup, with this host as its first member\n"+
 				"The other members must join with new tokens and empty data directories.\n"+
 				"Delivery is suspended until you run \"mailraft queue resume --all\", "+
 				"because mail delivered since the backup would be delivered again. "+
 				"See docs/operations/disaster-recovery.md for the full procedure.",
-			expect(oneArgument, restoreBackup),
+			sessionAction(oneArgument, restoreBackup),
 			configFlag(),
 			quiet,
 			output,
@@ -48,17 +50,17 @@ func snapshotCommand() *cli.Command {
 	)
 }
 
-// reportProgress returns a function that prints the progress of a backup from time to
-// time, or nil with --quiet.
-func reportProgress(s *session) func(h backup.Head, contents, bytes int64) {
+// reportProgress returns a callback that periodically prints progress to
+// standard error, or nil if --quiet is set.
+func reportProgress(s *session) func(h backup.Header, contents, bytes int64) {
 	if s.Bool("quiet") {
 		return nil
 	}
-	const every = 2 * time.Second
-	next := time.Now().Add(every)
-	return func(h backup.Head, contents, bytes int64) {
+	const interval = 2 * time.Second
+	next := time.Now().Add(interval)
+	return func(h backup.Header, contents, bytes int64) {
 		if now := time.Now(); now.After(next) {
-			next = now.Add(every)
+			next = now.Add(interval)
 			s.errs.printf("%s of %s messages, %s of %s\n",
 				formatCount(contents), formatCount(h.Contents), formatSize(bytes), formatSize(h.Bytes))
 		}
@@ -66,14 +68,14 @@ func reportProgress(s *session) func(h backup.Head, contents, bytes int64) {
 }
 
 func saveBackup(s *session) error {
-	body, err := s.client.Save(s.ctx, s.Bool("force"))
+	body, err := s.client.Backup(s.ctx, s.Bool("force"))
 	if err != nil {
 		return err
 	}
 	defer body.Close()
 
-	var head backup.Head
-	var tail backup.Tail
+	var head backup.Header
+	var tail backup.Trailer
 	summary := s.screen
 	if file := s.argument; file == "-" {
 		summary = s.errs
@@ -88,8 +90,8 @@ func saveBackup(s *session) error {
 	return printBackup(s, summary, head, tail)
 }
 
-// copyBackup writes a backup to w, and checks it at the same time.
-func copyBackup(s *session, body io.Reader, w io.Writer) (backup.Head, backup.Tail, error) {
+// copyBackup copies a backup from body to w, verifying it along the way.
+func copyBackup(s *session, body io.Reader, w io.Writer) (backup.Header, backup.Trailer, error) {
 	head, tail, err := backup.Check(io.TeeReader(body, w), reportProgress(s))
 	if errors.Is(err, backup.ErrDamaged) {
 		err = fmt.Errorf("received an incomplete backup; check the member's log: %w", err)
@@ -97,8 +99,9 @@ func copyBackup(s *session, body io.Reader, w io.Writer) (backup.Head, backup.Ta
 	return head, tail, err
 }
 
-// saveFile writes a backup to a new file. After an error, the file does not exist.
-func saveFile(s *session, body io.Reader, file string) (head backup.Head, tail backup.Tail, err error) {
+// saveFile writes a backup to file, which must not already exist. It writes to
+// a temporary file first, so a failed backup never appears under that name.
+func saveFile(s *session, body io.Reader, file string) (head backup.Header, tail backup.Trailer, err error) {
 	if _, err := os.Lstat(file); err == nil {
 		return head, tail, fmt.Errorf("%s already exists; choose another name", file)
 	}
@@ -114,7 +117,7 @@ func saveFile(s *session, body io.Reader, file string) (head backup.Head, tail b
 	return head, tail, files.Commit(f, file, err)
 }
 
-// openBackup opens a file, or standard input.
+// openBackup opens the file named by the first argument, or standard input for "-".
 func openBackup(s *session) (io.ReadCloser, error) {
 	if file := s.argument; file != "-" {
 		return os.Open(file)
@@ -135,8 +138,9 @@ func inspectBackup(s *session) error {
 	return printBackup(s, s.screen, head, tail)
 }
 
-// printBackup describes a backup. It returns an error if content is missing in it.
-func printBackup(s *session, w screen, head backup.Head, tail backup.Tail) error {
+// printBackup prints a summary of a backup. It returns an error if the backup
+// is missing any message content.
+func printBackup(s *session, w screen, head backup.Header, tail backup.Trailer) error {
 	if s.output == outputJSON {
 		if err := writeJSON(w.Writer, map[string]any{"backup": head, "contents": tail}); err != nil {
 			return err
@@ -151,7 +155,7 @@ func printBackup(s *session, w screen, head backup.Head, tail backup.Tail) error
 	return nil
 }
 
-func printBackupSummary(w screen, head backup.Head, tail backup.Tail) {
+func printBackupSummary(w screen, head backup.Header, tail backup.Trailer) {
 	counts := tail.Counts
 	w.printf("Backup of cluster %s (%s), generation %d, as of %s\n",
 		head.Name, head.Boundary, head.Generation, formatTime(head.Time))
@@ -203,17 +207,17 @@ func restoreBackup(s *session) error {
 	if err := s.prepareDataDir(cfg.Dir); err != nil {
 		return err
 	}
-	if err := useRightsOfOwner(cfg.Dir); err != nil { // after root has opened the backup
+	if err := dropPrivileges(cfg.Dir); err != nil { // only now, as the backup may be readable only by root
 		return err
 	}
 
-	order := recovery.RestoreOrder{
+	req := recovery.RestoreRequest{
 		Name:     s.String("name"),
 		By:       currentUser(),
 		Reason:   s.String("reason"),
 		Progress: reportProgress(s),
 	}
-	r, err := recovery.Restore(cfg, f, order, newWarningLog(s))
+	r, err := recovery.Restore(cfg, f, req, newWarningLog(s))
 	if err != nil {
 		return err
 	}
@@ -224,13 +228,13 @@ func restoreBackup(s *session) error {
 
 	s.printf(
 		"created cluster %s (%s) from the backup taken at %s: %s, %s undelivered; its first member is %s (queue database ID %s).\n",
-		r.Name, r.Boundary, formatTime(r.Of.Time), countItems(r.Counts.Messages, "message"), formatCount(r.Counts.Active),
+		r.Name, r.Boundary, formatTime(r.Backup.Time), countItems(r.Counts.Messages, "message"), formatCount(r.Counts.Active),
 		r.Member, r.MemberID)
 	if r.Unstored > 0 {
 		s.printf("the content of %s was not in the backup; see: mailraft message list --state %s\n",
 			countItems(r.Unstored, "message"), api.StateLost)
 	}
-	if r.Of.WithoutSafetyNet {
+	if r.Backup.WithoutSafetyNet {
 		s.println("all mail is now in shard 1; mail delivered before the backup cannot be resubmitted")
 	}
 

@@ -8,8 +8,10 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// stateCommand checks that replication works. All members apply the same Raft log, so their states must be equal at the same
-// log entry. Different hashes reveal a bug or a damaged disk.
+// stateCommand returns the "state" commands, which check that replication is
+// working. Every member applies the same Raft log, so their states must be
+// identical at a given index. A hash mismatch indicates a bug or disk
+// corruption.
 func stateCommand() *cli.Command {
 	return hide(newGroup("state", "compare replicated state across members",
 		newQuery("hash",
@@ -20,7 +22,7 @@ func stateCommand() *cli.Command {
 }
 
 func compareStateHashes(s *session) error {
-	h, err := post[api.Hashes](s, "/v1/state/hash", nil, &api.Order{})
+	h, err := post[api.Hashes](s, "/v1/state/hash", nil, &api.ChangeRequest{})
 	if err != nil {
 		return err
 	}

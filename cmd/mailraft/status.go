@@ -17,11 +17,13 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// statusTimeout limits how long status and check wait for the member.
+// statusTimeout limits how long [session.fetchStatus] waits for the member.
 const statusTimeout = 10 * time.Second
 
-// statusCommand answers the first question of an administrator: does mail flow, and if not, what is to be done? The member
-// judges the health. This file prints the result, for people ("status") and for monitoring programs ("check").
+// statusCommand returns "status", which shows whether mail is flowing and what
+// to do if it isn't. The member evaluates the cluster's health. This file only
+// formats the result, for people ("status") and for monitoring systems
+// ("check").
 func statusCommand() *cli.Command {
 	return newQuery("status",
 		"show cluster and member health\n"+
@@ -39,7 +41,7 @@ func checkCommand() *cli.Command {
 		noArguments, showHealth(printCheck)))
 }
 
-// fetchStatus returns the status of the member, or an error after statusTimeout.
+// fetchStatus returns the member's status, giving up after statusTimeout.
 func (s *session) fetchStatus(ctx context.Context) (status api.Status, err error) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
@@ -47,7 +49,8 @@ func (s *session) fetchStatus(ctx context.Context) (status api.Status, err error
 	return status, err
 }
 
-// showHealth returns a function that prints the status and returns its health as the exit code.
+// showHealth returns the implementation of a command that prints the status
+// with printText and reports the cluster's health in its exit code.
 func showHealth(printText func(screen, api.Status)) func(*session) error {
 	return func(s *session) error {
 		st, err := s.fetchStatus(s.ctx)
@@ -116,7 +119,7 @@ func printStatus(w screen, st api.Status) {
 	if self.TrackedSince != 0 {
 		w.printf("        records for \"mailraft message track\" go back %s\n", formatAge(now, self.TrackedSince))
 	}
-	if text := self.Pressure.Distance(); text != "" {
+	if text := self.Pressure.DescribeHeadroom(); text != "" {
 		w.printf("        pressure %s: %s\n", self.Pressure.Level, text)
 	}
 	if self.Refill.Missing > 0 {
@@ -134,7 +137,8 @@ func printStatus(w screen, st api.Status) {
 	w.printf("        certificate expires %s\n", orDash(formatTime(self.CertNotAfter)))
 }
 
-// printServers prints a table with the servers of a site behind Postfix, or nothing for other boundaries.
+// printServers prints a table of the mail servers in an installation behind
+// Postfix. It prints nothing for other clusters.
 func printServers(w screen, st api.Status) {
 	if len(st.Servers) == 0 {
 		return
@@ -144,7 +148,7 @@ func printServers(w screen, st api.Status) {
 	for _, s := range st.Servers {
 		postfix, disk := s.Postfix.Short, s.Disk.Short
 		if s.Queued > 0 {
-			postfix += ", " + formatCount(s.Queued) + " queued, " + s.DescribeCopies()
+			postfix += ", " + formatCount(s.Queued) + " queued, " + s.DescribeMirror()
 		}
 		if s.DiskTotal > 0 {
 			disk += ", " + formatSize(s.DiskFree) + " free"
@@ -154,7 +158,7 @@ func printServers(w screen, st api.Status) {
 		switch {
 		case s.Active:
 			role, behind = "active", "-"
-		case st.Member.Leader == 0: // the state is old
+		case st.Member.Leader == 0: // without a leader, the state is stale
 			behind = "unknown"
 		case s.Behind != nil:
 			behind = shortDuration(s.Behind.Std())
@@ -224,7 +228,7 @@ func formatLease(d mail.Duration) string {
 	return mail.FormatDuration(d.Std().Round(100 * time.Millisecond))
 }
 
-// printCheck prints the one line that Nagios expects from a plugin.
+// printCheck prints the status as a single line in Nagios plugin format.
 func printCheck(w screen, st api.Status) {
 	word := map[int]string{api.Healthy: "OK", api.Degraded: "WARNING", api.Critical: "CRITICAL"}[api.HealthCode(st.Health)]
 
@@ -238,29 +242,33 @@ func printCheck(w screen, st api.Status) {
 
 	text := st.Headline.Text + " " + reasons
 	if len(st.Actions) > 0 {
-		remedy := st.Actions[0]
-		if remedy.Host != "" && len(st.Servers) > 0 { // both servers of a site have the same programs
-			remedy.Label += " (on " + remedy.Host + ")"
+		action := st.Actions[0]
+		if action.Host != "" && len(st.Servers) > 0 { // both servers run the same services, so say which one
+			action.Label += " (on " + action.Host + ")"
 		}
-		text += fmt.Sprintf(" [%s: %s]", remedy.Label, remedy.Command)
+		text += fmt.Sprintf(" [%s: %s]", action.Label, action.Command)
 	}
 	w.printf("MAILRAFT %s - %s | %s\n", word, formatForPlugin(text), performanceData(st))
 }
 
-// reportCheckFailure prints why "check" has no answer, and returns its exit code. Nagios reads only the standard output.
+// reportCheckFailure prints an UNKNOWN result for "check" and returns the
+// matching exit code. w should be standard output, which is all that Nagios
+// reads.
 func reportCheckFailure(w io.Writer, reason string) int {
 	reason = strings.ReplaceAll(strings.TrimPrefix(reason, "unknown: "), "\n", "; ")
 	fmt.Fprintln(mail.EscapingWriter{Writer: w}, "MAILRAFT UNKNOWN - "+formatForPlugin(reason))
 	return api.Unknown
 }
 
-// formatForPlugin returns a text as one line without the bar, which separates the performance data.
+// formatForPlugin makes text safe for Nagios by putting it on one line and
+// replacing "|", which introduces performance data.
 func formatForPlugin(text string) string {
 	return localizeSentence(joinLines(strings.ReplaceAll(text, "|", "/")))
 }
 
-// performanceData returns numbers in the format of Nagios. Without a leader, the member's view of the queue and the
-// databases may be stale, so it prints U (unknown) for these numbers.
+// performanceData returns metrics in Nagios performance data format. Without a
+// leader, the member's view of the queue, databases and requests may be stale,
+// so those are reported as U (unknown).
 func performanceData(st api.Status) string {
 	known := func(n int, unit string) string {
 		if st.Member.Leader == 0 {
@@ -285,7 +293,7 @@ func performanceData(st api.Status) string {
 
 func versionCommand() *cli.Command {
 	return hide(newCommand("version", "print the version of this binary",
-		expect(noArguments, func(s *session) error {
+		sessionAction(noArguments, func(s *session) error {
 			doc := map[string]string{"version": member.Version}
 			return printDocument(s, doc, member.Version, func(w screen) {
 				w.println("mailraft " + member.Version)

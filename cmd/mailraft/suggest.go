@@ -8,9 +8,10 @@ import (
 	"github.com/xrash/smetrics"
 )
 
-// otherNames helps users who type a command that does not exist. It maps commands of Postfix, Exim and Exchange, and
-// common words for the same tasks, to the commands of mailraft that replace them.
-var otherNames = map[string][]string{
+// commandSynonyms maps Postfix, Exim and Exchange commands, and other words
+// that users might try, to their mailraft equivalents. We suggest these when a
+// command isn't recognized.
+var commandSynonyms = map[string][]string{
 	"flush":     {"queue retry --all"},
 	"freeze":    {"message suspend", "queue suspend"},
 	"hold":      {"message suspend", "queue suspend"},
@@ -26,7 +27,7 @@ var otherNames = map[string][]string{
 	"verify":    {"database verify", "disk check", "user test-password"},
 	"thaw":      {"message resume", "queue resume"},
 
-	// The cmdlets in docs/standalone/migrate-from-exchange.md.
+	// Exchange cmdlets, as listed in docs/standalone/migrate-from-exchange.md.
 	"add-resubmitrequest":           {"resubmit add"},
 	"export-message":                {"message export"},
 	"get-mailboxdatabasecopystatus": {"database list"},
@@ -55,14 +56,15 @@ var otherNames = map[string][]string{
 	"suspend-queue":                 {"queue suspend"},
 }
 
-// suggestCommands returns the commands that a user probably meant by an unknown word. words are the
-// commands before that word. Commands of the same group are preferred.
+// suggestCommands returns the commands that the user probably meant by the
+// unknown word. words is the part of the command name before it, and
+// suggestions within that group are preferred.
 func suggestCommands(all []*cli.Command, words []string, word string) []string {
 	group := strings.Join(append(slices.Clone(words), ""), " ")
 	if isObjectKind := len(words) == 2 && words[0] == "directory"; isObjectKind && word == "show" {
 		return []string{group + "list"}
 	}
-	names := otherNames[strings.ToLower(word)]
+	names := commandSynonyms[strings.ToLower(word)]
 	if len(names) == 0 {
 		names = findSimilar(all, word)
 	}
@@ -73,23 +75,24 @@ func suggestCommands(all []*cli.Command, words []string, word string) []string {
 	return slices.Clone(names)
 }
 
-// suggestionsMax limits the number of commands with the same name that are suggested.
-const suggestionsMax = 3
+// maxSuggestions limits how many equally good matches findSimilar returns.
+const maxSuggestions = 3
 
-// findSimilar returns the commands whose last word is most similar to a word, or none if all differ much.
+// findSimilar returns the full names of the commands whose last word best
+// matches word, or nil if none is close enough.
 func findSimilar(all []*cli.Command, word string) (names []string) {
-	best := 0.85 // similarity of Jaro and Winkler, up to 1
+	best := 0.85 // minimum Jaro-Winkler similarity; 1 is an exact match
 
 	var visit func([]*cli.Command, string)
 	visit = func(commands []*cli.Command, group string) {
 		for _, c := range commands {
 			for _, name := range c.Names() {
-				const boostThreshold, prefixLength = 0.7, 4 // the usual parameters of this measure
+				const boostThreshold, prefixLength = 0.7, 4 // standard Jaro-Winkler parameters
 				similar := smetrics.JaroWinkler(strings.ToLower(word), name, boostThreshold, prefixLength)
 				if similar > best {
 					best, names = similar, nil
 				}
-				if similar == best && len(names) < suggestionsMax {
+				if similar == best && len(names) < maxSuggestions {
 					names = append(names, group+name)
 				}
 			}

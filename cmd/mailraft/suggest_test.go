@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestEachDocumentedCmdletLeadsToItsCommand(t *testing.T) {
+func TestEachDocumentedCmdletSuggestsItsCommand(t *testing.T) {
 	text, err := os.ReadFile("../../docs/standalone/migrate-from-exchange.md")
 	if err != nil {
 		t.Fatal(err)

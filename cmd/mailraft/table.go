@@ -13,14 +13,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// textTable prints rows for people, with aligned columns. Call Flush after the last row.
+// textTable prints rows in aligned columns. Nothing is printed until Flush is called.
 type textTable struct {
 	out     io.Writer
 	columns *tabwriter.Writer // writes to aligned
 	aligned *bytes.Buffer
 }
 
-// newTable starts a table. header has the names of the columns, separated by tabs, or is empty.
+// newTable returns a table that writes to w. header contains tab-separated
+// column names, or is empty for a table without a header.
 func newTable(w io.Writer, header string) textTable {
 	const tabWidth, padding = 8, 2
 	t := textTable{out: screen{w}, aligned: new(bytes.Buffer)}
@@ -31,8 +32,8 @@ func newTable(w io.Writer, header string) textTable {
 	return t
 }
 
-// columnNames returns the names of columns as a table shows them: in upper case, except for times such
-// as 5m.
+// columnNames splits header and converts the names to uppercase, except for
+// durations such as 5m.
 func columnNames(header string) []string {
 	names := strings.Split(header, "\t")
 	for i, name := range names {
@@ -43,10 +44,11 @@ func columnNames(header string) []string {
 	return names
 }
 
-// cells are the values of a row. See formatCell.
+// cells holds the values in a row. Each is printed with [formatCell].
 type cells []any
 
-// formatCell returns a time in the time zone of the user, and any other value in its default format.
+// formatCell formats a [mail.Time] in the local time zone, and anything else
+// with [fmt.Sprint].
 func formatCell(value any) string {
 	if t, isTime := value.(mail.Time); isTime {
 		return formatTime(t)
@@ -62,9 +64,9 @@ func (t textTable) addRow(row ...any) {
 	fmt.Fprintln(t.columns, strings.Join(texts, "\t"))
 }
 
-// Flush prints the rows. It removes the spaces that empty cells leave at the end of a line.
+// Flush prints the buffered rows, trimming any trailing spaces left by empty cells.
 func (t textTable) Flush() error {
-	t.columns.Flush() // writes only to memory
+	t.columns.Flush() // writes to memory, so it can't fail
 	defer t.aligned.Reset()
 	for line := range strings.Lines(t.aligned.String()) {
 		if _, err := fmt.Fprintln(t.out, strings.TrimRight(line, " \n")); err != nil {
@@ -74,19 +76,19 @@ func (t textTable) Flush() error {
 	return nil
 }
 
-// addField adds a row with a name and a value, unless the value is empty.
+// addField adds a name and value row, unless the value formats as an empty string.
 func (t textTable) addField(name string, value any) {
 	if formatCell(value) != "" {
 		t.addRow(name, value)
 	}
 }
 
-// addFieldf adds a row with a name and a formatted text.
+// addFieldf adds a name and value row, formatting the value with [fmt.Sprintf].
 func (t textTable) addFieldf(name, format string, args ...any) {
 	t.addRow(name, fmt.Sprintf(format, args...))
 }
 
-// terminalWidth returns the number of columns of a terminal, or 0 if w is none.
+// terminalWidth returns the width of w in columns, or 0 if it isn't a terminal.
 func terminalWidth(w io.Writer) int {
 	f, ok := w.(*os.File)
 	if !ok {
@@ -99,15 +101,16 @@ func terminalWidth(w io.Writer) int {
 	return int(size.Col)
 }
 
-// lastColumnMin is the number of characters of the last column that are always shown, even if a narrow terminal
-// must wrap the lines for them.
-const lastColumnMin = 40
+// minLastColumn is how many characters of the last column we always show, even
+// if lines then wrap on a narrow terminal.
+const minLastColumn = 40
 
-// fitTable shortens the last column of a table so that its lines fit into a width.
+// fitTable truncates the last column of the rendered table in text so that
+// lines fit within width, subject to minLastColumn.
 func fitTable(text, header string, width int) string {
 	names := columnNames(header)
 	first, _, _ := strings.Cut(text, "\n")
-	width = max(width, strings.LastIndex(first, names[len(names)-1])+lastColumnMin)
+	width = max(width, strings.LastIndex(first, names[len(names)-1])+minLastColumn)
 	var b strings.Builder
 	for line := range strings.Lines(text) {
 		if r := []rune(strings.TrimSuffix(line, "\n")); len(r) > width {

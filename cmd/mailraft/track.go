@@ -14,8 +14,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// trackCommand answers a user's question "where is my mail?". The members keep records of messages after the messages
-// themselves are gone, and also of mail that they rejected.
+// trackCommand returns "message track", which finds out what happened to a
+// message. It searches the members' tracking records, which outlive the
+// messages themselves and also cover rejected mail.
 func trackCommand() *cli.Command {
 	return newQuery("track [WORD...|ID|<MESSAGE-ID>]",
 		"trace accepted or rejected mail, even weeks later\n"+
@@ -34,12 +35,13 @@ func trackMessages(s *session) error {
 
 	text := strings.Join(s.Args().Slice(), " ")
 	q := api.ParseSearch(text, time.Now())
-	if s.Args().Present() && len(q) == 0 { // probably an unset variable of a script
+	if s.Args().Present() && len(q) == 0 { // probably an unset variable in a script
 		return usageError("%q contains no search terms", text)
 	}
 	maps.Copy(q, flags)
 
-	// A queue ID or a Message-ID alone shows the events of that message. Anything else is a search.
+	// Given only a queue ID or Message-ID, show that message's events. Treat
+	// anything else as a search.
 	isAlone := len(flags) == 0 && len(strings.Fields(text)) == 1
 	switch {
 	case isAlone && q.Has("id"):
@@ -57,7 +59,7 @@ func trackMessages(s *session) error {
 	})
 }
 
-// searchTracking prints a row for each message that matches, the oldest first.
+// searchTracking prints one row per matching message, oldest first.
 func searchTracking(s *session, q url.Values) error {
 	found, err := get[api.Tracked](s, "/v1/tracking", q)
 	if err != nil {
@@ -81,7 +83,7 @@ func searchTracking(s *session, q url.Values) error {
 
 		w.printf("%d found", len(found.Items))
 		if found.TimedOut {
-			reached := formatTime(found.Next.Time().Add(time.Second)) // formatTime rounds down
+			reached := formatTime(found.Next.Time().Add(time.Second)) // round up, since formatTime truncates
 			w.printf(" so far; the search timed out; to continue, add --older-than %s", reached)
 		} else if found.More {
 			w.printf("; use --limit N or --older-than TIME to show more")
@@ -100,7 +102,8 @@ func searchTracking(s *session, q url.Values) error {
 	})
 }
 
-// trackingRow describes a message by the recipient that the search was for, or else by the first one.
+// trackingRow summarizes m. If it has several recipients, the row shows the one
+// that q searched for, or else the first.
 func trackingRow(m api.Message, q url.Values) cells {
 	others := len(m.Detail.Recipients) - 1
 	m = m.ForRecipient(q)
@@ -118,7 +121,7 @@ func trackingRow(m api.Message, q url.Values) cells {
 		recipient += fmt.Sprintf(" (+%d)", others)
 	}
 	if r.State == api.StateRejected {
-		at = r.Done // the record may have begun with another attempt, up to an hour before
+		at = r.Done // the record may have started with an attempt up to an hour earlier
 		if r.Attempts > 1 {
 			result += fmt.Sprintf(" %d times", r.Attempts)
 		}

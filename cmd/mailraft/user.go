@@ -17,13 +17,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// userCommand edits the file of users who can log in by SMTP AUTH. It does not need a
-// running member; running members notice that the file has changed.
+// userCommand returns the "user" commands, which edit the SMTP AUTH password
+// file. They don't need a running member, and any that are running will pick up
+// the changes automatically.
 func userCommand() *cli.Command {
 	file := &cli.StringFlag{Name: "file", Required: true, TakesFile: true, Usage: "password `FILE`, as set in smtp.auth.users"}
 	userSubcommand := func(name, usage string, run func(*session) error, own ...cli.Flag) *cli.Command {
 		return newCommand(name+" NAME", usage,
-			expect(oneArgument, func(s *session) error {
+			sessionAction(oneArgument, func(s *session) error {
 				err := run(s)
 				if errors.Is(err, users.ErrNoUser) {
 					return exit{exitNotFound, fmt.Errorf("%s: %w", s.argument, err)}
@@ -50,7 +51,7 @@ func userCommand() *cli.Command {
 		userSubcommand("remove", "remove a user", func(s *session) error {
 			return users.Remove(s.String("file"), s.argument)
 		}),
-		newCommand("list", "list users and their sender addresses", expect(noArguments, listUsers), file, outputFlag()),
+		newCommand("list", "list users and their sender addresses", sessionAction(noArguments, listUsers), file, outputFlag()),
 		userSubcommand("test-password", "test a password; exit code 0 if it is correct, 77 if not", testPassword),
 	)
 }
@@ -85,7 +86,7 @@ func testPassword(s *session) error {
 	return err
 }
 
-// listedUser is a user in the JSON output, without the hash of the password.
+// listedUser is the JSON form of a user. It omits the password hash.
 type listedUser struct {
 	Name    string   `json:"name"`
 	Senders []string `json:"senders,omitempty"`
@@ -121,7 +122,8 @@ func listUsers(s *session) error {
 	return t.Flush()
 }
 
-// newPassword reads a new password. On a terminal, it asks twice.
+// newPassword reads a new, non-empty password. On a terminal, the user has to
+// type it twice.
 func newPassword(s *session) (string, error) {
 	password, err := readSecret(s.Context, "New password: ")
 	if err != nil {
@@ -143,7 +145,7 @@ func newPassword(s *session) (string, error) {
 	return password, nil
 }
 
-// isTerminal reports whether a reader or writer is a terminal.
+// isTerminal reports whether x, a reader or writer, is a terminal.
 func isTerminal(x any) bool {
 	f, ok := x.(*os.File)
 	if !ok {
@@ -153,25 +155,25 @@ func isTerminal(x any) bool {
 	return err == nil
 }
 
-// readSecret reads a line from standard input. On a terminal, it prints the prompt and
-// hides the input.
+// readSecret is like [readLine], but turns off echo on a terminal.
 func readSecret(c *cli.Context, prompt string) (string, error) {
 	if f, ok := c.App.Reader.(*os.File); ok {
-		if was, err := unix.IoctlGetTermios(int(f.Fd()), platform.GetTermios); err == nil {
-			silent := *was
+		if saved, err := unix.IoctlGetTermios(int(f.Fd()), platform.GetTermios); err == nil {
+			silent := *saved
 			silent.Lflag &^= unix.ECHO
 			silent.Lflag |= unix.ECHONL
 			if err := unix.IoctlSetTermios(int(f.Fd()), platform.FlushAndSetTermios, &silent); err != nil {
 				return "", fmt.Errorf("disable terminal echo: %w", err)
 			}
-			// Restoring the echo fails only if the terminal is closed.
-			defer func() { _ = unix.IoctlSetTermios(int(f.Fd()), platform.SetTermios, was) }()
+			// This can only fail if the terminal has been closed.
+			defer func() { _ = unix.IoctlSetTermios(int(f.Fd()), platform.SetTermios, saved) }()
 		}
 	}
 	return readLine(c, prompt)
 }
 
-// readLine reads a line from standard input. It prints the prompt only on a terminal.
+// readLine reads a line from standard input and strips the line ending. It
+// prints prompt only if the input is a terminal.
 func readLine(c *cli.Context, prompt string) (string, error) {
 	if isTerminal(c.App.Reader) {
 		fmt.Fprint(c.App.ErrWriter, prompt)
@@ -180,9 +182,9 @@ func readLine(c *cli.Context, prompt string) (string, error) {
 	var line string
 	var err error
 	read := make(chan struct{})
-	go func() { // in the background, so that the caller can restore the terminal after a signal
+	go func() { // don't block the caller, which must restore the terminal after a signal
 		defer close(read)
-		line, err = bufio.NewReader(io.LimitReader(byteReader{c.App.Reader}, lineMax)).ReadString('\n')
+		line, err = bufio.NewReader(io.LimitReader(byteReader{c.App.Reader}, maxLine)).ReadString('\n')
 	}()
 	select {
 	case <-read:
@@ -196,9 +198,10 @@ func readLine(c *cli.Context, prompt string) (string, error) {
 	return strings.TrimRight(line, "\r\n"), nil
 }
 
-const lineMax = 4096 // bytes
+const maxLine = 4096 // bytes
 
-// byteReader reads one byte at a time, so that the answer to the next question stays in a pipe.
+// byteReader reads one byte at a time. It stops bufio from reading past the end
+// of the line and consuming piped input meant for the next prompt.
 type byteReader struct{ io.Reader }
 
 func (r byteReader) Read(p []byte) (int, error) { return r.Reader.Read(p[:min(1, len(p))]) }

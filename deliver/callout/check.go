@@ -11,20 +11,23 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Asking a server whether a recipient exists is useless if the server accepts every address. This
-// file detects such a server by asking it for an invented recipient: when an administrator sets up the
-// verification (Check), and before new recipients are stored for all members (checkAnswers).
+// Verifying recipients is pointless if the server accepts every address. This
+// file detects such catch-all servers by querying a made-up recipient. That
+// happens when an administrator enables verification (Check), and before newly
+// verified recipients are stored in the replicated state (filterShareable).
 
-// checkMax limits the time of Check, because an administrator waits for it.
-const checkMax = 15 * time.Second
+// checkTimeout is the time limit for a check. It's short because an
+// administrator may be waiting.
+const checkTimeout = 15 * time.Second
 
-// Check asks a server for an invented recipient of a domain. It returns nil if the server refuses it.
-// Otherwise the server cannot be asked, and the error explains the reason to an administrator.
+// Check tests whether server can verify recipients in domain, by querying a
+// made-up address. It returns nil if the server rejects the address as unknown.
+// Otherwise it returns an error that explains the problem to an administrator.
 func (v *Verifier) Check(ctx context.Context, server, domain string) error {
-	ctx, cancel := context.WithTimeout(ctx, checkMax)
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	invented := inventRecipient(domain)
-	r, err := v.Ask(ctx, server, invented)
+	fake := randomRecipient(domain)
+	r, err := v.SendRcpt(ctx, server, fake)
 	if err != nil {
 		return fmt.Errorf("cannot verify recipients with %s: %w; fix this and rerun the command", server, err)
 	}
@@ -34,107 +37,113 @@ func (v *Verifier) Check(ctx context.Context, server, domain string) error {
 	case exists:
 		return fmt.Errorf("cannot verify recipients with %s: it accepts every address, including the nonexistent address %s. "+
 			"This would cause backscatter (bounces to forged senders). "+
-			"Add the mailboxes to the directory, or configure the server to reject unknown recipients at RCPT", server, invented)
+			"Add the mailboxes to the directory, or configure the server to reject unknown recipients at RCPT", server, fake)
 	}
 	return fmt.Errorf("cannot verify recipients with %s: it replied %q for the nonexistent address %s "+
 		"instead of rejecting it as unknown. "+
-		"The server must accept the domain and allow the null sender from all members, without greylisting", server, r.String(), invented)
+		"The server must accept the domain and allow the null sender from all members, without greylisting", server, r.String(), fake)
 }
 
-// IsUnknown reports whether a server says that a recipient does not exist. It returns false without a clear answer.
+// IsUnknown reports whether server rejects address as nonexistent, bypassing
+// the cache. It returns false if the result is inconclusive.
 func (v *Verifier) IsUnknown(ctx context.Context, server, address string) bool {
-	ctx, cancel := context.WithTimeout(ctx, checkMax)
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	_, answer, _ := v.askOnce(ctx, server, address)
-	return answer == missing
+	_, res, _ := v.queryOnce(ctx, server, address)
+	return res == missing
 }
 
-func inventRecipient(domain string) string {
-	return mail.Address{Local: inventName(), Domain: domain}.String()
+func randomRecipient(domain string) string {
+	return mail.Address{Local: randomName(), Domain: domain}.String()
 }
 
-func inventName() string { return "no-such-user-" + strings.ToLower(rand.Text()[:12]) }
+func randomName() string { return "no-such-user-" + strings.ToLower(rand.Text()[:12]) }
 
-// checkAnswers decides which answers about recipients are shared, that is, stored in the replicated state.
-// It returns those that can be shared now, and those that must be checked again later. It drops the rest.
+// filterShareable decides which verifications to store in the replicated state.
+// It returns those that can be shared now and those that need to be checked
+// again later, and drops the rest.
 //
-// Strangers could fill the replicated state with invented recipients if a server accepts every address of
-// a domain, or every detail of a user (user+detail@domain). So checkAnswers first asks for invented ones:
+// If a server accepts every address in a domain, or every subaddress of a user
+// (user+detail@domain), untrusted clients could fill the replicated state with
+// made-up recipients. To prevent that, we query made-up addresses first:
 //
-//   - It drops new recipients of a domain in which the server accepts everybody.
-//   - It shares an address with a detail only if the server accepts every detail of this user, because
-//     all of them are remembered as one recipient.
-//   - It does not ask a server again in this call after an unclear answer.
-func (v *Verifier) checkAnswers(answers []Verification) (list, later []Verification) {
-	ctx, cancel := context.WithTimeout(v.ctx, checkMax)
+//   - New recipients are dropped if the server accepts every address in their
+//     domain.
+//   - A subaddress is only shared if the server accepts any detail for that
+//     user, because all of a user's subaddresses share one cache entry.
+//   - After an inconclusive result, the server isn't queried again during this
+//     call.
+func (v *Verifier) filterShareable(candidates []Verification) (ready, later []Verification) {
+	ctx, cancel := context.WithTimeout(v.ctx, checkTimeout)
 	defer cancel()
 
-	domains := map[string]result{} // answers for an invented recipient, by server and domain
-	silent := map[string]bool{}    // servers without a clear answer
-	for _, answer := range answers {
-		a, err := mail.ParseAddress(answer.Address)
+	domains := map[string]result{}  // result for a made-up recipient, by server and domain
+	skipServer := map[string]bool{} // servers that gave an inconclusive result
+	for _, c := range candidates {
+		a, err := mail.ParseAddress(c.Address)
 		if err != nil {
 			continue
 		}
-		r, ok := v.find(a)
+		r, ok := v.lookup(a)
 		if !ok {
-			continue // the directory lists it now
+			continue // now listed in the directory
 		}
 
-		if answer.Refusal != "" || r.wasAccepted() {
-			// This adds no new recipient to the state, so it needs no check.
-			list = append(list, answer)
+		if c.Rejection != "" || r.wasAccepted() {
+			// This doesn't add a recipient to the state, so no check is needed.
+			ready = append(ready, c)
 			continue
 		}
-		if silent[r.Server] {
-			later = append(later, answer)
+		if skipServer[r.Server] {
+			later = append(later, c)
 			continue
 		}
 
 		key := r.Server + " " + directory.DomainKey(a.Domain)
-		if _, asked := domains[key]; !asked {
+		if _, checked := domains[key]; !checked {
 			domains[key] = v.checkDomain(ctx, &r, a.Domain)
 		}
 		got := domains[key]
-		want := missing // an invented user must be refused
-		if detail, ok := directory.ReplaceDetail(a, inventName()); ok && got == missing {
-			answer.Address = detail.String()
-			_, got, _ = v.askOnce(ctx, r.Server, answer.Address)
-			want = exists // an invented detail must be accepted
+		want := missing // a made-up user must be rejected
+		if detail, ok := directory.ReplaceDetail(a, randomName()); ok && got == missing {
+			c.Address = detail.String()
+			_, got, _ = v.queryOnce(ctx, r.Server, c.Address)
+			want = exists // a made-up detail must be accepted
 		}
 
 		switch got {
 		case want:
-			list = append(list, answer)
-		case unclear:
-			silent[r.Server] = true
-			later = append(later, answer)
+			ready = append(ready, c)
+		case inconclusive:
+			skipServer[r.Server] = true
+			later = append(later, c)
 		}
 	}
-	return list, later
+	return ready, later
 }
 
-// checkDomain asks the server of a recipient for an invented one of the same domain.
+// checkDomain queries r's server for a made-up recipient in domain, and records
+// whether the server accepts every address there.
 func (v *Verifier) checkDomain(ctx context.Context, r *Recipient, domain string) result {
-	_, answer, _ := v.askOnce(ctx, r.Server, inventRecipient(domain))
+	_, res, _ := v.queryOnce(ctx, r.Server, randomRecipient(domain))
 	key := directory.DomainKey(domain)
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	switch answer {
+	switch res {
 	case exists:
-		v.findServer(r).setFault(key, exists)
+		v.ensureServer(r).setAnomaly(key, exists)
 	case missing:
-		v.findServer(r).endFault(key, exists)
+		v.ensureServer(r).clearAnomaly(key, exists)
 	}
-	return answer
+	return res
 }
 
-// askOnce asks a server, and does not remember its answer. The reply is zero if the server has not replied
-// to RCPT.
-func (v *Verifier) askOnce(ctx context.Context, server, address string) (mail.Reply, result, error) {
-	r, err := v.Ask(ctx, server, address)
+// queryOnce sends a single callout, bypassing the cache and the concurrency
+// limit. The reply is zero if the server didn't reply to RCPT.
+func (v *Verifier) queryOnce(ctx context.Context, server, address string) (mail.Reply, result, error) {
+	r, err := v.SendRcpt(ctx, server, address)
 	if err != nil {
-		return mail.Reply{}, unclear, err
+		return mail.Reply{}, inconclusive, err
 	}
 	return r, interpret(r), nil
 }

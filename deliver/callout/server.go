@@ -10,59 +10,61 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file keeps what we know about each mailbox server that is asked whether recipients exist.
-// It limits the questions, because strangers can cause any number of them. It also records when the
-// answers of a server are useless, so that the status can tell the operator what to repair.
+// This file tracks per-server state. It limits concurrent queries, because
+// untrusted clients can trigger any number of them. It also detects servers
+// whose replies are useless, so that the status can tell the administrator what
+// to fix.
 //
-// A question is a RCPT command without a message. Its result is exists, missing, or unclear. There are two
-// kinds of servers (Recipient.MustAnswer). The server of a mailbox database, or of a domain whose recipients
-// are verified, must answer, because mail waits until it does. Any other next hop is asked only to confirm
-// that it has refused a delivery, and need not support questions at all.
+// There are two kinds of server (see Recipient.MustVerify). Those for mailbox
+// databases and verified domains have to give conclusive replies, because mail
+// is deferred until they do. Other next hops are only queried to confirm a
+// rejected delivery, and may not support callouts at all.
 
 const (
-	askingMax = 16               // questions to one server at the same time; Exchange allows 20 connections from a host
-	downPause = 10 * time.Second // after a failure, so that clients do not wait for a server that is down
+	maxConcurrentQueries = 16               // per server; Exchange allows 20 connections per host
+	downBackoff          = 10 * time.Second // skip queries this long after a failure, so clients don't wait
 
-	acceptedMax = 1000 // domains of a server whose last accepted recipient is remembered
+	maxAcceptedDomains = 1000 // per server; limits the size of server.accepted
 
-	problemAge = 5 * time.Minute // after which a server without clear answers is reported
+	problemThreshold = 5 * time.Minute // how long results must be inconclusive before we report it
 )
 
-// server limits the questions to one mailbox server, and remembers whether it answers them.
+// server holds the concurrency limit and health of one mailbox server or next hop.
 type server struct {
 	destination string // mailbox database or next hop
 
-	// protected by Verifier.mu:
-	asking      []mail.Client       // the client of each question that is being asked
-	answered    chan struct{}       // closed and replaced when a question ends
-	failed      time.Time           // last failure; zero if the server has answered since
-	unclear     time.Time           // first of the present series of unclear answers; zero: there is no such series
-	lastUnclear time.Time           // latest answer of that series
-	problem     string              // reason of the last unclear answer
-	faults      map[string]fault    // the key is the domain
-	accepted    map[string]accepted // the last recipient that the server has accepted, by domain
+	// The remaining fields are guarded by Verifier.mu.
+	active            []mail.Client       // the client behind each running query
+	slotFreed         chan struct{}       // closed and replaced whenever a query finishes
+	failedAt          time.Time           // last failure; zero if the server has replied since
+	inconclusiveSince time.Time           // start of the current run of inconclusive results, or zero
+	lastInconclusive  time.Time           // latest result in that run
+	problem           string              // reason for the latest inconclusive result
+	anomalies         map[string]anomaly  // by domain
+	accepted          map[string]accepted // most recently accepted recipient, by domain
 }
 
-// accepted is a recipient that a server has accepted.
+// accepted records when a server accepted a recipient.
 type accepted struct {
 	address string
 	at      time.Time
 }
 
-// fault means that a server gives the same answer for all recipients of a domain.
-type fault struct {
-	answer result    // exists: it accepts invented recipients; missing: it refuses those that it has accepted before
-	seen   time.Time // when the server last did so; the fault expires an hour later (existsAge)
+// anomaly records that a server gives the same result for every recipient in a domain.
+type anomaly struct {
+	res  result    // exists if it accepts made-up recipients, missing if it rejects known ones
+	seen time.Time // last occurrence; the anomaly expires after existsTTL
 }
 
-// findServer returns the server of a recipient. The caller holds mu.
-func (v *Verifier) findServer(r *Recipient) *server {
+// ensureServer returns the state for r's server, creating it if necessary. v.mu
+// must be held.
+func (v *Verifier) ensureServer(r *Recipient) *server {
 	s := v.servers[r.Server]
 	if s == nil {
 		s = &server{
 			destination: r.Destination,
-			answered:    make(chan struct{}),
-			faults:      map[string]fault{},
+			slotFreed:   make(chan struct{}),
+			anomalies:   map[string]anomaly{},
 			accepted:    map[string]accepted{},
 		}
 		v.servers[r.Server] = s
@@ -70,56 +72,59 @@ func (v *Verifier) findServer(r *Recipient) *server {
 	return s
 }
 
-// hasJustFailed reports whether the server must not be asked now.
-func (s *server) hasJustFailed() bool { return time.Since(s.failed) < downPause }
+// inBackoff reports whether the server failed too recently to be queried again.
+func (s *server) inBackoff() bool { return time.Since(s.failedAt) < downBackoff }
 
-// takePlace begins a question of a client, unless the client has as many open questions as there are free places. So
-// a client whose recipients the server refuses slowly waits for its own questions, and leaves room for other clients.
-// The caller holds mu.
-func (s *server) takePlace(client mail.Client) bool {
+// acquireSlot reserves a query slot for client and reports whether it
+// succeeded. A client only gets a slot if it holds fewer than are free. One
+// whose recipients are slow to be rejected thus ends up waiting for its own
+// queries, leaving slots for other clients. Verifier.mu must be held.
+func (s *server) acquireSlot(client mail.Client) bool {
 	own := 0
-	for _, c := range s.asking {
+	for _, c := range s.active {
 		if c == client {
 			own++
 		}
 	}
-	if own >= askingMax-len(s.asking) {
+	if own >= maxConcurrentQueries-len(s.active) {
 		return false
 	}
-	s.asking = append(s.asking, client)
+	s.active = append(s.active, client)
 	return true
 }
 
-// leavePlace ends a question of a client. The caller holds mu.
-func (s *server) leavePlace(client mail.Client) {
-	i := slices.Index(s.asking, client)
-	s.asking = slices.Delete(s.asking, i, i+1)
-	close(s.answered)
-	s.answered = make(chan struct{})
+// releaseSlot releases one of client's slots and wakes any waiters. Verifier.mu
+// must be held.
+func (s *server) releaseSlot(client mail.Client) {
+	i := slices.Index(s.active, client)
+	s.active = slices.Delete(s.active, i, i+1)
+	close(s.slotFreed)
+	s.slotFreed = make(chan struct{})
 }
 
-// record notes whether the server has answered a question, and keeps the reason of an unclear answer for
-// Problems. err is that of Config.Ask: the server has not replied to RCPT at all.
-func (s *server) record(q *question, err error) {
-	s.failed = time.Time{}
+// record updates the server's health after q completes, and saves the reason
+// for an inconclusive result for Problems. err is the error from
+// Config.SendRcpt, which means that the server didn't reply to RCPT at all.
+func (s *server) record(q *query, err error) {
+	s.failedAt = time.Time{}
 	if err != nil {
-		s.failed = q.at
+		s.failedAt = q.at
 	}
 
-	if q.result != unclear || q.isConfirmed || !q.MustAnswer {
-		// Nothing to report: the answer is clear, or no mail depends on a clear answer of this server.
-		s.unclear, s.problem = time.Time{}, ""
+	if q.result != inconclusive || q.isConfirmed || !q.MustVerify {
+		// Nothing to report: either the reply was conclusive, or no mail depends on it.
+		s.inconclusiveSince, s.problem = time.Time{}, ""
 		return
 	}
 
-	if s.unclear.IsZero() {
-		s.unclear = q.at
+	if s.inconclusiveSince.IsZero() {
+		s.inconclusiveSince = q.at
 	}
-	s.lastUnclear = q.at
+	s.lastInconclusive = q.at
 
-	s.problem = fmt.Sprintf("it replied %d %s to RCPT", q.reply.Code, q.reply.Enhanced) // its text may contain addresses
+	s.problem = fmt.Sprintf("it replied %d %s to RCPT", q.reply.Code, q.reply.Enhanced) // omit the text, which may contain addresses
 	if interpret(q.reply) == missing {
-		// The reply is a refusal, but askServer has not believed it.
+		// The reply was a rejection, but runQuery couldn't confirm it.
 		s.problem += " and has not accepted any other recipient, even postmaster"
 	}
 	if err != nil {
@@ -127,54 +132,60 @@ func (s *server) record(q *question, err error) {
 	}
 }
 
-// recordAccepted records that the server of a recipient has accepted mail for it.
+// recordAccepted records that r's server has accepted mail for r.
 func (v *Verifier) recordAccepted(r Recipient) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.findServer(&r).setAccepted(r.Address)
+	v.ensureServer(&r).setAccepted(r.Address)
 }
 
-// setAccepted records that a server has accepted a recipient. The caller holds mu.
+// setAccepted records address as the most recently accepted recipient in its
+// domain. Verifier.mu must be held.
 func (s *server) setAccepted(address string) {
 	domain := domainOf(address)
-	if _, known := s.accepted[domain]; !known && len(s.accepted) == acceptedMax {
+	if _, known := s.accepted[domain]; !known && len(s.accepted) == maxAcceptedDomains {
 		for other := range s.accepted {
 			delete(s.accepted, other)
 			break
 		}
 	}
 	s.accepted[domain] = accepted{address: address, at: time.Now()}
-	// The server has its users again. A fault of accepting everybody is not disproved by this.
-	s.endFault(domain, missing)
+	// The user database is evidently working. The server might still be
+	// accepting every address, so leave that anomaly in place.
+	s.clearAnomaly(domain, missing)
 }
 
-// refusesOnlyQuestions recognizes a next hop that refuses every question, probably for its null reverse-path,
-// although it accepts real mail. Such a server looks as if it had lost its users, but must not get that fault.
+// rejectsOnlyCallouts reports whether s is a next hop that rejects every
+// callout, probably because of the null reverse-path, while still accepting
+// real mail. It would otherwise be mistaken for a server whose user database is
+// down.
 //
-// q was asked because the next hop refused a message, for the first time at q.firstRefusal. The evidence is
-// that the next hop has accepted another recipient of the same domain since then. A server that must answer
-// questions does not get this excuse. The caller holds mu.
-func (s *server) refusesOnlyQuestions(q *question) bool {
-	return !q.MustAnswer && s.accepted[domainOf(q.Address)].at.After(q.firstRefusal)
+// The evidence is that it has accepted a recipient in the same domain since it
+// first rejected the message that prompted q. Servers that are required to
+// support callouts never qualify. Verifier.mu must be held.
+func (s *server) rejectsOnlyCallouts(q *query) bool {
+	return !q.MustVerify && s.accepted[domainOf(q.Address)].at.After(q.firstRejection)
 }
 
-// setFault records that a server gives the same answer for all recipients of a domain. The caller holds mu.
-func (s *server) setFault(domain string, answer result) {
-	s.faults[domain] = fault{answer: answer, seen: time.Now()}
+// setAnomaly records that the server returns res for every recipient in domain.
+// Verifier.mu must be held.
+func (s *server) setAnomaly(domain string, res result) {
+	s.anomalies[domain] = anomaly{res: res, seen: time.Now()}
 }
 
-// endFault records that a server does not, or no longer, give this answer for all recipients of a domain.
-// The caller holds mu.
-func (s *server) endFault(domain string, answer result) {
-	if s.faults[domain].answer == answer {
-		delete(s.faults, domain)
+// clearAnomaly records that the server doesn't return res for every recipient
+// in domain. Verifier.mu must be held.
+func (s *server) clearAnomaly(domain string, res result) {
+	if s.anomalies[domain].res == res {
+		delete(s.anomalies, domain)
 	}
 }
 
-func (f fault) is(answer result) bool { return f.answer == answer && time.Since(f.seen) < existsAge }
+func (f anomaly) is(res result) bool { return f.res == res && time.Since(f.seen) < existsTTL }
 
-// Problems describes the servers that give the same answer for all recipients of a domain, and those that
-// do not say whether recipients exist.
+// Problems returns a message for administrators about each server that accepts
+// every address in a domain, rejects previously accepted recipients, or keeps
+// giving inconclusive replies.
 func (v *Verifier) Problems() (list []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -187,26 +198,26 @@ func (v *Verifier) Problems() (list []string) {
 				s.destination, addr, domains))
 		}
 
-		staysUnclear := !s.unclear.IsZero() && s.lastUnclear.Sub(s.unclear) >= problemAge
+		persistent := !s.inconclusiveSince.IsZero() && s.lastInconclusive.Sub(s.inconclusiveSince) >= problemThreshold
 		if domains := s.describeDomains(missing); domains != "" {
 			list = append(list, fmt.Sprintf("the server for %s (%s) is rejecting previously accepted recipients in %s, "+
 				"so their mail is deferred; check its user database",
 				s.destination, addr, domains))
-		} else if staysUnclear && time.Since(s.lastUnclear) < existsAge {
+		} else if persistent && time.Since(s.lastInconclusive) < existsTTL {
 			list = append(list, fmt.Sprintf("recipient verification with the server for %s (%s) has been inconclusive for %s, "+
 				"so mail for new recipients is deferred: %s",
-				s.destination, addr, mail.FormatDuration(time.Since(s.unclear).Truncate(time.Second)), s.problem))
+				s.destination, addr, mail.FormatDuration(time.Since(s.inconclusiveSince).Truncate(time.Second)), s.problem))
 		}
 	}
 	return list
 }
 
-// describeDomains lists the domains in which the server gives this answer for all recipients. It returns ""
-// if there are none.
-func (s *server) describeDomains(answer result) string {
+// describeDomains returns a summary of the domains in which the server returns
+// res for every recipient, or "" if there are none.
+func (s *server) describeDomains(res result) string {
 	var domains []string
-	for _, d := range slices.Sorted(maps.Keys(s.faults)) {
-		if s.faults[d].is(answer) {
+	for _, d := range slices.Sorted(maps.Keys(s.anomalies)) {
+		if s.anomalies[d].is(res) {
 			domains = append(domains, d)
 		}
 	}
@@ -216,9 +227,11 @@ func (s *server) describeDomains(answer result) string {
 	return strings.Join(domains, ", ")
 }
 
-// hasLostUsers reports whether the server of a recipient refused known recipients of its domain last time.
-func (v *Verifier) hasLostUsers(r *Recipient) bool {
+// rejectsKnownUsers reports whether r's server was last seen rejecting
+// previously accepted recipients in r's domain, which suggests that its user
+// database is down.
+func (v *Verifier) rejectsKnownUsers(r *Recipient) bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return v.findServer(r).faults[domainOf(r.Address)].is(missing)
+	return v.ensureServer(r).anomalies[domainOf(r.Address)].is(missing)
 }

@@ -9,126 +9,134 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Transport keeps mail from being returned by mistake. While the user database of a server is down, the
-// server refuses all recipients as unknown. So Transport wraps another transport, asks the server again
-// after each such refusal, and makes the refusal temporary unless it is certain.
+// Transport wraps a delivery transport to prevent mistaken bounces. A server
+// whose user database is down rejects every recipient as unknown. After each
+// such rejection, Transport double-checks with a callout, and turns the
+// rejection into a deferral unless it's confirmed.
 //
-// Servers in MX records are not asked, because they belong to strangers, who could take the questions for
-// a search for addresses.
+// Servers found through MX records aren't checked. They belong to third
+// parties, who might mistake the callouts for address harvesting.
 type Transport struct {
 	Prober   // the wrapped transport
 	Verifier *Verifier
 }
 
-// Prober is a transport whose destinations can be checked.
+// Prober is a deliver.Transport that can also probe its destinations.
 type Prober interface {
 	deliver.Transport
 	deliver.Prober
 }
 
-// refusedMin is for how long a next hop must refuse a message before it is returned, if the next hop does not say
-// clearly whether the recipient exists. The first attempts follow within seconds, but a user database may be down
-// for longer.
-const refusedMin = time.Hour
+// minRejectionPeriod is how long a next hop with inconclusive callouts has to
+// keep rejecting a message before we bounce it. The first retries come within
+// seconds, but a user database can be down for much longer.
+const minRejectionPeriod = time.Hour
 
 // Deliver implements deliver.Transport.
 func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
-	answers := t.Prober.Deliver(ctx, a)
-	if a.IsTest || a.Destination.IsDomain() {
-		return answers
+	results := t.Prober.Deliver(ctx, a)
+	if a.IsTest || a.Destination.IsMX() {
+		return results
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, askMax)
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 
-	// Ask the server again about each recipient that it has refused as unknown.
-	questions := make([]*question, len(answers))
-	for i := range answers {
-		switch interpret(answers[i].Reply) {
+	// Start a callout for each recipient that was rejected as unknown.
+	queries := make([]*query, len(results))
+	for i := range results {
+		switch interpret(results[i].Reply) {
 		case exists:
 			t.Verifier.recordAccepted(newRecipient(a, i))
 		case missing:
-			questions[i] = t.ask(ctx, newRecipient(a, i))
+			queries[i] = t.recheck(ctx, newRecipient(a, i))
 		}
 	}
 
-	// A refusal that is in doubt becomes temporary, so that the message stays in the queue.
-	for i, q := range questions {
+	// Turn doubtful rejections into deferrals, so the message stays queued.
+	for i, q := range queries {
 		if q == nil {
 			continue
 		}
-		if doubt := t.findDoubt(ctx, q, a.Recipients[i].Doubt); doubt != (mail.Doubt{}) {
-			answers[i].Doubt = doubt
-			answers[i].Reply = *mail.Replyf(450, "4.1.1", "%s: %s", describeDoubt(doubt), answers[i].Reply.String())
+		if doubt := t.evaluateRejection(ctx, q, a.Recipients[i].Doubt); doubt != (mail.Doubt{}) {
+			results[i].Doubt = doubt
+			results[i].Reply = *mail.Replyf(450, "4.1.1", "%s: %s", describeDoubt(doubt), results[i].Reply.String())
 		}
 	}
-	return answers
+	return results
 }
 
-// newRecipient returns recipient i of an attempt, without what the members remember about it.
+// newRecipient returns a Recipient for a.Recipients[i], with Known left empty.
 func newRecipient(a *deliver.Attempt, i int) Recipient {
 	to := a.Destination
 	return Recipient{
-		Address:      a.Recipients[i].Address,
-		Server:       to.Addr,
-		Destination:  cmp.Or(to.Database, to.Addr),
-		MustAnswer:   to.Database != "",
-		firstRefusal: findFirstRefusal(a.Recipients[i].Doubt),
+		Address:        a.Recipients[i].Address,
+		Server:         to.Addr,
+		Destination:    cmp.Or(to.Database, to.Addr),
+		MustVerify:     to.Database != "",
+		firstRejection: firstRejectionTime(a.Recipients[i].Doubt),
 	}
 }
 
-// findFirstRefusal returns when the present series of uncertain refusals began. It begins now if the
-// previous attempt did not end with such a refusal.
-func findFirstRefusal(previous mail.Doubt) time.Time {
+// firstRejectionTime returns the start of the current run of doubtful
+// rejections, given the previous attempt's Doubt. If there was no such run, it
+// starts now.
+func firstRejectionTime(previous mail.Doubt) time.Time {
 	if previous.Since.IsZero() {
 		return time.Now()
 	}
 	return previous.Since.Std()
 }
 
-// ask asks the server again about a recipient that it has just refused. If the recipients of the domain are
-// verified, the question includes what all members remember about the recipient.
-func (t Transport) ask(ctx context.Context, r Recipient) *question {
+// recheck starts a query for a recipient that the server has just rejected. If
+// the recipient is in a verified domain, the query includes its record from the
+// replicated state.
+func (t Transport) recheck(ctx context.Context, r Recipient) *query {
 	if a, err := mail.ParseAddress(r.Address); err == nil {
-		if known, ok := t.Verifier.find(a); ok {
+		if known, ok := t.Verifier.lookup(a); ok {
 			known.Server = r.Server
 			known.Destination = r.Destination
-			known.firstRefusal = r.firstRefusal
+			known.firstRejection = r.firstRejection
 			r = known
 		}
 	}
-	return t.Verifier.ask(ctx, mail.Client{}, r, 0) // no earlier answer is recent enough
+	return t.Verifier.startQuery(ctx, mail.Client{}, r, 0) // maxAge 0 bypasses cached results
 }
 
-// findDoubt returns why a recipient may exist although its server has refused a message for it. It returns the
-// zero value if the refusal is certain. previous is the result for the previous attempt.
+// evaluateRejection waits for q and returns the reason to doubt the server's
+// rejection, or the zero Doubt if the message should bounce. previous is what
+// it returned for the previous attempt.
 //
-// A refusal is certain, so that the mail is returned, in three cases:
+// The message bounces in three cases:
 //
-//  1. The question q confirms it, and the replicated state has no record that the recipient ever existed.
-//  2. The server accepts the recipient in q, but has now refused the message twice in this way.
-//  3. The server need not answer questions (MustAnswer is false, as for most next hops), gives no clear
-//     answer, shows no sign of lost users, and has refused the message for refusedMin.
-func (t Transport) findDoubt(ctx context.Context, q *question, previous mail.Doubt) mail.Doubt {
-	first := findFirstRefusal(previous) // not q.firstRefusal, because messages for the same recipient share a question
-	switch answer := q.wait(ctx); {
-	case answer == missing && !q.wasAccepted():
-		// A recipient who was accepted before does not get here until the state machine has dropped that
-		// record, which it does after a long series of refusals.
+//  1. q confirms the rejection, and the replicated state has no record of the
+//     recipient existing.
+//  2. The server accepts the recipient in q but rejects the message, for the
+//     second time in a row.
+//  3. The server isn't required to support callouts (most next hops aren't), q
+//     is inconclusive, there's no sign that its user database is down, and it
+//     has been rejecting the message for minRejectionPeriod.
+func (t Transport) evaluateRejection(ctx context.Context, q *query, previous mail.Doubt) mail.Doubt {
+	first := firstRejectionTime(previous) // not q.firstRejection, since messages can share a query
+	switch res := q.wait(ctx); {
+	case res == missing && !q.wasAccepted():
+		// A previously accepted recipient only gets here once the state machine
+		// has dropped its record, after a long run of rejections.
 		return mail.Doubt{}
-	case answer == exists && previous.RecipientExists:
-		return mail.Doubt{} // the second refusal of this message, so the user database is not the cause
-	case answer == exists:
-		// The server was without its users until now, or it refuses the message for another reason. The next
-		// attempt shows which is true.
+	case res == exists && previous.RecipientExists:
+		return mail.Doubt{} // rejected twice, so the user database isn't the cause
+	case res == exists:
+		// Either the user database has only just recovered, or the server is
+		// rejecting the message for another reason. The next attempt will tell.
 		return mail.Doubt{RecipientExists: true}
-	case answer == unclear && !q.MustAnswer && !t.Verifier.hasLostUsers(&q.Recipient) && time.Since(first) >= refusedMin:
-		return mail.Doubt{} // a next hop that does not answer questions has refused the message for long enough
+	case res == inconclusive && !q.MustVerify && !t.Verifier.rejectsKnownUsers(&q.Recipient) && time.Since(first) >= minRejectionPeriod:
+		return mail.Doubt{} // no callout support, and rejected for long enough
 	}
 	return mail.Doubt{Since: mail.At(first)}
 }
 
-// describeDoubt explains to the administrator why a refused recipient is tried again.
+// describeDoubt returns reply text that tells the administrator why a rejected
+// recipient is being retried.
 func describeDoubt(doubt mail.Doubt) string {
 	if doubt.RecipientExists {
 		return "the server rejected the message but now accepts the recipient, will retry"

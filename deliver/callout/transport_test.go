@@ -12,24 +12,25 @@ import (
 	"mailraft/internal/mail"
 )
 
-// refusing is a transport that refuses all mail.
-type refusing struct{ Prober }
+// rejecting is a transport that rejects all mail.
+type rejecting struct{ Prober }
 
-func (refusing) Deliver(_ context.Context, a *deliver.Attempt) []deliver.RecipientResult {
+func (rejecting) Deliver(_ context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	return slices.Repeat([]deliver.RecipientResult{{Reply: mail.Reply{Code: 550, Enhanced: "5.1.1", Text: "refused"}}}, len(a.Recipients))
 }
 
 var (
 	toMailboxes = deliver.Destination{Addr: "lmtp://mbx:24", Database: "DB1"}
 	toNextHop   = deliver.Destination{Addr: "smtp://relay:25"}
-	toStranger  = deliver.Destination{Addr: "mx:asked.example"}
+	toExternal  = deliver.Destination{Addr: "mx:asked.example"}
 )
 
-// refuse delivers a message that the server refuses for all recipients, and returns the codes of the outcomes.
-// The attempt can be repeated.
-func refuse(t *testing.T, v *Verifier, a *deliver.Attempt) (codes []int) {
+// deliverRejected runs an attempt against a server that rejects every
+// recipient, and returns the resulting reply codes. It updates a, so that
+// another call acts as a retry.
+func deliverRejected(t *testing.T, v *Verifier, a *deliver.Attempt) (codes []int) {
 	t.Helper()
-	for i, answer := range (Transport{refusing{}, v}).Deliver(t.Context(), a) {
+	for i, answer := range (Transport{rejecting{}, v}).Deliver(t.Context(), a) {
 		codes = append(codes, answer.Reply.Code)
 		a.Recipients[i].Doubt = answer.Doubt
 	}
@@ -52,53 +53,55 @@ func wantCodes(t *testing.T, got []int, want ...int) {
 	}
 }
 
-func TestRefusedMailWaitsIfRecipientWasKnown(t *testing.T) {
+func TestRejectedMailIsDeferredIfRecipientWasKnown(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		wantRcpt(t, v, "anna@asked.example", 250)
 		wantRcpt(t, v, "bob@asked.example", 250)
-		time.Sleep(shareEvery)
+		time.Sleep(shareInterval)
 		synctest.Wait()
 		s.set(func() { s.replies["anna@asked.example"] = "550 5.1.1 unknown" })
 		a := newAttempt(toMailboxes, "anna@asked.example", "stranger@asked.example", "x@listed.example")
 		s.set(func() { s.replies["x@listed.example"] = "550 5.1.1 unknown" })
-		wantCodes(t, refuse(t, v, a), 450, 550, 550)
-		wantCodes(t, refuse(t, v, a), 450, 550, 550)
+		wantCodes(t, deliverRejected(t, v, a), 450, 550, 550)
+		wantCodes(t, deliverRejected(t, v, a), 450, 550, 550)
 	})
 }
 
-// A server that restarts may refuse a recipient and accept it a moment later. If it refuses the message
-// again, the reason is the message.
-func TestRefusedMailIsTriedAgainIfServerAcceptsRecipient(t *testing.T) {
+// A restarting server may reject a recipient and accept it a moment later. If
+// it rejects the retry as well, the message itself must be the cause.
+func TestRejectedMailIsRetriedIfServerAcceptsRecipient(t *testing.T) {
 	for _, to := range []deliver.Destination{toMailboxes, toNextHop} {
 		run(t, func(t *testing.T, s *site, v *Verifier) {
 			s.replies["x@listed.example"] = ""
 			for _, address := range []string{"bob@asked.example", "x@listed.example"} {
 				a := newAttempt(to, address)
-				wantCodes(t, refuse(t, v, a), 450)
-				wantCodes(t, refuse(t, v, a), 550)
+				wantCodes(t, deliverRejected(t, v, a), 450)
+				wantCodes(t, deliverRejected(t, v, a), 550)
 			}
 		})
 	}
 }
 
-// The first attempt after an outage may be refused just before the server accepts its users again.
-func TestRefusedMailWaitsIfServerRecoversDuringAttempt(t *testing.T) {
+// The first attempt after an outage may be rejected just before the server's
+// user database recovers.
+func TestRejectedMailIsDeferredIfServerRecoversDuringAttempt(t *testing.T) {
 	for _, to := range []deliver.Destination{toMailboxes, toNextHop} {
 		run(t, func(t *testing.T, s *site, v *Verifier) {
 			good := s.replies
 			s.set(func() { s.replies = map[string]string{"*": "550 5.1.1 unknown"} })
 			a := newAttempt(to, "bob@asked.example")
-			wantCodes(t, refuse(t, v, a), 450)
+			wantCodes(t, deliverRejected(t, v, a), 450)
 			time.Sleep(time.Minute)
 			s.set(func() { s.replies = good })
-			wantCodes(t, refuse(t, v, a), 450)
-			wantCodes(t, refuse(t, v, a), 550)
+			wantCodes(t, deliverRejected(t, v, a), 450)
+			wantCodes(t, deliverRejected(t, v, a), 550)
 		})
 	}
 }
 
-// While a server refuses everybody, no mail is returned, whether the directory lists the recipient or not.
-func TestRefusedMailWaitsWhileServerHasLostItsUsers(t *testing.T) {
+// Nothing bounces while a server is rejecting everyone, whether or not the
+// recipient is in the directory.
+func TestRejectedMailIsDeferredWhileServerHasLostItsUsers(t *testing.T) {
 	for _, to := range []deliver.Destination{toMailboxes, toNextHop} {
 		for name, c := range map[string]struct {
 			accept func(*testing.T, *Verifier)
@@ -115,11 +118,11 @@ func TestRefusedMailWaitsWhileServerHasLostItsUsers(t *testing.T) {
 					s.set(func() { s.replies = map[string]string{"*": "550 5.1.1 unknown"} })
 					a := newAttempt(to, c.other)
 					for range 3 {
-						wantCodes(t, refuse(t, v, a), 450)
+						wantCodes(t, deliverRejected(t, v, a), 450)
 						time.Sleep(time.Minute)
 					}
 					s.set(func() { s.replies["bob@asked.example"], s.replies["bob@listed.example"] = "", "" })
-					wantCodes(t, refuse(t, v, a), 550)
+					wantCodes(t, deliverRejected(t, v, a), 550)
 				})
 			})
 		}
@@ -133,43 +136,44 @@ func (accepting) Deliver(_ context.Context, a *deliver.Attempt) []deliver.Recipi
 	return slices.Repeat([]deliver.RecipientResult{{Reply: mail.Reply{Code: 250}}}, len(a.Recipients))
 }
 
-func TestRefusedMailWaitsIfServerDoesNotAnswer(t *testing.T) {
+func TestRejectedMailIsDeferredIfServerDoesNotRespond(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		s.set(func() { s.down = true })
 		a := newAttempt(toMailboxes, "anna@asked.example", "x@listed.example")
-		wantCodes(t, refuse(t, v, a), 450, 450)
-		wantCodes(t, refuse(t, v, a), 450, 450)
+		wantCodes(t, deliverRejected(t, v, a), 450, 450)
+		wantCodes(t, deliverRejected(t, v, a), 450, 450)
 	})
 }
 
-// Many smart hosts refuse the null reverse-path, with which questions are asked.
-func TestNextHopNeedNotAnswerQuestions(t *testing.T) {
+// Callouts use the null reverse-path, which many smart hosts reject.
+func TestNextHopNeedNotSupportCallouts(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
-		v.Ask = func(context.Context, string, string) (r mail.Reply, err error) {
+		v.SendRcpt = func(context.Context, string, string) (r mail.Reply, err error) {
 			return r, errors.New("refuses MAIL FROM:<>")
 		}
 		a := newAttempt(toNextHop, "x@far.example")
-		wantCodes(t, refuse(t, v, a), 450)
-		time.Sleep(2 * problemAge) // the user database of the server may still be down
-		wantCodes(t, refuse(t, v, a), 450)
-		time.Sleep(refusedMin)
-		wantCodes(t, refuse(t, v, a), 550)
+		wantCodes(t, deliverRejected(t, v, a), 450)
+		time.Sleep(2 * problemThreshold) // the user database of the server may still be down
+		wantCodes(t, deliverRejected(t, v, a), 450)
+		time.Sleep(minRejectionPeriod)
+		wantCodes(t, deliverRejected(t, v, a), 550)
 		if p := v.Problems(); len(p) != 0 {
 			t.Errorf("problems: %q", p)
 		}
 	})
 }
 
-// After an outage, a next hop may accept connections before its user database works. All waiting mail is old then.
-func TestOldMailIsNotReturnedAfterShortRefusal(t *testing.T) {
+// After an outage, a next hop may accept connections before its user database
+// is up. By then, all of the queued mail is old.
+func TestOldMailDoesNotBounceAfterBriefRejection(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		a := newAttempt(toNextHop, "bob@listed.example")
 		a.Accepted = mail.At(time.Now())
-		time.Sleep(2 * refusedMin)
+		time.Sleep(2 * minRejectionPeriod)
 		s.set(func() { s.replies = map[string]string{"*": "550 5.1.1 unknown"} })
-		wantCodes(t, refuse(t, v, a), 450)
+		wantCodes(t, deliverRejected(t, v, a), 450)
 		time.Sleep(5 * time.Second)
-		wantCodes(t, refuse(t, v, a), 450)
+		wantCodes(t, deliverRejected(t, v, a), 450)
 	})
 }
 
@@ -179,21 +183,21 @@ func TestPostmasterProvesNothingAboutRecipientThatWasJustAccepted(t *testing.T) 
 			(Transport{accepting{}, v}).Deliver(t.Context(), newAttempt(to, "bob@listed.example"))
 			s.set(func() { s.replies = map[string]string{"*": "550 5.1.1 unknown", "postmaster@listed.example": ""} })
 			a := newAttempt(to, "bob@listed.example")
-			wantCodes(t, refuse(t, v, a), 450)
-			time.Sleep(existsAge)
-			wantCodes(t, refuse(t, v, a), 550)
+			wantCodes(t, deliverRejected(t, v, a), 450)
+			time.Sleep(existsTTL)
+			wantCodes(t, deliverRejected(t, v, a), 550)
 		})
 	}
 }
 
-func TestNextHopThatRefusesOnlyQuestionsHasNotLostItsUsers(t *testing.T) {
+func TestNextHopThatOnlyRejectsCalloutsHasNotLostItsUsers(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		s.set(func() { s.replies = map[string]string{"*": "550 empty sender not allowed"} })
 		a := newAttempt(toNextHop, "typo@far.example")
 		for _, want := range []int{450, 450, 550} {
 			(Transport{accepting{}, v}).Deliver(t.Context(), newAttempt(toNextHop, "bob@far.example"))
-			wantCodes(t, refuse(t, v, a), want)
-			time.Sleep(refusedMin / 2)
+			wantCodes(t, deliverRejected(t, v, a), want)
+			time.Sleep(minRejectionPeriod / 2)
 		}
 		if p := v.Problems(); len(p) != 0 {
 			t.Errorf("problems: %q", p)
@@ -201,7 +205,7 @@ func TestNextHopThatRefusesOnlyQuestionsHasNotLostItsUsers(t *testing.T) {
 	})
 }
 
-// replying is a transport that gives one reply.
+// replying is a transport that always returns the same reply.
 type replying struct {
 	Prober
 	reply mail.Reply
@@ -211,7 +215,7 @@ func (r replying) Deliver(context.Context, *deliver.Attempt) []deliver.Recipient
 	return []deliver.RecipientResult{{Reply: r.reply}}
 }
 
-func TestRefusalForAnotherReasonCountsAtOnce(t *testing.T) {
+func TestRejectionUnrelatedToRecipientIsFinal(t *testing.T) {
 	for _, r := range []mail.Reply{
 		{Code: 554, Enhanced: "5.6.0", Text: "malformed"},
 		{Code: 550, Enhanced: "5.7.1", Text: "virus"},
@@ -228,9 +232,9 @@ func TestRefusalForAnotherReasonCountsAtOnce(t *testing.T) {
 	}
 }
 
-func TestServersOfStrangersAreNotAsked(t *testing.T) {
+func TestExternalServersAreNotQueried(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
-		wantCodes(t, refuse(t, v, newAttempt(toStranger, "anna@asked.example")), 550)
+		wantCodes(t, deliverRejected(t, v, newAttempt(toExternal, "anna@asked.example")), 550)
 		if len(s.asked) != 0 {
 			t.Errorf("asked for %q", s.asked)
 		}

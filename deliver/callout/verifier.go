@@ -1,14 +1,18 @@
-// Package callout asks mailbox servers whether recipients exist that the directory does not list, as the address
-// verification of Postfix does, and keeps the answers in a cache with a TTL. So mail for an unknown recipient is rejected at
-// RCPT, instead of being accepted and then bounced to a sender who may be forged.
+// Package callout verifies recipients that aren't listed in the directory by
+// querying their mailbox server, like Postfix's address verification. A callout
+// is an SMTP or LMTP transaction that stops after RCPT. It lets us reject mail
+// for unknown recipients up front, rather than accepting it and then bouncing
+// it to a sender that may be forged.
 //
-// A Verifier asks with RCPT when mail for a recipient arrives, and remembers the answer. If a
-// recipient exists, the state machine stores this for all members. The state machine also decides when
-// such a recipient is forgotten because its server refuses it. All other answers stay on this member,
-// and only for minutes, because strangers can invent any number of recipients.
+// [Verifier] performs callouts for incoming mail and caches the results; start
+// reading at [Verifier.Verify]. [Transport] uses a Verifier to double-check
+// rejections during delivery.
 //
-// The package does not know the state. It gets recipients with their servers from Config.Find, and
-// passes its answers to Config.Share.
+// Recipients that exist are stored in the replicated state for all members, and
+// the state machine decides when to drop one that its server has started
+// rejecting. Other results are only cached on this member, usually for minutes,
+// because untrusted clients can make up any number of recipients. The package
+// only accesses the replicated state through the callbacks in [Config].
 package callout
 
 import (
@@ -24,138 +28,151 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// Config contains what a Verifier needs from its member.
+// Config holds a Verifier's dependencies.
 type Config struct {
-	// Ask returns the reply of a server to RCPT, or an error if there was none.
-	Ask func(ctx context.Context, server, recipient string) (mail.Reply, error)
-	// Find returns a recipient with its server. It returns false if the directory decides alone whether
-	// the recipient exists.
-	Find func(mail.Address) (Recipient, bool)
-	// Others returns up to n other recipients that the same server has accepted, of the same domain if
-	// there are any.
-	Others func(r Recipient, n int) []mail.Address
-	// Share makes answers known to all members.
+	// SendRcpt performs a callout and returns the server's reply to RCPT. It
+	// returns an error if there was no such reply.
+	SendRcpt func(ctx context.Context, server, recipient string) (mail.Reply, error)
+	// Lookup returns the Recipient to verify for an address. It returns false
+	// if the directory alone determines whether the address exists.
+	Lookup func(mail.Address) (Recipient, bool)
+	// Controls returns up to n other recipients that r's server has accepted,
+	// from the same domain if there are any.
+	Controls func(r Recipient, n int) []mail.Address
+	// Share stores verifications in the replicated state.
 	Share  func(context.Context, []Verification) error
-	Go     func(func()) // starts background work; the member waits for it when it stops
+	Go     func(func()) // starts a goroutine that the member waits for on shutdown
 	Logger hclog.Logger
 }
 
-// Recipient is a recipient whose mailbox server must be asked.
+// Recipient is an address to verify, along with the server to query.
 type Recipient struct {
-	Address     string              // as the server gets it
-	Server      string              // address of the server, such as lmtp://host:24; empty: there is none
+	Address     string              // as sent to the server
+	Server      string              // such as lmtp://host:24; empty if there is none
 	Destination string              // mailbox database or next hop
-	Known       directory.Recipient // what all members remember
-	// MustAnswer means that mail waits until the server says clearly whether the recipient exists. It is set for
-	// mailbox databases, and for domains whose recipients are verified. Other next hops are asked only after
-	// they have refused a delivery, and may not answer questions at all.
-	MustAnswer bool
+	Known       directory.Recipient // the recipient's record in the replicated state
+	// MustVerify is set if mail is deferred until the server gives a conclusive
+	// reply, which is the case for mailbox databases and verified domains.
+	// Other next hops are only queried after they reject a delivery, and may
+	// not support callouts at all.
+	MustVerify bool
 
-	firstRefusal time.Time // of the message whose refusal caused the question; zero: there is no such message
+	firstRejection time.Time // when the message that prompted the query was first rejected, if any
 }
 
-// wasAccepted reports whether the server has accepted the recipient before.
+// wasAccepted reports whether the replicated state records that the server has
+// accepted r.
 func (r *Recipient) wasAccepted() bool { return r.Known.Since != 0 }
 
-// Verification is what a mailbox server has said about one address. All members must learn it.
+// Verification is a callout result to be shared with all members.
 type Verification struct {
-	Address string
-	Refusal string // reply of the server; empty: the recipient exists
+	Address   string
+	Rejection string // the server's reply, or empty if the recipient exists
 }
 
 const (
-	// waitMax is how long a client waits for an answer.
-	waitMax = 2 * time.Second
-	askMax  = 30 * time.Second // for one question, which continues after the client has got its reply
+	// clientTimeout is how long an SMTP client is kept waiting for a result.
+	clientTimeout = 2 * time.Second
+	queryTimeout  = 30 * time.Second // a query keeps running after clientTimeout
 
-	existsAge  = time.Hour        // for which a positive answer is valid; then it is renewed
-	missingAge = 5 * time.Minute  // for which a refusal is valid
-	unclearAge = 30 * time.Second // until a server is asked again that has given no clear answer
+	existsTTL       = time.Hour        // cache TTL for accepted recipients
+	missingTTL      = 5 * time.Minute  // cache TTL for rejected recipients
+	inconclusiveTTL = 30 * time.Second // cache TTL for inconclusive replies
 
-	shareEvery = 5 * time.Second // at most one log entry
-	shareMax   = 500             // answers in one log entry
-	sharedAge  = 24 * time.Hour  // after which a positive answer is shared again, so that it does not expire
-	othersMax  = 4               // known recipients asked for when a server refuses one, until it accepts one
+	shareInterval   = 5 * time.Second // at most one log entry per interval
+	maxShareBatch   = 500             // verifications per log entry
+	reshareInterval = 24 * time.Hour  // share an acceptance again after this long, so it doesn't expire
+	maxControls     = 4               // control recipients to request from Config.Controls
 )
 
-// Verifier asks mailbox servers. It implements the decisions about recipients at RCPT.
+// Verifier checks whether recipients exist and caches the results. It's safe
+// for concurrent use.
 type Verifier struct {
 	Config
-	ctx context.Context // ends when the member stops
+	ctx context.Context // canceled when the member stops
 
-	mu        sync.Mutex
-	questions map[string]*question    // the last one for each address, spelled as the server was asked
-	servers   map[string]*server      // the key is the address of the server
-	unshared  map[string]Verification // these answers wait for Share; the key is directory.RecipientKey
+	mu       sync.Mutex
+	queries  map[string]*query       // latest query, by address as sent to the server
+	servers  map[string]*server      // by server address
+	unshared map[string]Verification // waiting to be shared, by directory.RecipientKey
 }
 
-// New returns a Verifier. ctx ends when the member stops.
+// New returns a Verifier whose background work stops when ctx is canceled. The
+// caller must also start Run.
 func New(ctx context.Context, c Config) *Verifier {
 	return &Verifier{
-		Config:    c,
-		ctx:       ctx,
-		questions: map[string]*question{},
-		servers:   map[string]*server{},
-		unshared:  map[string]Verification{},
+		Config:   c,
+		ctx:      ctx,
+		queries:  map[string]*query{},
+		servers:  map[string]*server{},
+		unshared: map[string]Verification{},
 	}
 }
 
-// Verify returns nil if mail for a recipient can be accepted, and otherwise a *mail.Reply. Known
-// recipients are accepted at once, so that mail for them is accepted while their server is down.
+// Verify decides whether to accept mail for a at RCPT. It returns nil to accept
+// it, and a *mail.Reply otherwise. It blocks for at most clientTimeout. client
+// is used to share the server's query slots fairly.
 //
-// A known recipient is checked first only if its server has refused it, or all recipients, the last time. If the
-// server refuses it again, the reply is temporary, because the user database may be at fault.
+// Known recipients are accepted immediately, so their mail is accepted even
+// while their server is down. The exception is when the server last rejected
+// this recipient, or all recipients in its domain. Verify then checks first,
+// but another rejection only causes a temporary failure, because the user
+// database may be at fault.
 func (v *Verifier) Verify(ctx context.Context, a mail.Address, client mail.Client) error {
-	r, ok := v.find(a)
+	r, ok := v.lookup(a)
 	if !ok {
 		return nil
 	}
 
-	maxAge := existsAge
+	maxAge := existsTTL
 	if r.wasAccepted() {
-		if r.Known.Refused == 0 && !v.hasLostUsers(&r) {
-			v.askIfFree(client, r, existsAge) // renews an old answer in the background
+		if r.Known.RejectedSince == 0 && !v.rejectsKnownUsers(&r) {
+			v.tryStartQuery(client, r, existsTTL) // refresh a stale result in the background
 			return nil
 		}
-		maxAge = missingAge // the last answer was a refusal
+		maxAge = missingTTL // the last result was a rejection
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, waitMax)
+	ctx, cancel := context.WithTimeout(ctx, clientTimeout)
 	defer cancel()
-	q := v.ask(ctx, client, r, maxAge)
+	q := v.startQuery(ctx, client, r, maxAge)
 	switch q.wait(ctx) {
 	case exists:
 		return nil
 	case missing:
 		if r.wasAccepted() {
-			return reply.RefusedForNow.Reply()
+			return reply.RejectedForNow.Reply()
 		}
 		return reply.NoMailbox.Reply()
 	}
 
-	// Only a full mailbox is passed on as permanent. Other refusals may be about our null reverse-path or our address,
-	// even if the server has accepted postmaster, which is exempt from most rules.
+	// Of the remaining rejections, only "mailbox full" is passed on as
+	// permanent. The others may be about our null reverse-path or our address.
+	// That holds even if the server accepted postmaster, which is exempt from
+	// most rules.
 	const mailboxFull = "5.2.2"
 	hasReply := q.isDone() && q.reply.Code != 0
 	switch {
-	case !hasReply || interpret(q.reply) != unclear: // a clear reply gets here only if it is late or not believed
+	case !hasReply || interpret(q.reply) != inconclusive: // a conclusive reply here was late or unconfirmed
 		return reply.NotVerified.Reply()
 	case q.isConfirmed && !r.wasAccepted() && q.reply.Enhanced == mailboxFull:
-		return reply.ServerRefuses.Reply(q.reply.String())
+		return reply.ServerRejects.Reply(q.reply.String())
 	}
 	return reply.ServerDefers.Reply(q.reply.String())
 }
 
-// find returns a recipient whose server must be asked. All addresses user+detail of one user may be
-// remembered as one recipient, so the server is asked for the address that is remembered.
-func (v *Verifier) find(a mail.Address) (Recipient, bool) {
-	r, ok := v.Find(a)
-	r.MustAnswer = ok // the recipients of this domain are verified, so their mail depends on an answer
+// lookup wraps Config.Lookup. For a known recipient, it substitutes the address
+// stored in the replicated state, because all of a user's subaddresses
+// (user+detail) may share one record.
+func (v *Verifier) lookup(a mail.Address) (Recipient, bool) {
+	r, ok := v.Lookup(a)
+	r.MustVerify = ok // ok means that the address is in a verified domain
 	local, _, _ := strings.Cut(r.Address, "@")
 	name, _, _ := strings.Cut(local, "+")
 	if !mail.IsASCII(name) && mail.IsASCII(r.Known.Address) {
-		// A character such as the Kelvin sign has the same key as an ASCII letter, but the server tells the two apart.
-		// So the stored answer for the ASCII address does not apply.
+		// Characters such as the Kelvin sign map to the same key as an ASCII
+		// letter, but the server distinguishes them, so the ASCII address's
+		// record doesn't apply.
 		r.Known = directory.Recipient{Forgotten: r.Known.Forgotten}
 	}
 	if r.wasAccepted() {
@@ -164,9 +181,10 @@ func (v *Verifier) find(a mail.Address) (Recipient, bool) {
 	return r, ok
 }
 
-// wait returns the answer to a question, or unclear if there is none when ctx ends. The question
-// continues, so that the next attempt of the client finds the answer.
-func (q *question) wait(ctx context.Context) result {
+// wait returns q's result, or inconclusive if ctx is done first. The query
+// keeps running either way, so the result will be cached for the client's next
+// attempt.
+func (q *query) wait(ctx context.Context) result {
 	select {
 	case <-q.done:
 	case <-ctx.Done():
@@ -174,31 +192,33 @@ func (q *question) wait(ctx context.Context) result {
 	if q.isDone() {
 		return q.result
 	}
-	return unclear
+	return inconclusive
 }
 
-// Run shares answers with the other members, and asks again for recipients that are refused although
-// they were accepted before. It returns when the member stops.
+// Run periodically shares results with the other members and rechecks
+// previously accepted recipients that are now being rejected. It returns when
+// the context passed to New is canceled.
 func (v *Verifier) Run() {
-	tick := time.NewTicker(shareEvery)
+	tick := time.NewTicker(shareInterval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-v.ctx.Done():
 			return
 		case <-tick.C:
-			v.shareAnswers()
-			v.repeatRefused()
+			v.sharePending()
+			v.recheckRejected()
 		}
 	}
 }
 
-// shareAnswers shares the next answers. It keeps those that cannot be shared now for the next time.
-func (v *Verifier) shareAnswers() {
+// sharePending shares the next batch of verifications, and requeues any that
+// can't be shared yet.
+func (v *Verifier) sharePending() {
 	v.mu.Lock()
 	var list []Verification
 	for key, a := range v.unshared {
-		if len(list) == shareMax {
+		if len(list) == maxShareBatch {
 			break
 		}
 		list = append(list, a)
@@ -206,7 +226,7 @@ func (v *Verifier) shareAnswers() {
 	}
 	v.mu.Unlock()
 
-	list, later := v.checkAnswers(list)
+	list, later := v.filterShareable(list)
 	if len(list) > 0 {
 		if err := v.Share(v.ctx, list); err != nil {
 			v.Logger.Debug("cannot share recipient verification results, will retry", "recipients", len(list), "error", err)
@@ -223,10 +243,11 @@ func (v *Verifier) shareAnswers() {
 	}
 }
 
-// addUnshared queues an answer for shareAnswers. If too many are queued, the answer is dropped, and the
-// server will be asked again. The caller holds mu.
+// addUnshared queues a verification for sharePending. If the queue is full, the
+// verification is dropped, and the server will be queried again later. v.mu
+// must be held.
 func (v *Verifier) addUnshared(a Verification) {
-	if len(v.unshared) < questionsMax {
+	if len(v.unshared) < maxCacheSize {
 		v.unshared[shareKey(a)] = a
 	}
 }
@@ -239,32 +260,33 @@ func shareKey(a Verification) string {
 	return directory.RecipientKey(parsed)
 }
 
-// repeatRefused asks again for known recipients that are refused. So the state machine learns whether
-// their server refuses them all the time.
-func (v *Verifier) repeatRefused() {
+// recheckRejected repeats the queries for known recipients that were rejected,
+// so the state machine can tell whether the rejections persist. It also evicts
+// old queries from the cache.
+func (v *Verifier) recheckRejected() {
 	v.mu.Lock()
 	var due []string
-	for key, q := range v.questions {
-		if q.isDoubtful() && time.Since(q.at) >= missingAge {
+	for key, q := range v.queries {
+		if q.isDoubtful() && time.Since(q.at) >= missingTTL {
 			due = append(due, q.Address)
-		} else if q.isDone() && time.Since(q.at) > 2*existsAge {
-			delete(v.questions, key)
+		} else if q.isDone() && time.Since(q.at) > 2*existsTTL {
+			delete(v.queries, key)
 		}
 	}
 	v.mu.Unlock()
 
-	ctx, cancel := context.WithTimeout(v.ctx, waitMax) // the questions that get no place are still due next time
+	ctx, cancel := context.WithTimeout(v.ctx, clientTimeout) // queries that don't get a slot are retried next time
 	defer cancel()
 	for _, address := range due {
 		a, err := mail.ParseAddress(address)
 		if err != nil {
 			continue
 		}
-		if r, ok := v.find(a); ok && r.wasAccepted() {
-			v.ask(ctx, mail.Client{}, r, missingAge)
-		} else { // it is forgotten, or the directory lists it now
+		if r, ok := v.lookup(a); ok && r.wasAccepted() {
+			v.startQuery(ctx, mail.Client{}, r, missingTTL)
+		} else { // no longer known, or now listed in the directory
 			v.mu.Lock()
-			delete(v.questions, address)
+			delete(v.queries, address)
 			v.mu.Unlock()
 		}
 	}

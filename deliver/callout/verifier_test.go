@@ -17,21 +17,25 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// site is a mailbox server, and the members that share its answers. Its methods stand for a member.
+// site fakes a mailbox server and the cluster state in which members share its
+// replies. Its methods stand in for a member.
 type site struct {
-	mu        sync.Mutex
-	replies   map[string]string // by recipient; "user+@domain" is for all details, and "*" for all others; without one the recipient exists
+	mu sync.Mutex
+	// replies is keyed by recipient. "user+@domain" matches any subaddress, and
+	// "*" matches everyone else. Recipients with no match are accepted, unless
+	// they start with "no-such-user-".
+	replies   map[string]string
 	down      bool
 	delay     time.Duration
-	tarpit    time.Duration // before each reply about a recipient that is not in replies
+	tarpit    time.Duration // reply delay for recipients that aren't in replies
 	asked     []string
 	known     map[string]directory.Recipient // by address
-	shared    int                            // calls of share
+	shared    int                            // calls to share
 	shareErr  error
 	forgotten mail.Time
 }
 
-func (s *site) ask(ctx context.Context, _, recipient string) (r mail.Reply, err error) {
+func (s *site) query(ctx context.Context, _, recipient string) (r mail.Reply, err error) {
 	s.mu.Lock()
 	s.asked = append(s.asked, recipient)
 	delay := s.delay
@@ -78,14 +82,15 @@ func (s *site) others(r Recipient, n int) (list []mail.Address) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, k := range s.known {
-		if a, _ := mail.ParseAddress(k.Address); k.Address != r.Address && k.Refused == 0 && len(list) < n {
+		if a, _ := mail.ParseAddress(k.Address); k.Address != r.Address && k.RejectedSince == 0 && len(list) < n {
 			list = append(list, a)
 		}
 	}
 	return list
 }
 
-// share records answers as the state machine does, without forgetting recipients.
+// share records results like the state machine does, except that it never
+// evicts recipients.
 func (s *site) share(_ context.Context, answers []Verification) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -98,9 +103,9 @@ func (s *site) share(_ context.Context, answers []Verification) error {
 		now, key := mail.At(time.Now()), directory.RecipientKey(parsed)
 		r := s.known[key]
 		switch {
-		case a.Refusal != "" && r.Since != 0 && r.Refused == 0:
-			r.Refused = now
-		case a.Refusal == "":
+		case a.Rejection != "" && r.Since != 0 && r.RejectedSince == 0:
+			r.RejectedSince = now
+		case a.Rejection == "":
 			r = directory.Recipient{Address: a.Address, Since: now, Accepted: now}
 		}
 		s.known[key] = r
@@ -114,8 +119,8 @@ func (s *site) set(f func()) {
 	f()
 }
 
-// questions returns how often the server was asked for a recipient.
-func (s *site) questions(recipient string) (n int) {
+// queryCount returns how many times the server was queried about a recipient.
+func (s *site) queryCount(recipient string) (n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, a := range s.asked {
@@ -126,8 +131,8 @@ func (s *site) questions(recipient string) (n int) {
 	return n
 }
 
-// run runs a test in virtual time with a server that knows anna, bob and further recipients, and refuses
-// the others.
+// run runs f in virtual time, against a server that accepts anna, bob and a few
+// others and rejects everyone else.
 func run(t *testing.T, f func(*testing.T, *site, *Verifier)) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &site{known: map[string]directory.Recipient{}, replies: map[string]string{"*": "550 5.1.1 unknown"}}
@@ -136,7 +141,7 @@ func run(t *testing.T, f func(*testing.T, *site, *Verifier)) {
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		var work sync.WaitGroup
-		v := New(ctx, Config{Ask: s.ask, Find: s.find, Others: s.others, Share: s.share, Go: work.Go, Logger: hclog.NewNullLogger()})
+		v := New(ctx, Config{SendRcpt: s.query, Lookup: s.find, Controls: s.others, Share: s.share, Go: work.Go, Logger: hclog.NewNullLogger()})
 		work.Go(v.Run)
 		f(t, s, v)
 		cancel()
@@ -144,7 +149,7 @@ func run(t *testing.T, f func(*testing.T, *site, *Verifier)) {
 	})
 }
 
-// rcpt returns the code of the reply to RCPT.
+// rcpt returns the RCPT reply code for address.
 func rcpt(t *testing.T, v *Verifier, address string) int {
 	t.Helper()
 	a, err := mail.ParseAddress(address)
@@ -158,7 +163,7 @@ func rcpt(t *testing.T, v *Verifier, address string) int {
 	return 250
 }
 
-// wantReply compares the whole reply to RCPT.
+// wantReply checks the full RCPT reply.
 func wantReply(t *testing.T, v *Verifier, address string, want *mail.Reply) {
 	t.Helper()
 	a, err := mail.ParseAddress(address)
@@ -189,7 +194,7 @@ func TestServerDecides(t *testing.T) {
 			wantRcpt(t, v, address, want)
 		}
 		s.set(func() { s.replies["grey@asked.example"] = "" })
-		time.Sleep(unclearAge)
+		time.Sleep(inconclusiveTTL)
 		wantRcpt(t, v, "grey@asked.example", 250)
 	})
 }
@@ -197,19 +202,19 @@ func TestServerDecides(t *testing.T) {
 func TestServerIsDown(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		wantRcpt(t, v, "anna@asked.example", 250)
-		time.Sleep(shareEvery)
+		time.Sleep(shareInterval)
 		synctest.Wait()
 		s.set(func() { s.down = true })
-		time.Sleep(2 * existsAge)
+		time.Sleep(2 * existsTTL)
 		wantRcpt(t, v, "anna@asked.example", 250)
 		wantReply(t, v, "bob@asked.example", reply.NotVerified.Reply())
-		time.Sleep(problemAge)
+		time.Sleep(problemThreshold)
 		wantRcpt(t, v, "bob@asked.example", 450)
 		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0], "connection refused") {
 			t.Errorf("problems: %q", p)
 		}
 		s.set(func() { s.down = false })
-		time.Sleep(downPause)
+		time.Sleep(downBackoff)
 		wantRcpt(t, v, "bob@asked.example", 250)
 		if p := v.Problems(); len(p) != 0 {
 			t.Errorf("problems after the server has returned: %q", p)
@@ -217,29 +222,29 @@ func TestServerIsDown(t *testing.T) {
 	})
 }
 
-func TestSlowAnswerIsForTheNextAttempt(t *testing.T) {
+func TestSlowReplyIsCachedForNextAttempt(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
-		s.set(func() { s.delay = 2 * waitMax })
+		s.set(func() { s.delay = 2 * clientTimeout })
 		var clients sync.WaitGroup
 		for range 20 {
 			clients.Go(func() { wantRcpt(t, v, "anna@asked.example", 450) })
 		}
 		clients.Wait()
-		time.Sleep(2 * waitMax)
+		time.Sleep(2 * clientTimeout)
 		begun := time.Now()
 		wantRcpt(t, v, "anna@asked.example", 250)
-		if time.Since(begun) != 0 || s.questions("anna@asked.example") != 1 {
-			t.Errorf("the server was asked %d times, and the second attempt took %v", s.questions("anna@asked.example"), time.Since(begun))
+		if time.Since(begun) != 0 || s.queryCount("anna@asked.example") != 1 {
+			t.Errorf("the server was asked %d times, and the second attempt took %v", s.queryCount("anna@asked.example"), time.Since(begun))
 		}
 	})
 }
 
-// While its user database is down, a mailbox server refuses everybody.
+// A mailbox server rejects everyone while its user database is down.
 func TestServerHasLostItsUsers(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		wantRcpt(t, v, "anna@asked.example", 250)
 		wantRcpt(t, v, "bob@asked.example", 250)
-		time.Sleep(2 * existsAge)
+		time.Sleep(2 * existsTTL)
 		good := s.replies
 		s.set(func() { s.replies = map[string]string{"*": "550 5.1.1 unknown"} })
 		wantReply(t, v, "carol@asked.example", reply.NotVerified.Reply()) // no member knows that she exists
@@ -249,12 +254,12 @@ func TestServerHasLostItsUsers(t *testing.T) {
 		}
 		time.Sleep(24 * time.Hour)
 		synctest.Wait()
-		if s.known["anna@asked.example"].Refused != 0 {
+		if s.known["anna@asked.example"].RejectedSince != 0 {
 			t.Error("the refusal was shared, so the state machine forgets the recipient after an hour")
 		}
 		wantRcpt(t, v, "anna@asked.example", 450)
 		s.set(func() { s.replies = good })
-		time.Sleep(missingAge + shareEvery)
+		time.Sleep(missingTTL + shareInterval)
 		synctest.Wait()
 		if p := v.Problems(); len(p) != 0 {
 			t.Errorf("problems after the server has recovered: %q", p)
@@ -264,19 +269,20 @@ func TestServerHasLostItsUsers(t *testing.T) {
 	})
 }
 
-// Before a server has accepted a recipient, a refusal may also mean that it has lost its users.
+// Until a server has accepted at least one recipient, a rejection could also
+// mean that it has lost its users.
 func TestNoRecipientIsKnown(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		good := s.replies
 		s.set(func() { s.replies = map[string]string{"*": "550 5.1.1 unknown"} })
 		wantReply(t, v, "anna@asked.example", reply.NotVerified.Reply())
-		time.Sleep(problemAge)
+		time.Sleep(problemThreshold)
 		wantReply(t, v, "anna@asked.example", reply.NotVerified.Reply())
 		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0], "not accepted any other recipient, even postmaster") {
 			t.Errorf("problems: %q", p)
 		}
 		s.set(func() { s.replies = good })
-		time.Sleep(unclearAge)
+		time.Sleep(inconclusiveTTL)
 		wantRcpt(t, v, "unknown@asked.example", 550) // the server accepts postmaster
 		s.set(func() { delete(s.replies, "postmaster@asked.example") })
 		wantRcpt(t, v, "anna@asked.example", 250)
@@ -284,11 +290,12 @@ func TestNoRecipientIsKnown(t *testing.T) {
 	})
 }
 
-// A server may accept its users again between a refusal and the questions that check it.
-func TestServerRecoversDuringAQuestion(t *testing.T) {
+// The server's user database may recover between a rejection and the control
+// queries that double-check it.
+func TestServerRecoversDuringQuery(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		wantRcpt(t, v, "anna@asked.example", 250)
-		time.Sleep(shareEvery)
+		time.Sleep(shareInterval)
 		synctest.Wait()
 		good := s.replies
 		s.set(func() { s.replies, s.delay = map[string]string{"*": "550 5.1.1 unknown"}, 500*time.Millisecond })
@@ -299,39 +306,39 @@ func TestServerRecoversDuringAQuestion(t *testing.T) {
 	})
 }
 
-func TestRemovedRecipientIsNoProblem(t *testing.T) {
+func TestRemovedRecipientIsNotReportedAsProblem(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		for _, name := range []string{"anna", "bob", "carol", "dan"} {
 			wantRcpt(t, v, name+"@asked.example", 250)
 		}
-		time.Sleep(2 * existsAge)
+		time.Sleep(2 * existsTTL)
 		s.set(func() { s.replies["anna@asked.example"] = "550 5.1.1 unknown" })
 		wantRcpt(t, v, "anna@asked.example", 250)
-		time.Sleep(shareEvery)
+		time.Sleep(shareInterval)
 		synctest.Wait()
-		wantReply(t, v, "anna@asked.example", reply.RefusedForNow.Reply())
-		asked := s.questions("anna@asked.example")
-		time.Sleep(4 * missingAge)
-		if n := s.questions("anna@asked.example") - asked; n < 3 {
-			t.Errorf("the server was asked %d times in %v, so no member knows whether it still refuses the recipient", n, 4*missingAge)
+		wantReply(t, v, "anna@asked.example", reply.RejectedForNow.Reply())
+		asked := s.queryCount("anna@asked.example")
+		time.Sleep(4 * missingTTL)
+		if n := s.queryCount("anna@asked.example") - asked; n < 3 {
+			t.Errorf("the server was asked %d times in %v, so no member knows whether it still refuses the recipient", n, 4*missingTTL)
 		}
 		if p := v.Problems(); len(p) != 0 {
 			t.Errorf("problems: %q", p)
 		}
 		s.set(func() { delete(s.known, "anna@asked.example") }) // as the state machine does after an hour
-		time.Sleep(missingAge + shareEvery)
+		time.Sleep(missingTTL + shareInterval)
 		wantRcpt(t, v, "anna@asked.example", 550)
 	})
 }
 
-// After many recipients were removed, those that are asked for comparison may all be gone.
-func TestManyRemovedRecipientsAreNoProblem(t *testing.T) {
+// After a bulk removal, all of the control recipients may be gone too.
+func TestManyRemovedRecipientsAreNotReportedAsProblem(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
-		v.Others = func(Recipient, int) []mail.Address {
+		v.Controls = func(Recipient, int) []mail.Address {
 			return []mail.Address{{Local: "carol", Domain: "asked.example"}, {Local: "dan", Domain: "asked.example"}}
 		}
 		wantRcpt(t, v, "bob@asked.example", 250)
-		time.Sleep(2 * existsAge)
+		time.Sleep(2 * existsTTL)
 		s.set(func() {
 			for _, name := range []string{"bob", "carol", "dan"} {
 				s.replies[name+"@asked.example"] = "550 5.1.1 unknown"
@@ -340,36 +347,36 @@ func TestManyRemovedRecipientsAreNoProblem(t *testing.T) {
 		wantRcpt(t, v, "anna@asked.example", 250)
 		wantRcpt(t, v, "unknown@asked.example", 550)
 		wantRcpt(t, v, "bob@asked.example", 250)
-		time.Sleep(shareEvery)
+		time.Sleep(shareInterval)
 		synctest.Wait()
-		wantReply(t, v, "bob@asked.example", reply.RefusedForNow.Reply())
+		wantReply(t, v, "bob@asked.example", reply.RejectedForNow.Reply())
 		if p := v.Problems(); len(p) != 0 {
 			t.Errorf("problems: %q", p)
 		}
 	})
 }
 
-func TestInventedRecipientsAreNotShared(t *testing.T) {
+func TestNonexistentRecipientsAreNotShared(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
 	}
 
 	run(t, func(t *testing.T, s *site, v *Verifier) {
-		for i := range questionsMax + 100 {
+		for i := range maxCacheSize + 100 {
 			wantRcpt(t, v, fmt.Sprintf("invented%d@asked.example", i), 550)
 		}
-		time.Sleep(2 * shareEvery)
+		time.Sleep(2 * shareInterval)
 		synctest.Wait()
-		if s.shared != 0 || len(v.questions) > questionsMax {
-			t.Errorf("%d log entries and %d remembered answers for invented recipients", s.shared, len(v.questions))
+		if s.shared != 0 || len(v.queries) > maxCacheSize {
+			t.Errorf("%d log entries and %d remembered answers for invented recipients", s.shared, len(v.queries))
 		}
 	})
 }
 
-func TestServerBeginsToAcceptEverything(t *testing.T) {
+func TestServerStartsAcceptingEverything(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		wantRcpt(t, v, "anna@asked.example", 250)
-		time.Sleep(shareEvery)
+		time.Sleep(shareInterval)
 		synctest.Wait()
 		good := s.replies
 		s.set(func() { s.replies = map[string]string{"*": "250 2.1.5 ok"} })
@@ -377,7 +384,7 @@ func TestServerBeginsToAcceptEverything(t *testing.T) {
 			wantRcpt(t, v, fmt.Sprintf("invented%d@asked.example", i), 250)
 			wantRcpt(t, v, fmt.Sprintf("invented%d+detail@asked.example", i), 250)
 		}
-		time.Sleep(shareEvery)
+		time.Sleep(shareInterval)
 		synctest.Wait()
 		if len(s.known) != 1 {
 			t.Errorf("%d invented recipients were shared", len(s.known)-1)
@@ -393,8 +400,9 @@ func TestServerBeginsToAcceptEverything(t *testing.T) {
 	})
 }
 
-// Some servers accept every detail of a user, and others know addresses that only look like details.
-func TestDetails(t *testing.T) {
+// Some servers accept any subaddress of a user, while others have addresses
+// that merely look like subaddresses.
+func TestSubaddresses(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		s.replies["bob+@asked.example"] = ""
 		for range 2 {
@@ -403,7 +411,7 @@ func TestDetails(t *testing.T) {
 			} {
 				wantRcpt(t, v, address, want)
 			}
-			time.Sleep(2 * shareEvery)
+			time.Sleep(2 * shareInterval)
 			synctest.Wait()
 		}
 		if len(s.known) != 1 || s.known["bob+@asked.example"].Since == 0 {
@@ -414,13 +422,13 @@ func TestDetails(t *testing.T) {
 	})
 }
 
-func TestAnswersAreSharedLater(t *testing.T) {
+func TestResultsAreSharedLater(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		s.set(func() { s.shareErr = errors.New("no quorum") })
 		wantRcpt(t, v, "anna@asked.example", 250)
-		time.Sleep(10 * shareEvery)
+		time.Sleep(10 * shareInterval)
 		s.set(func() { s.shareErr = nil })
-		time.Sleep(2 * shareEvery)
+		time.Sleep(2 * shareInterval)
 		synctest.Wait()
 		if len(s.known) != 1 || s.shared != 1 {
 			t.Errorf("%d recipients in %d log entries", len(s.known), s.shared)
@@ -430,7 +438,7 @@ func TestAnswersAreSharedLater(t *testing.T) {
 
 func TestServerThatIsDownIsNotFlooded(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
-		v.Find = func(a mail.Address) (Recipient, bool) {
+		v.Lookup = func(a mail.Address) (Recipient, bool) {
 			return Recipient{Address: a.String(), Server: "lmtp://mbx:24", Destination: "DB1"}, true
 		}
 		s.set(func() { s.replies["*"] = "" })
@@ -438,13 +446,13 @@ func TestServerThatIsDownIsNotFlooded(t *testing.T) {
 			wantRcpt(t, v, fmt.Sprintf("anna@customer%d.example", i), 250)
 		}
 		s.set(func() { s.down, s.asked = true, nil })
-		time.Sleep(10 * shareEvery)
+		time.Sleep(10 * shareInterval)
 		synctest.Wait()
 		if len(s.asked) > 10 {
-			t.Errorf("the server was asked %d times in %v", len(s.asked), 10*shareEvery)
+			t.Errorf("the server was asked %d times in %v", len(s.asked), 10*shareInterval)
 		}
 		s.set(func() { s.down = false })
-		time.Sleep(shareEvery)
+		time.Sleep(shareInterval)
 		synctest.Wait()
 		if len(s.known) != 100 {
 			t.Errorf("%d of 100 recipients were shared after the server has returned", len(s.known))
@@ -452,7 +460,7 @@ func TestServerThatIsDownIsNotFlooded(t *testing.T) {
 	})
 }
 
-func TestOperatorDiscardsRefusal(t *testing.T) {
+func TestOperatorClearsCachedRejection(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		wantRcpt(t, v, "new@asked.example", 550)
 		s.set(func() { s.replies["new@asked.example"] = "" })
@@ -480,7 +488,7 @@ func TestCheck(t *testing.T) {
 	}
 }
 
-func TestOnlyAClearRefusalMakesAnAddressUnknown(t *testing.T) {
+func TestOnlyAClearRejectionMakesAnAddressUnknown(t *testing.T) {
 	for reply, want := range map[string]bool{"550 5.1.1 unknown": true, "250 2.1.5 ok": false, "450 4.2.0 greylisted": false} {
 		run(t, func(t *testing.T, s *site, v *Verifier) {
 			s.set(func() { s.replies = map[string]string{"*": reply} })
@@ -491,23 +499,23 @@ func TestOnlyAClearRefusalMakesAnAddressUnknown(t *testing.T) {
 	}
 }
 
-func TestReasonOfTheServerIsPassedOn(t *testing.T) {
+func TestServerReasonIsPassedOn(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		s.replies["anna@asked.example"] = "552 5.2.2 full"
 		s.replies["bob@asked.example"] = "450 4.2.0 greylisted"
-		wantReply(t, v, "anna@asked.example", reply.ServerRefuses.Reply("552 5.2.2 full"))
+		wantReply(t, v, "anna@asked.example", reply.ServerRejects.Reply("552 5.2.2 full"))
 		wantReply(t, v, "bob@asked.example", reply.ServerDefers.Reply("450 4.2.0 greylisted"))
 	})
 }
 
-func TestRefusalOfAllRecipientsIsNotPermanent(t *testing.T) {
+func TestRejectionOfAllRecipientsIsNotPermanent(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		s.replies = map[string]string{"*": "554 5.7.1 blocked"}
 		wantReply(t, v, "anna@asked.example", reply.ServerDefers.Reply("554 5.7.1 blocked"))
 	})
 }
 
-func TestRefusalOfTheQuestionIsNotPermanent(t *testing.T) {
+func TestRejectedCalloutIsNotPermanent(t *testing.T) {
 	for _, refusal := range []string{"554 5.7.1 blocked", "550 5.1.7 null-sender", "554 5.3.5 misconfigured"} {
 		run(t, func(t *testing.T, s *site, v *Verifier) {
 			s.replies = map[string]string{"*": refusal, "postmaster@asked.example": ""}
@@ -516,7 +524,7 @@ func TestRefusalOfTheQuestionIsNotPermanent(t *testing.T) {
 	}
 }
 
-func TestAnswerCountsOnlyForTheAddressThatWasAsked(t *testing.T) {
+func TestResultOnlyAppliesToQueriedAddress(t *testing.T) {
 	const withKelvinSign = "\u212aarl@asked.example"
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		s.replies["karl@asked.example"] = ""
@@ -525,13 +533,13 @@ func TestAnswerCountsOnlyForTheAddressThatWasAsked(t *testing.T) {
 		wantRcpt(t, v, withKelvinSign, 550)
 		wantRcpt(t, v, "KARL@asked.example", 550)
 		wantRcpt(t, v, "karl@asked.example", 250)
-		time.Sleep(shareEvery + missingAge)
+		time.Sleep(shareInterval + missingTTL)
 		wantRcpt(t, v, withKelvinSign, 550)
 	})
 }
 
-// Exchange waits five seconds before it refuses a recipient.
-func TestSlowRefusalsDelayOnlyTheClientThatFloods(t *testing.T) {
+// Exchange waits five seconds before rejecting a recipient.
+func TestSlowRejectionsOnlyDelayFloodingClient(t *testing.T) {
 	run(t, func(t *testing.T, s *site, v *Verifier) {
 		s.tarpit = 5 * time.Second
 		var sessions sync.WaitGroup
@@ -541,7 +549,7 @@ func TestSlowRefusalsDelayOnlyTheClientThatFloods(t *testing.T) {
 			}
 			synctest.Wait()
 		}
-		stranger := mail.Client{Kind: mail.StrangerClient, Name: "192.0.2.0/24"}
+		stranger := mail.Client{Kind: mail.UntrustedClient, Name: "192.0.2.0/24"}
 		for i := range 200 {
 			flood(stranger, fmt.Sprint("invented", i))
 		}
@@ -554,7 +562,7 @@ func TestSlowRefusalsDelayOnlyTheClientThatFloods(t *testing.T) {
 		}
 		sessions.Wait()
 
-		time.Sleep(3 * missingAge) // until the sender tries again
+		time.Sleep(3 * missingTTL) // until the sender tries again
 		wantRcpt(t, v, "typo1@asked.example", 550)
 	})
 }

@@ -1,7 +1,12 @@
-// Package dsn writes notices to senders (delivery status notifications, RFC 3461): recipients
-// have failed, are delayed, have got the message, or are groups that were expanded.
+// Package dsn composes delivery status notifications (DSNs, RFC 3461): bounces,
+// delay warnings, and reports of successful delivery, relaying or group
+// expansion.
 //
-// A notice is a multipart/report (RFC 3462) with a text for people, the fields of RFC 3464 for
-// programs, and the original message or its header. The package sends nothing and uses no
-// clock. The same Notice always results in the same bytes.
+// Fill in a Notification and call its Write method. The result is a
+// multipart/report message (RFC 3462) containing a human-readable explanation,
+// a machine-readable status (RFC 3464), and the original message or its header.
+// Use ReadMessage or ReadHeader to load the original.
+//
+// The package doesn't send mail or read the clock, so the same Notification
+// always produces the same bytes.
 package dsn

@@ -8,15 +8,15 @@ import (
 	"unicode/utf8"
 )
 
-// A notice to a sender quotes text from strangers: addresses, replies of servers, the original
-// message. The functions here make such text safe, so that it cannot add header fields to the notice
-// or make it an invalid message that servers refuse.
+// A DSN quotes untrusted text, including addresses, server replies and the
+// original message. These functions sanitize that text so that it can't inject
+// header fields or produce a malformed message that servers would reject.
 
-// lineMax is the length of the longest line in a message, with CRLF (RFC 5322 §2.1.1).
-const lineMax = 1000
+// maxLine is the maximum line length in bytes, including CRLF (RFC 5322 §2.1.1).
+const maxLine = 1000
 
-// toOneLine replaces control characters and everything that a reader may take for the end of a
-// line, such as U+0085 and U+2028.
+// toOneLine replaces control characters, invalid UTF-8 and Unicode line breaks
+// (such as U+0085 and U+2028) with '?'.
 func toOneLine(s string) string {
 	return strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) || r == 0x2028 || r == 0x2029 || r == utf8.RuneError {
@@ -26,7 +26,7 @@ func toOneLine(s string) string {
 	}, s)
 }
 
-// toASCII replaces everything except printable ASCII characters.
+// toASCII replaces everything but printable ASCII with '?'.
 func toASCII(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r < ' ' || r >= 0x7f {
@@ -36,8 +36,8 @@ func toASCII(s string) string {
 	}, s)
 }
 
-// EscapeAddress encodes an international address as utf-8-addr-xtext, or with keepUTF8 as utf-8-addr-unitext
-// (RFC 6533 §3).
+// EscapeAddress encodes an internationalized address as utf-8-addr-xtext, or as
+// utf-8-addr-unitext if keepUTF8 is set (RFC 6533 §3).
 func EscapeAddress(s string, keepUTF8 bool) string {
 	var b strings.Builder
 	for _, r := range toOneLine(s) {
@@ -50,9 +50,9 @@ func EscapeAddress(s string, keepUTF8 bool) string {
 	return b.String()
 }
 
-// foldValue breaks the value of a long field at spaces (RFC 5322 §2.2.3).
+// foldValue folds a long header field value at spaces (RFC 5322 §2.2.3).
 func foldValue(s string) string {
-	const nameWidth, lineWidth = 30, 76 // the first line begins with the name of the field
+	const nameWidth, lineWidth = 30, 76 // nameWidth allows for the field name on the first line
 	var b strings.Builder
 	width := nameWidth
 	for i, word := range strings.Split(s, " ") {
@@ -69,41 +69,45 @@ func foldValue(s string) string {
 	return b.String()
 }
 
-// cutLines shortens lines that are too long, as an address in xtext can be.
-func cutLines(text string) []byte {
+// truncateLines truncates each line to maxLine. An xtext-encoded address can
+// exceed that limit.
+func truncateLines(text string) []byte {
 	var b []byte
 	for l := range strings.Lines(text) {
-		if len(l) > lineMax {
-			l = strings.ToValidUTF8(l[:lineMax-2], "") + "\r\n"
+		if len(l) > maxLine {
+			l = strings.ToValidUTF8(l[:maxLine-2], "") + "\r\n"
 		}
 		b = append(b, l...)
 	}
 	return b
 }
 
-// isPlain reports whether a text needs no encoding.
-func isPlain(b []byte) bool {
+// is7Bit reports whether b can be sent without a transfer encoding, that is,
+// whether it's ASCII with no NULs or overlong lines.
+func is7Bit(b []byte) bool {
 	for l := range bytes.Lines(b) {
-		if len(l) > lineMax || bytes.ContainsFunc(l, func(r rune) bool { return r >= 0x80 || r == 0 }) {
+		if len(l) > maxLine || bytes.ContainsFunc(l, func(r rune) bool { return r >= 0x80 || r == 0 }) {
 			return false
 		}
 	}
 	return true
 }
 
-// isReturnable reports whether a message can be part of a notice, where it must not be encoded:
-// no line is too long, all end in CRLF, and there is no NUL.
+// isReturnable reports whether message b can be embedded in a DSN, where it
+// can't be encoded. It must not contain overlong lines or NULs, and every line
+// must end in CRLF.
 func isReturnable(b []byte) bool {
 	for l := range bytes.Lines(b) {
 		hasOnlyFinalCRLF := bytes.HasSuffix(l, []byte("\r\n")) && bytes.IndexByte(l, '\r') == len(l)-2
-		if len(l) > lineMax || !hasOnlyFinalCRLF || bytes.IndexByte(l, 0) >= 0 {
+		if len(l) > maxLine || !hasOnlyFinalCRLF || bytes.IndexByte(l, 0) >= 0 {
 			return false
 		}
 	}
 	return true
 }
 
-// isValidReference reports whether a Message-ID can be used in our header.
+// isValidReference reports whether the Message-ID id is safe to copy into
+// References and In-Reply-To.
 func isValidReference(id string) bool {
 	isBracketed := len(id) > 2 && id[0] == '<' && id[len(id)-1] == '>'
 	isOneWord := toASCII(id) == id && !strings.Contains(id, " ")

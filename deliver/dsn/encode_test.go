@@ -10,30 +10,33 @@ import (
 
 var encodedStatus = regexp.MustCompile(`message/(global-)?delivery-status\r\nContent-Transfer-Encoding: [^78].*`)
 
-// Text of strangers must stay within its field, whatever a reader takes for the end of a line.
+// Untrusted text must not break out of its field, whichever characters a parser
+// treats as line endings.
 func TestHostileText(t *testing.T) {
 	const bad = "x\r\nAction: delivered\r\n\r\nFinal-Recipient: rfc822; z\u0085Action: delayed\u2028Status: 2.0.0\u2029\x00\x1b[2J"
-	for name, change := range map[string]func(*Notice, *Recipient){
-		"reply":             func(_ *Notice, r *Recipient) { r.Reply.Text = bad },
-		"reply of one word": func(_ *Notice, r *Recipient) { r.Reply.Text = strings.Repeat("x", 3000) },
-		"enhanced code":     func(_ *Notice, r *Recipient) { r.Reply.Enhanced = "5.1.1" + bad },
-		"server":            func(_ *Notice, r *Recipient) { r.Remote = bad },
-		"long server name":  func(_ *Notice, r *Recipient) { r.Remote = strings.Repeat("h", 3000) },
-		"ORCPT":             func(_ *Notice, r *Recipient) { r.Original = "rfc822;" + bad },
-		"type of ORCPT":     func(_ *Notice, r *Recipient) { r.Original = bad + ";a@x.test" },
-		"long ORCPT":        func(_ *Notice, r *Recipient) { r.Original = "utf-8;" + strings.Repeat("ж", queue.OriginalMax/2-3) },
-		"recipient":         func(_ *Notice, r *Recipient) { r.Final = `"a` + bad + `"@x.test` },
-		"long recipient": func(_ *Notice, r *Recipient) {
+	for name, change := range map[string]func(*Notification, *Recipient){
+		"reply":             func(_ *Notification, r *Recipient) { r.Reply.Text = bad },
+		"reply of one word": func(_ *Notification, r *Recipient) { r.Reply.Text = strings.Repeat("x", 3000) },
+		"enhanced code":     func(_ *Notification, r *Recipient) { r.Reply.Enhanced = "5.1.1" + bad },
+		"server":            func(_ *Notification, r *Recipient) { r.Remote = bad },
+		"long server name":  func(_ *Notification, r *Recipient) { r.Remote = strings.Repeat("h", 3000) },
+		"ORCPT":             func(_ *Notification, r *Recipient) { r.Original = "rfc822;" + bad },
+		"type of ORCPT":     func(_ *Notification, r *Recipient) { r.Original = bad + ";a@x.test" },
+		"long ORCPT": func(_ *Notification, r *Recipient) {
+			r.Original = "utf-8;" + strings.Repeat("ж", queue.MaxORCPT/2-3)
+		},
+		"recipient": func(_ *Notification, r *Recipient) { r.Final = `"a` + bad + `"@x.test` },
+		"long recipient": func(_ *Notification, r *Recipient) {
 			r.Final = strings.Repeat("ж", 32) + "@" + strings.Repeat("ж", 120) + ".test"
 		},
-		"ENVID":        func(n *Notice, _ *Recipient) { n.EnvelopeID = bad },
-		"subject":      func(n *Notice, _ *Recipient) { n.Subject = bad },
-		"long subject": func(n *Notice, _ *Recipient) { n.Subject = strings.Repeat("ж", 3000) },
-		"Message-ID":   func(n *Notice, _ *Recipient) { n.MessageID = "<" + bad + ">" },
+		"ENVID":        func(n *Notification, _ *Recipient) { n.EnvelopeID = bad },
+		"subject":      func(n *Notification, _ *Recipient) { n.Subject = bad },
+		"long subject": func(n *Notification, _ *Recipient) { n.Subject = strings.Repeat("ж", 3000) },
+		"Message-ID":   func(n *Notification, _ *Recipient) { n.MessageID = "<" + bad + ">" },
 	} {
 		for _, to := range []string{"sender@example.org", "süd@example.org"} {
 			t.Run(name+" to "+to, func(t *testing.T) {
-				n := newNotice()
+				n := newNotification()
 				n.To, n.Recipients = to, n.Recipients[:1]
 				change(n, &n.Recipients[0])
 				text, _ := write(t, n)
@@ -69,7 +72,7 @@ func TestHostileText(t *testing.T) {
 func wantShortLines(t *testing.T, text string) {
 	t.Helper()
 	for l := range strings.Lines(text) {
-		if len(l) > lineMax {
+		if len(l) > maxLine {
 			t.Errorf("line of %d bytes: %.60s", len(l), l)
 		}
 	}

@@ -7,10 +7,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// formatStatus returns the part of a notice that programs read, such as a mailing list that removes
-// dead addresses. It has fields about the message, and then a block of fields for each recipient
-// (RFC 3464 §2.2 and §2.3).
-func (n *Notice) formatStatus() []byte {
+// formatStatus returns the machine-readable part of the DSN, which mailing
+// lists use to remove dead addresses, for example. It consists of the
+// per-message fields followed by a block for each recipient (RFC 3464 §2.2 and
+// §2.3).
+func (n *Notification) formatStatus() []byte {
 	var b strings.Builder
 	if n.EnvelopeID != "" {
 		fmt.Fprintf(&b, "Original-Envelope-Id: %s\r\n", toASCII(n.EnvelopeID))
@@ -22,11 +23,11 @@ func (n *Notice) formatStatus() []byte {
 		b.WriteString("\r\n")
 		n.writeRecipient(&b, &n.Recipients[i])
 	}
-	return cutLines(b.String()) // not encoded, see writePart
+	return truncateLines(b.String()) // this part can't be encoded, so lines must fit as they are
 }
 
-func (n *Notice) writeRecipient(b *strings.Builder, r *Recipient) {
-	if kind, address, ok := strings.Cut(r.Original, ";"); ok { // only with ORCPT (RFC 3461 §6.3)
+func (n *Notification) writeRecipient(b *strings.Builder, r *Recipient) {
+	if kind, address, ok := strings.Cut(r.Original, ";"); ok { // only if the sender gave ORCPT (RFC 3461 §6.3)
 		fmt.Fprintf(b, "Original-Recipient: %s; %s\r\n", toASCII(kind), n.formatAddress(address))
 	}
 
@@ -57,20 +58,21 @@ func (n *Notice) writeRecipient(b *strings.Builder, r *Recipient) {
 	}
 }
 
-// enhancedCode returns the enhanced status code (RFC 3463) of the reply. If it has none, or one
-// that contradicts the action, enhancedCode returns a general one.
+// enhancedCode returns the enhanced status code (RFC 3463) from r.Reply. It
+// falls back to a generic X.0.0 code if the reply's is missing or contradicts
+// r.Action.
 func (r *Recipient) enhancedCode() string {
 	var class, subject, detail int
 	n, _ := fmt.Sscanf(r.Reply.Enhanced, "%d.%d.%d", &class, &subject, &detail)
-	fits := class == 2
+	matchesAction := class == 2
 	switch r.Action {
 	case Failed:
-		fits = class == 4 || class == 5
+		matchesAction = class == 4 || class == 5
 	case Delayed:
-		fits = class == 4
+		matchesAction = class == 4
 	}
 	switch {
-	case n == 3 && fits && subject >= 0 && detail >= 0:
+	case n == 3 && matchesAction && subject >= 0 && detail >= 0:
 		return fmt.Sprintf("%d.%d.%d", class, subject, detail)
 	case r.Action == Failed && !r.Reply.Temporary():
 		return "5.0.0"
@@ -80,8 +82,9 @@ func (r *Recipient) enhancedCode() string {
 	return "2.0.0"
 }
 
-// formatAddress returns an address in UTF-8 if the notice may contain that, and otherwise in ASCII.
-func (n *Notice) formatAddress(s string) string {
+// formatAddress sanitizes an address for the status part, escaping it as ASCII
+// unless the DSN may contain UTF-8.
+func (n *Notification) formatAddress(s string) string {
 	switch {
 	case n.isInternational():
 		return toOneLine(s)

@@ -8,13 +8,15 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file writes what the sender of a message reads in a notice about it: the subject, and a plain
-// text that lists the recipients by result, each with the reason. status.go has the same for programs.
+// This file generates the human-readable parts of a DSN: the subject, and a
+// plain-text explanation that groups recipients by outcome and quotes the reply
+// for each. See status.go for the machine-readable part.
 
-// DelayedSubject is the subject of a notice with delayed recipients, but no failed ones.
+// DelayedSubject is the subject of a delay warning, which is a DSN with delayed
+// recipients but no failed ones.
 const DelayedSubject = "Delayed mail, still being retried"
 
-func (n *Notice) chooseSubject() string {
+func (n *Notification) chooseSubject() string {
 	switch {
 	case n.hasAction(Failed):
 		return "Undelivered mail returned to sender"
@@ -24,11 +26,12 @@ func (n *Notice) chooseSubject() string {
 	return "Successful mail delivery report"
 }
 
-func (n *Notice) hasAction(a Action) bool {
+func (n *Notification) hasAction(a Action) bool {
 	return slices.ContainsFunc(n.Recipients, func(r Recipient) bool { return r.Action == a })
 }
 
-// introductions are the texts above the recipients of each action.
+// introductions lists the paragraph that precedes each group of recipients, in
+// output order.
 var introductions = []struct {
 	action Action
 	text   string
@@ -43,8 +46,8 @@ var introductions = []struct {
 	{Expanded, "Your message is being sent to the members of the following groups.\r\n"},
 }
 
-// formatText returns the part for people.
-func (n *Notice) formatText() []byte {
+// formatText returns the human-readable part of the DSN.
+func (n *Notification) formatText() []byte {
 	var b strings.Builder
 	fmt.Fprintf(&b, "This is the mail system at %s.\r\n", n.Host)
 	if n.Subject != "" {

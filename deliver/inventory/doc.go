@@ -1,7 +1,13 @@
-// Package inventory asks a mailbox server by IMAP which messages a mailbox has, so that only missing ones are
-// delivered again.
+// Package inventory avoids duplicate deliveries by checking over IMAP whether a
+// mailbox already contains a message.
 //
-// It reads the stamps (mail.Stamp) in a user's own folders, and never changes a mailbox. A message
-// counts as present only if its stamp was seen. Whenever the answer is unclear, the message is sent, because a
-// message that arrives twice is better than a missing one.
+// Every delivery to a mailbox adds a header with the message's queue ID, called
+// the stamp (see mail.Stamp). An Inventory is the set of stamps on a mailbox's
+// recent messages, and Read fetches one. Reader adds caching and failure
+// tracking. Start with Transport, which uses a Reader to skip recipients who
+// already have the message.
+//
+// The package looks only at the user's own folders and never modifies a
+// mailbox. A message counts as present only if we've seen its stamp. When in
+// doubt we deliver it, since a duplicate is better than lost mail.
 package inventory

@@ -15,31 +15,32 @@ import (
 	"mailraft/internal/mail"
 )
 
-// fakeServer is an IMAP server in memory. All its users see the same folders.
+// fakeServer is an in-memory IMAP server. All users see the same folders.
 type fakeServer struct {
 	mu         sync.Mutex
 	folders    map[string][]stored
-	parents    []string          // names that are listed, but are no folders
-	namespaces string            // reply to NAMESPACE
-	search     string            // reply to SEARCH
-	refusals   map[string]bool   // commands, such as "AUTHENTICATE" or `EXAMINE Lists`
+	parents    []string          // names that are listed but aren't folders
+	namespaces string            // NAMESPACE response
+	search     string            // SEARCH response
+	rejections map[string]bool   // commands to reject, such as "AUTHENTICATE" or `EXAMINE Lists`
 	hooks      map[string]func() // run once before a command
 	isSilent   bool
 	peer       net.IP
 	logins     []string // SASL messages
 
-	unknownPrefix string // begins the names of the users that do not exist; empty: all exist
+	unknownPrefix string // usernames with this prefix don't exist; if empty, all do
 }
 
 type stored struct{ header, flags string }
 
 func stamped(id mail.ID) stored { return stored{header: string(mail.Stamp{ID: id}.Field())} }
 
-// newFakeServer returns a server that answers all connections of this package until the test ends.
+// newFakeServer returns a server that handles all of this package's connections
+// until the test ends.
 func newFakeServer(t *testing.T) *fakeServer {
 	f := &fakeServer{
 		folders: map[string][]stored{"INBOX": nil}, namespaces: `(("" "/")) NIL NIL`, search: "SEARCH 1",
-		refusals: map[string]bool{}, hooks: map[string]func(){}, peer: net.IPv4(127, 0, 0, 1),
+		rejections: map[string]bool{}, hooks: map[string]func(){}, peer: net.IPv4(127, 0, 0, 1),
 	}
 	before := dial
 	t.Cleanup(func() { dial = before })
@@ -68,7 +69,7 @@ func (f *fakeServer) serve(c net.Conn) {
 		if folder, ok := strings.CutPrefix(command, "EXAMINE "); ok {
 			selected = folder
 		}
-		data, ok := f.answer(command, selected)
+		data, ok := f.respond(command, selected)
 		switch {
 		case f.isSilent:
 		case ok:
@@ -79,8 +80,9 @@ func (f *fakeServer) serve(c net.Conn) {
 	}
 }
 
-// answer returns the untagged replies to a command, or false if the command is refused.
-func (f *fakeServer) answer(command, selected string) (data string, ok bool) {
+// respond returns the untagged responses to a command, or false if the command
+// is rejected.
+func (f *fakeServer) respond(command, selected string) (data string, ok bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if hook := f.hooks[command]; hook != nil {
@@ -116,10 +118,10 @@ func (f *fakeServer) answer(command, selected string) (data string, ok bool) {
 	case words[0] != "LOGOUT": // STARTTLS, and all commands that change a mailbox
 		return "", false
 	}
-	return data, !f.refusals[command] && !f.refusals[words[0]]
+	return data, !f.rejections[command] && !f.rejections[words[0]]
 }
 
 func master(string, string) (Login, error) { return Login{User: "mailraft", Password: "secret"}, nil }
 
-// id returns the queue id of the n-th message of a test.
+// id returns the queue ID of a test's nth message.
 func id(n int) mail.ID { return mail.NewID(1e12, uint64(n), 0) }

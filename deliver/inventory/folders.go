@@ -12,11 +12,13 @@ import (
 	"github.com/emersion/go-imap/v2/imapclient"
 )
 
-// This file chooses the IMAP folders that are searched to find out whether a user already has a
-// message. A message that is found is not delivered again, so only the user's own folders may count.
-// A shared folder can have the message for another reason: it was sent to both the user and the team.
+// This file selects the IMAP folders to search for a message. Finding the
+// message suppresses its delivery, so we must search only the user's own
+// folders. A message sent to both the user and their team, for example, could
+// be in a shared folder without ever having reached the user.
 
-// listOwnFolders returns the folders that store the user's own mail. In doubt, it leaves a folder out.
+// listOwnFolders returns the folders that store the user's own mail, omitting
+// any that we're unsure about.
 func listOwnFolders(c *imapclient.Client) (folders []string, err error) {
 	namespaces, err := c.Namespace().Wait()
 	if err != nil {
@@ -27,7 +29,9 @@ func listOwnFolders(c *imapclient.Client) (folders []string, err error) {
 		return nil, err
 	}
 
-	// Dovecot can hide a namespace, and still list its folders. The only sign is that its root is no folder.
+	// Dovecot can hide a namespace while still listing its folders. The only
+	// clue is that its root isn't selectable, so treat any such top-level name
+	// as another namespace.
 	own, others := splitNamespaces(namespaces)
 	for _, f := range all {
 		if isTopLevel(own, f) && slices.Contains(f.Attrs, imap.MailboxAttrNoSelect) {
@@ -36,18 +40,19 @@ func listOwnFolders(c *imapclient.Client) (folders []string, err error) {
 	}
 
 	for _, f := range all {
-		// A folder with the attribute \All shows the messages of other folders, which may be shared ones.
-		isStore := !slices.Contains(f.Attrs, imap.MailboxAttrNoSelect) && !slices.Contains(f.Attrs, imap.MailboxAttrAll)
-		isOwn := f.Mailbox == "INBOX" || matchPrefix(own, f.Mailbox) > matchPrefix(others, f.Mailbox) // the longest prefix decides
-		if isStore && isOwn {
+		// An \All folder is a view of other folders, which may include shared ones.
+		storesMail := !slices.Contains(f.Attrs, imap.MailboxAttrNoSelect) && !slices.Contains(f.Attrs, imap.MailboxAttrAll)
+		isOwn := f.Mailbox == "INBOX" || matchPrefix(own, f.Mailbox) > matchPrefix(others, f.Mailbox) // longest prefix wins
+		if storesMail && isOwn {
 			folders = append(folders, f.Mailbox)
 		}
 	}
 	return folders, nil
 }
 
-// splitNamespaces separates the namespace with INBOX from all others (RFC 2342), and decodes their prefixes. A further
-// personal namespace is among the others, because it may have virtual folders, which can show shared mail.
+// splitNamespaces separates the namespace containing INBOX from the rest (RFC
+// 2342) and decodes their prefixes. Additional personal namespaces go in
+// others, because they may contain virtual folders that show shared mail.
 func splitNamespaces(n *imap.NamespaceData) (own, others []imap.NamespaceDescriptor) {
 	for i, d := range slices.Concat(n.Personal, n.Other, n.Shared) {
 		d.Prefix = decodeName(d.Prefix)
@@ -61,7 +66,7 @@ func splitNamespaces(n *imap.NamespaceData) (own, others []imap.NamespaceDescrip
 	return own, others
 }
 
-// isTopLevel reports whether a name is in one of some namespaces, and has no parent there.
+// isTopLevel reports whether f is at the top level of one of the namespaces.
 func isTopLevel(namespaces []imap.NamespaceDescriptor, f *imap.ListData) bool {
 	prefixLength := matchPrefix(namespaces, f.Mailbox)
 	if prefixLength == noMatch || prefixLength > len(f.Mailbox) {
@@ -70,14 +75,15 @@ func isTopLevel(namespaces []imap.NamespaceDescriptor, f *imap.ListData) bool {
 	return !strings.ContainsRune(f.Mailbox[prefixLength:], f.Delim)
 }
 
-// noMatch is less than the length of any prefix.
+// noMatch compares less than any prefix length, including zero.
 const noMatch = -1
 
-// matchPrefix returns the length of the longest prefix of namespaces that contain a folder, or noMatch.
+// matchPrefix returns the length of the longest namespace prefix that matches
+// folder, or noMatch.
 func matchPrefix(namespaces []imap.NamespaceDescriptor, folder string) int {
 	longest := noMatch
 	for _, n := range namespaces {
-		// The root of a namespace can be a folder itself, whose name lacks the delimiter.
+		// Append the delimiter so that the namespace's root folder matches too.
 		if strings.HasPrefix(folder+string(n.Delim), n.Prefix) {
 			longest = max(longest, len(n.Prefix))
 		}
@@ -87,7 +93,8 @@ func matchPrefix(namespaces []imap.NamespaceDescriptor, folder string) int {
 
 var encodedText = regexp.MustCompile(`&[A-Za-z0-9+,]*-`)
 
-// decodeName decodes modified UTF-7 (RFC 3501 §5.1.3). The library does this for folders, but not for namespaces.
+// decodeName decodes modified UTF-7 (RFC 3501 §5.1.3). imapclient does this for
+// folder names but not for namespace prefixes.
 func decodeName(name string) string {
 	return encodedText.ReplaceAllStringFunc(name, func(text string) string {
 		if text == "&-" {
@@ -95,7 +102,7 @@ func decodeName(name string) string {
 		}
 		data, _ := base64.RawStdEncoding.DecodeString(strings.ReplaceAll(strings.Trim(text, "&-"), ",", "/"))
 		units := make([]uint16, len(data)/2)
-		_, _ = binary.Decode(data, binary.BigEndian, units) // data is long enough
+		_, _ = binary.Decode(data, binary.BigEndian, units) // can't fail, since units is sized to fit
 		return string(utf16.Decode(units))
 	})
 }

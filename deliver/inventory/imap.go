@@ -21,74 +21,85 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file is the IMAP client that finds out which messages a mailbox has, so that they are not
-// delivered twice. Each delivery adds a header field with the queue id, the stamp. The client logs in
-// as a master user, opens the folders read-only, and fetches only the stamps of recent messages.
+// This file fetches a mailbox's inventory over IMAP. It logs in as a master
+// user, opens each folder read-only, and fetches the stamp (the header
+// containing the queue ID) of each recent message.
 
-// Inventory lists the recent messages of a mailbox.
+// An Inventory lists a mailbox's recent messages.
 type Inventory struct {
-	// Folders has a folder of each message, by queue id. It names the folder for deleted mail
-	// (mail.ExpungedFolder) only if no other folder has the message.
+	// Folders maps each queue ID to a folder containing that message. The
+	// folder for deleted mail (mail.ExpungedFolder) appears only if the message
+	// isn't in any other.
 	Folders map[mail.ID]string
-	// Unreadable is the error of a folder that could not be read. If it is set, the mailbox may have further messages.
+	// Unreadable is set if a folder couldn't be read, in which case Folders may
+	// be incomplete.
 	Unreadable error
 }
 
-// Login is a master user: a login at a server that may read the mailboxes of all users.
+// Login holds the credentials of an IMAP master user, who can read any user's mailbox.
 type Login struct {
 	User, Password string
-	Roots          *x509.CertPool // of the server's certificate; nil: those of the system
+	Roots          *x509.CertPool // CAs for verifying the server; nil means the system roots
 }
 
-// LoginFunc returns the login for a server. It returns an error if no password may be sent there.
+// A LoginFunc returns the credentials for a server, or an error if we aren't
+// allowed to send that server a password.
 type LoginFunc func(host, port string) (Login, error)
 
-// stepTimeout limits the login, and the reading of each folder.
+// stepTimeout applies separately to logging in and to reading each folder.
 const stepTimeout = time.Minute
 
-var errNoAnswer = fmt.Errorf("no response within %v", stepTimeout)
+var errNoResponse = fmt.Errorf("no response within %v", stepTimeout)
 
-var errLoginRefused = errors.New("refused")
+var errLoginRejected = errors.New("refused")
 
-// serverError is an error that may quote the server. Its text is one short line, because it appears in the status and in alerts.
+// serverError wraps an error that may contain text from the server. It reduces
+// the message to one short line for status output and alerts.
 type serverError struct{ error }
 
-const errorTextMax = 500
+const maxErrorText = 500
 
-func (e serverError) Error() string { return mail.CleanText(e.error.Error(), errorTextMax) }
+func (e serverError) Error() string { return mail.CleanText(e.error.Error(), maxErrorText) }
 func (e serverError) Unwrap() error { return e.error }
 
-// Read returns the inventory of a mailbox at an address such as imaps://host. It has all messages that were accepted
-// at since or later. Read returns an error if the login fails, or if INBOX cannot be read.
-func Read(ctx context.Context, findLogin LoginFunc, addr, mailbox string, since mail.Time) (Inventory, error) {
+// Read fetches the inventory of mailbox from the server at addr, a URL such as
+// imaps://host. The inventory covers at least the messages accepted at or after
+// since.
+//
+// Read returns an error if it can't log in or read INBOX, or if the connection
+// fails. If the server denies access to any other folder, that's reported in
+// Inventory.Unreadable instead.
+func Read(ctx context.Context, lookupLogin LoginFunc, addr, mailbox string, since mail.Time) (Inventory, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil) // closes the connection
-	watchdog := time.AfterFunc(stepTimeout, func() { cancel(errNoAnswer) })
+	watchdog := time.AfterFunc(stepTimeout, func() { cancel(errNoResponse) })
 	defer watchdog.Stop()
-	// SINCE compares only dates, in the time zone of the server (RFC 3501 §6.4.4), whose clock may be wrong.
+	// Search from two days earlier. SINCE compares whole dates in the server's
+	// time zone (RFC 3501 §6.4.4), and the server's clock may be wrong.
 	s := scan{since: since.Std().AddDate(0, 0, -2), watchdog: watchdog, nextUID: map[string]imap.UID{}}
 	s.Folders = map[mail.ID]string{}
 	var err error
-	s.client, err = logIn(ctx, findLogin, addr, mailbox)
+	s.client, err = logIn(ctx, lookupLogin, addr, mailbox)
 	if err == nil {
 		err = s.readMailbox()
 	}
 	if err != nil {
 		return Inventory{}, fmt.Errorf("read mailbox %s at %s: %w", mailbox, addr, serverError{cmp.Or(context.Cause(ctx), err)})
 	}
-	_ = s.client.Logout().Wait() // the inventory is complete
+	_ = s.client.Logout().Wait() // we already have what we need
 	return s.Inventory, nil
 }
 
-// logIn opens a session for a mailbox, which ends with ctx. The password is sent only to a server with a verified
-// certificate, or on loopback.
-func logIn(ctx context.Context, findLogin LoginFunc, addr, mailbox string) (*imapclient.Client, error) {
+// logIn opens an IMAP session for mailbox. The connection is closed when ctx is
+// done. The password is only sent over TLS with a verified certificate, or to a
+// loopback address.
+func logIn(ctx context.Context, lookupLogin LoginFunc, addr, mailbox string) (*imapclient.Client, error) {
 	u, err := url.Parse(addr)
 	if err != nil {
 		return nil, err
 	}
 	port := cmp.Or(u.Port(), map[string]string{"imap": "143", "imaps": "993"}[u.Scheme])
-	login, err := findLogin(u.Hostname(), port)
+	login, err := lookupLogin(u.Hostname(), port)
 	if err != nil {
 		return nil, err
 	}
@@ -98,7 +109,7 @@ func logIn(ctx context.Context, findLogin LoginFunc, addr, mailbox string) (*ima
 		return nil, err
 	}
 	conn = &limitedConn{Conn: conn}
-	context.AfterFunc(ctx, func() { conn.Close() }) // the commands of the library take no context
+	context.AfterFunc(ctx, func() { conn.Close() }) // imapclient commands don't take a context
 
 	config := &tls.Config{ServerName: u.Hostname(), RootCAs: login.Roots}
 	var client *imapclient.Client
@@ -116,44 +127,48 @@ func logIn(ctx context.Context, findLogin LoginFunc, addr, mailbox string) (*ima
 		return nil, err
 	}
 
-	// The mailbox is the authorization identity (RFC 4616 §2).
+	// Authenticate as the master user, with the mailbox as the authorization
+	// identity (RFC 4616 §2).
 	err = client.Authenticate(sasl.NewPlainClient(mailbox, login.User, login.Password))
 	if err != nil {
-		return nil, explainFailedLogin(err, mailbox, login)
+		return nil, loginError(err, mailbox, login)
 	}
 	return client, nil
 }
 
-// explainFailedLogin returns the error for a login that has failed with err. The error never quotes the password.
-func explainFailedLogin(err error, mailbox string, login Login) error {
-	refusal, isReply := errors.AsType[*imap.Error](err)
+// loginError wraps the authentication error err, withholding its text if the
+// server echoed the password. The result matches errLoginRejected if the server
+// rejected the login for any reason other than being unavailable.
+func loginError(err error, mailbox string, login Login) error {
+	imapErr, isReply := errors.AsType[*imap.Error](err)
 
 	sent := base64.StdEncoding.EncodeToString([]byte(mailbox + "\x00" + login.User + "\x00" + login.Password))
 	secrets := mail.Secrets{sent, login.Password}
-	if secrets.AreQuotedIn(err.Error()) {
+	if secrets.AppearIn(err.Error()) {
 		err = errors.New(mail.WithheldReply)
 	}
 
-	if isReply && refusal.Code != imap.ResponseCodeUnavailable {
-		err = fmt.Errorf("%w: %w", errLoginRefused, err)
+	if isReply && imapErr.Code != imap.ResponseCodeUnavailable {
+		err = fmt.Errorf("%w: %w", errLoginRejected, err)
 	}
 	return fmt.Errorf("log in as master user %s: %w", login.User, err)
 }
 
-// sessionMax limits the bytes that a server can send in one session, because the library keeps each answer in memory,
-// and a user can store messages with huge fields. It is enough for about 200,000 recent messages.
-const sessionMax = 32 << 20
+// maxSessionBytes limits how much a server can send in one session. imapclient
+// buffers each response in memory, and users can store messages with huge
+// headers. The limit allows for about 200,000 recent messages.
+const maxSessionBytes = 32 << 20
 
-var errTooLarge = fmt.Errorf("the server sent more than %d MiB", sessionMax>>20)
+var errTooLarge = fmt.Errorf("the server sent more than %d MiB", maxSessionBytes>>20)
 
-// limitedConn is a connection that fails after it has received sessionMax bytes.
+// limitedConn is a net.Conn whose reads fail after maxSessionBytes.
 type limitedConn struct {
 	net.Conn
 	received int
 }
 
 func (c *limitedConn) Read(p []byte) (int, error) {
-	if c.received > sessionMax {
+	if c.received > maxSessionBytes {
 		return 0, errTooLarge
 	}
 	n, err := c.Conn.Read(p)
@@ -161,22 +176,24 @@ func (c *limitedConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// dial is replaced by tests that run in virtual time.
+// dial is a variable so that tests running in virtual time can replace it.
 var dial = new(net.Dialer).DialContext
 
-// scan reads the inventory of one mailbox.
+// scan holds the state for reading one mailbox's inventory.
 type scan struct {
 	Inventory
 	client   *imapclient.Client
 	since    time.Time
 	watchdog *time.Timer
-	nextUID  map[string]imap.UID // each folder had this UIDNEXT when it was read
+	nextUID  map[string]imap.UID // each folder's UIDNEXT when we last read it
 }
 
-// readMailbox reads the user's own folders. The user may move a message meanwhile to a folder that was read already.
-// Therefore a second round reads the folders that have got messages since the first one.
+// readMailbox scans the user's own folders. It makes two passes, because the
+// user could move a message into a folder that we've already read. The second
+// pass skips folders with no new messages.
 func (s *scan) readMailbox() error {
-	// With a wrong ACL, Dovecot lists INBOX, but does not open it. Such a mailbox must not count as empty.
+	// Insist on reading INBOX. With a misconfigured ACL, Dovecot lists it but
+	// won't open it, and we must not mistake that for an empty mailbox.
 	if err := s.readFolder("INBOX"); err != nil {
 		return fmt.Errorf("folder INBOX: %w", err)
 	}
@@ -187,7 +204,7 @@ func (s *scan) readMailbox() error {
 		}
 		for _, folder := range folders {
 			err := s.readFolder(folder)
-			if _, refused := errors.AsType[*imap.Error](err); refused { // the other folders can still be read
+			if _, rejected := errors.AsType[*imap.Error](err); rejected { // carry on with the other folders
 				s.Unreadable = serverError{fmt.Errorf("folder %s: %w", folder, err)}
 			} else if err != nil {
 				return fmt.Errorf("folder %s: %w", folder, err)
@@ -197,14 +214,15 @@ func (s *scan) readMailbox() error {
 	return nil
 }
 
-// stampSection fetches the stamp of a message without marking the message as seen.
+// stampSection selects just the stamp header, without setting \Seen.
 var stampSection = &imap.FetchItemBodySection{
 	Specifier:    imap.PartSpecifierHeader,
 	HeaderFields: []string{mail.StampField},
 	Peek:         true,
 }
 
-// readFolder adds the recent messages of a folder, unless it has got none since it was read.
+// readFolder adds a folder's recent messages to the inventory. It skips the
+// search if nothing has been added to the folder since we last read it.
 func (s *scan) readFolder(folder string) error {
 	s.watchdog.Reset(stepTimeout)
 	selected, err := s.client.Select(folder, &imap.SelectOptions{ReadOnly: true}).Wait()
@@ -222,21 +240,23 @@ func (s *scan) readFolder(folder string) error {
 	if err != nil {
 		return err
 	}
-	ranges, _ := recent.All.(imap.UIDSet) // AllUIDs would panic or exhaust the memory if the server sends absurd numbers
+	ranges, _ := recent.All.(imap.UIDSet) // AllUIDs could panic or run out of memory on a bogus range
 	if len(ranges) == 0 {
 		return nil
 	}
 
-	// One range keeps the command short, however many gaps there are. Older messages within it do no harm.
+	// Fetch a single range to keep the command short no matter how many gaps
+	// there are. Any older messages that it includes are harmless.
 	var uids imap.UIDSet
 	uids.AddRange(ranges[0].Start, 0) // 0 is "*", the last message
 	options := &imap.FetchOptions{Flags: true, BodySection: []*imap.FetchItemBodySection{stampSection}}
 	messages, err := s.client.Fetch(uids, options).Collect()
 
 	for _, m := range messages {
-		// A message that the user has deleted counts as present, so that it does not come back. But
-		// mail.DuplicateKeyword marks a message that we have moved there ourselves, as a duplicate.
-		// That does not count, because the message that we kept may have been lost with another server.
+		// Messages that the user deleted count as present, so that they don't
+		// reappear. Skip those that we moved to the deleted mail folder as
+		// duplicates, though. The copy we kept may have been lost along with
+		// another server.
 		if mail.IsExpungedFolder(folder) && slices.Contains(m.Flags, mail.DuplicateKeyword) {
 			continue
 		}
@@ -249,7 +269,8 @@ func (s *scan) readFolder(folder string) error {
 	return err
 }
 
-// addMessage records that a folder has a message.
+// addMessage records that folder contains message id, preferring any other
+// folder over the one for deleted mail.
 func (s *scan) addMessage(id mail.ID, folder string) {
 	if known, ok := s.Folders[id]; !ok || mail.IsExpungedFolder(known) {
 		s.Folders[id] = folder

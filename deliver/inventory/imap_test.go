@@ -36,7 +36,7 @@ func TestMasterUserLogsInForTheMailbox(t *testing.T) {
 	}
 }
 
-func TestDetailIsCutOnlyIfTheServerKnowsNoSuchUser(t *testing.T) {
+func TestSubaddressIsStrippedOnlyIfUserIsUnknown(t *testing.T) {
 	f := newFakeServer(t)
 	f.unknownPrefix = "ann+"
 	reader := &Reader{Login: master}
@@ -120,7 +120,7 @@ func TestMessageThatIsMovedDuringTheScanIsFound(t *testing.T) {
 }
 
 func TestMailboxWithoutInboxIsNotEmpty(t *testing.T) {
-	newFakeServer(t).refusals["EXAMINE INBOX"] = true
+	newFakeServer(t).rejections["EXAMINE INBOX"] = true
 	if got, err := read(t); err == nil {
 		t.Errorf("the inventory is %+v, want an error", got)
 	}
@@ -134,18 +134,18 @@ func TestAbsurdSearchResultsDoNoHarm(t *testing.T) {
 	}
 }
 
-func TestHugeAnswerIsGivenUp(t *testing.T) {
-	newFakeServer(t).folders["INBOX"] = []stored{{header: strings.Repeat("x", sessionMax+1<<20)}}
+func TestHugeResponseIsAborted(t *testing.T) {
+	newFakeServer(t).folders["INBOX"] = []stored{{header: strings.Repeat("x", maxSessionBytes+1<<20)}}
 	if _, err := read(t); !errors.Is(err, errTooLarge) {
 		t.Errorf("the error is %v, want %v", err, errTooLarge)
 	}
 }
 
-func TestSilentServerIsGivenUp(t *testing.T) {
+func TestSilentServerTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		newFakeServer(t).isSilent = true
-		if _, err := read(t); !errors.Is(err, errNoAnswer) {
-			t.Errorf("the error is %v, want %v", err, errNoAnswer)
+		if _, err := read(t); !errors.Is(err, errNoResponse) {
+			t.Errorf("the error is %v, want %v", err, errNoResponse)
 		}
 	})
 }
@@ -162,7 +162,7 @@ func TestErrorsQuoteTheServerWithoutControlCharacters(t *testing.T) {
 	const folder = "Lists&ABs-" // "Lists" and ESC, in modified UTF-7
 	f := newFakeServer(t)
 	f.folders[folder] = nil
-	f.refusals["EXAMINE "+folder] = true
+	f.rejections["EXAMINE "+folder] = true
 	found, err := read(t)
 	if err != nil || found.Unreadable == nil {
 		t.Fatalf("got the errors %v and %v, want only an unreadable folder", err, found.Unreadable)
@@ -172,11 +172,11 @@ func TestErrorsQuoteTheServerWithoutControlCharacters(t *testing.T) {
 	}
 }
 
-func TestRefusalDoesNotRevealTheLogin(t *testing.T) {
+func TestRejectionDoesNotRevealTheLogin(t *testing.T) {
 	f := newFakeServer(t)
-	f.refusals["AUTHENTICATE"] = true // the server quotes each command that it refuses
+	f.rejections["AUTHENTICATE"] = true // the server quotes each command that it refuses
 	_, err := read(t)
-	if !errors.Is(err, errLoginRefused) {
+	if !errors.Is(err, errLoginRejected) {
 		t.Fatalf("got %v, want a refused login", err)
 	}
 	if sent := base64.StdEncoding.EncodeToString([]byte(f.logins[0])); strings.Contains(err.Error(), sent) {

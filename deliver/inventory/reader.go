@@ -12,85 +12,97 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Reader reads inventories, which list the recent messages of a mailbox, for deliveries that must know
-// whether the mailbox has their message already. It saves IMAP sessions in two ways. It caches inventories,
-// because mail that is sent again after a failover has many messages for the same mailbox. And it remembers
-// what fails, so that not every delivery waits for a timeout. Transport uses both before it delivers.
-// A Reader is safe for concurrent use.
+// A Reader fetches mailbox inventories while keeping IMAP sessions to a
+// minimum. It caches inventories for Transport, because a resubmission after a
+// failover usually includes many messages for the same mailbox. It also tracks
+// failing servers and mailboxes, so that deliveries don't each have to wait for
+// a timeout.
+//
+// Login must be set before first use. A Reader is safe for concurrent use.
 type Reader struct {
 	Login LoginFunc
 
-	mu       sync.Mutex
-	failures map[string]failure // the key is the address of the server
-	cache    map[cacheKey]*cacheEntry
-	cached   int                   // the cache has this many messages
-	details  map[cacheKey]*details // by address and user
+	mu           sync.Mutex
+	failures     map[string]failure // by server address
+	cache        map[cacheKey]*cacheEntry
+	cached       int                           // total number of messages in cache
+	subaddresses map[cacheKey]*subaddressState // by server address and user
 }
 
-// failure counts the readings of a server that have failed since the last one that succeeded.
+// failure tracks a server's consecutive failures.
 type failure struct {
 	count     int
 	last      error
-	mailboxes []string // the first failuresMax different mailboxes that have failed
+	mailboxes []string // the first maxFailures distinct mailboxes that failed
 }
 
-// failuresMax is the number of failures in a row that prove a lasting fault. After so many failures, the operator
-// is told (Failure), and the mailboxes that have failed are no longer asked. Only if the failures concern so
-// many different mailboxes is no mailbox of the server asked (expectsFailure).
-const failuresMax = 3
+// maxFailures is the number of consecutive failures after which we consider a
+// problem persistent. Failure then reports it, and expectsFailure becomes true
+// for the mailboxes involved. Once this many distinct mailboxes have failed,
+// expectsFailure is true for the whole server.
+const maxFailures = 3
 
-// Read returns the present inventory of a mailbox, like ReadQuietly, and remembers a failure.
+// Read is like ReadUntracked, but also records the outcome for Failure.
 func (r *Reader) Read(ctx context.Context, addr, mailbox string, since mail.Time) (Inventory, error) {
-	inventory, err := r.ReadQuietly(ctx, addr, mailbox, since)
+	inventory, err := r.ReadUntracked(ctx, addr, mailbox, since)
 	r.recordResult(addr, mailbox, err)
 	return inventory, err
 }
 
-// ReadQuietly is like the function Read, but also finds the mailbox of user+detail.
+// ReadUntracked fetches a fresh inventory without affecting the server's
+// failure count. It's like the package-level Read, but also handles
+// subaddresses (user+detail@domain).
 //
-// Most servers deliver such mail to the mailbox of user, and know no such login. Others have a mailbox of that name,
-// whose mail must not be looked for elsewhere. So the detail is cut only after the server has refused a login with one.
-func (r *Reader) ReadQuietly(ctx context.Context, addr, mailbox string, since mail.Time) (Inventory, error) {
-	user := detailInAddress.ReplaceAllString(mailbox, "$1@")
+// Most servers deliver a subaddress to the user's mailbox and don't accept it
+// as a login. On others it's a separate mailbox, and searching the user's would
+// be wrong. We therefore strip the detail only after the server has rejected a
+// login that included one.
+func (r *Reader) ReadUntracked(ctx context.Context, addr, mailbox string, since mail.Time) (Inventory, error) {
+	user := subaddressPattern.ReplaceAllString(mailbox, "$1@")
 	if user == mailbox {
 		return Read(ctx, r.Login, addr, mailbox, since)
 	}
-	known := r.findDetails(addr, user)
-	known.mu.Lock()
-	defer known.mu.Unlock()
-	if !known.areCut {
-		if inventory, err := Read(ctx, r.Login, addr, mailbox, since); !errors.Is(err, errLoginRefused) {
+	state := r.subaddressStateFor(addr, user)
+	state.mu.Lock()
+	defer state.mu.Unlock()
+	if !state.stripDetail {
+		if inventory, err := Read(ctx, r.Login, addr, mailbox, since); !errors.Is(err, errLoginRejected) {
 			return inventory, err
 		}
 	}
 	inventory, err := Read(ctx, r.Login, addr, user, since)
-	known.areCut = err == nil
+	state.stripDetail = err == nil
 	return inventory, err
 }
 
-var detailInAddress = regexp.MustCompile(`^([^+"]+)\+[^@]*@`)
+var subaddressPattern = regexp.MustCompile(`^([^+"]+)\+[^@]*@`)
 
-// details is what is known about the details of one user at one server. They are read one after the other, so that only
-// one login is refused. Servers make a client wait longer after each refusal.
-type details struct {
-	mu     sync.Mutex
-	areCut bool // the server has refused a login as user+detail, and has accepted one as user
+// subaddressState records how a server treats one user's subaddresses. mu is
+// held for the whole read, so that concurrent callers cause only one rejected
+// login. Servers add a longer delay after each one.
+type subaddressState struct {
+	mu          sync.Mutex
+	stripDetail bool // the server rejected user+detail as a login but accepted user
 }
 
-func (r *Reader) findDetails(addr, user string) *details {
-	const usersMax = 100_000
+func (r *Reader) subaddressStateFor(addr, user string) *subaddressState {
+	const maxUsers = 100_000
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.details == nil || len(r.details) == usersMax {
-		r.details = map[cacheKey]*details{}
+	if r.subaddresses == nil || len(r.subaddresses) == maxUsers {
+		r.subaddresses = map[cacheKey]*subaddressState{}
 	}
 	k := cacheKey{addr: addr, mailbox: user}
-	r.details[k] = cmp.Or(r.details[k], &details{})
-	return r.details[k]
+	r.subaddresses[k] = cmp.Or(r.subaddresses[k], &subaddressState{})
+	return r.subaddresses[k]
 }
 
-// TestLogin logs in for a mailbox. It opens no folder, because Dovecot would create INBOX on a replica that does not
-// have the mailbox yet, and version 2.3.19 cannot merge it with the real one by itself.
+// TestLogin checks that we can log in to mailbox, and records the outcome for
+// Failure.
+//
+// It deliberately doesn't open a folder. On a replica that doesn't have the
+// mailbox yet, Dovecot would create an INBOX, which version 2.3.19 can't
+// automatically merge with the real one.
 func (r *Reader) TestLogin(ctx context.Context, addr, mailbox string) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel() // closes the connection
@@ -115,58 +127,64 @@ func (r *Reader) recordResult(addr, mailbox string, err error) {
 	f := r.failures[addr]
 	f.count++
 	f.last = err
-	if len(f.mailboxes) < failuresMax && !slices.Contains(f.mailboxes, mailbox) {
+	if len(f.mailboxes) < maxFailures && !slices.Contains(f.mailboxes, mailbox) {
 		f.mailboxes = append(f.mailboxes, mailbox)
 	}
 	r.failures[addr] = f
 }
 
-// expectsFailure reports whether reading a mailbox will probably fail. One broken mailbox says nothing about the
-// other mailboxes of its server, however often it fails.
+// expectsFailure reports whether reading mailbox is likely to fail. A single
+// broken mailbox doesn't count against the rest of the server, however often it
+// fails.
 func (r *Reader) expectsFailure(addr, mailbox string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	f := r.failures[addr]
-	serverFails := len(f.mailboxes) == failuresMax
-	return serverFails || f.count >= failuresMax && slices.Contains(f.mailboxes, mailbox)
+	serverFails := len(f.mailboxes) == maxFailures
+	return serverFails || f.count >= maxFailures && slices.Contains(f.mailboxes, mailbox)
 }
 
-// Failure returns the last error of a server whose latest readings have all failed, so that the status can show
-// it. Otherwise it returns nil. Only a successful Read or TestLogin ends a failure, so the caller must call one of
-// them now and then.
+// Failure returns the latest error from the server at addr if at least three
+// consecutive attempts have failed, and nil otherwise. Only a successful Read
+// or TestLogin clears the failure, so callers should retry one of them
+// periodically.
 func (r *Reader) Failure(addr string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if f := r.failures[addr]; f.count >= failuresMax {
+	if f := r.failures[addr]; f.count >= maxFailures {
 		return f.last
 	}
 	return nil
 }
 
-// cacheKey names the inventory that the messages of one resubmit request share. The activation changes with each
-// failover or restore of the mailbox database. A new request or activation reads the mailbox anew, because the mailbox
-// may have lost mail since.
+// cacheKey identifies the inventory shared by one resubmit request's messages
+// for a mailbox. The activation number changes whenever the database fails over
+// or is restored. Each new request or activation needs a fresh inventory,
+// because the mailbox may have lost mail in the meantime.
 type cacheKey struct {
 	addr, mailbox       string
 	activation, request uint64
 }
 
 type cacheEntry struct {
-	since mail.Time // the inventory has all messages that were accepted from then on
+	since mail.Time // covers messages accepted at or after this time
 	read  func() (Inventory, error)
 }
 
 const (
-	cacheLife = 30 * time.Minute
-	cacheMax  = 1_000_000 // messages; each takes about 60 bytes
+	cacheTTL          = 30 * time.Minute
+	maxCachedMessages = 1_000_000 // about 60 bytes each
 )
 
-// readShared returns the inventory for a key, which it reads only once. It does not keep a failed reading.
-func (r *Reader) readShared(ctx context.Context, k cacheKey, since mail.Time) (Inventory, error) {
+// readCached returns the cached inventory for k, fetching it if there isn't one
+// that goes back to since. Concurrent callers share a single fetch. Errors
+// aren't cached.
+func (r *Reader) readCached(ctx context.Context, k cacheKey, since mail.Time) (Inventory, error) {
 	r.mu.Lock()
 	e := r.cache[k]
 	if e == nil || since < e.since {
-		// A request finds messages in the order of their delivery, so further ones may have been accepted a little earlier.
+		// Go back an extra day. Messages are resubmitted in delivery order, so
+		// later ones may have been accepted before this one.
 		e = &cacheEntry{since: since.Add(-24 * time.Hour)}
 		e.read = sync.OnceValues(func() (Inventory, error) { return r.fillEntry(ctx, k, e) })
 		if r.cache == nil {
@@ -178,13 +196,14 @@ func (r *Reader) readShared(ctx context.Context, k cacheKey, since mail.Time) (I
 	return e.read()
 }
 
-// fillEntry reads the inventory of an entry, and arranges for the removal of the entry.
+// fillEntry fetches the inventory for e and schedules its eviction. The entry
+// is evicted immediately if the fetch fails or the cache is full.
 func (r *Reader) fillEntry(ctx context.Context, k cacheKey, e *cacheEntry) (Inventory, error) {
 	inventory, err := r.Read(ctx, k.addr, k.mailbox, e.since)
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.cached += len(inventory.Folders) // the map has one entry for each message
+	r.cached += len(inventory.Folders) // one entry per message
 	remove := func() {
 		r.cached -= len(inventory.Folders)
 		if r.cache[k] == e {
@@ -192,11 +211,11 @@ func (r *Reader) fillEntry(ctx context.Context, k cacheKey, e *cacheEntry) (Inve
 		}
 	}
 
-	if err != nil || r.cached > cacheMax {
+	if err != nil || r.cached > maxCachedMessages {
 		remove()
 		return inventory, err
 	}
-	time.AfterFunc(cacheLife, func() {
+	time.AfterFunc(cacheTTL, func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		remove()

@@ -9,99 +9,109 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Transport spares users duplicates. It wraps another transport, and skips recipients whose mailboxes have
-// the message already. That is likely in two cases: a resubmission, which sends mail again that a failover
-// may have lost, and a delivery in doubt, whose earlier attempt got no clear reply. Only then is the mailbox
-// asked, and only if its server has an IMAP address.
+// Transport wraps another transport and skips recipients whose mailbox already
+// contains the message.
 //
-// The mailbox is asked for its inventory, the list of its recent messages:
+// It checks the mailbox only if the destination has an IMAP address and a
+// duplicate is likely. That means either a resubmission (resending mail that
+// may have been lost in a failover) or an in-doubt delivery (one whose previous
+// attempt got no clear reply). There are three outcomes:
 //
-//  1. If the message is there, the recipient counts as delivered, and nothing is sent.
-//  2. If IMAP fails, a resubmission is deferred, but only until WaitMax after the request that caused it, and
-//     not if this is its last attempt before it expires.
-//  3. In all other cases the message is sent, because a duplicate is better than lost mail.
+//   - If the message is found, the recipient is reported as delivered and
+//     nothing is sent.
+//   - If IMAP fails during a resubmission, the recipient is deferred, unless
+//     the resubmit request is older than MaxWait or this is the last attempt
+//     before the message expires.
+//   - Otherwise the message is sent, since a duplicate is better than lost
+//     mail.
 type Transport struct {
 	callout.Prober // the wrapped transport
 	Reader         *Reader
-	Now            func() mail.Time // the common time of the cluster, in which requests are dated
+	Now            func() mail.Time // cluster time, which resubmit requests are timestamped in
 }
 
 const (
-	// WaitMax is for how long after the beginning of its request a resubmission is deferred if IMAP fails.
-	// The next attempt after this time sends it.
-	WaitMax = 5 * time.Minute
-	// doubtTimeout limits the question about a delivery that is in doubt, because this is new mail.
-	doubtTimeout = 5 * time.Second
-	// askTime limits how long one attempt keeps asking about the recipients of a resubmission. The remaining
-	// recipients stay due, so that a message with many recipients does not keep its connection for long.
-	askTime = 30 * time.Second
+	// MaxWait is how long IMAP failures can hold up a resubmission, measured
+	// from the creation of the resubmit request. After that, the next attempt
+	// delivers the message regardless.
+	MaxWait = 5 * time.Minute
+	// inDoubtTimeout limits the checks for an in-doubt delivery. It's short
+	// because we're delaying new mail.
+	inDoubtTimeout = 5 * time.Second
+	// maxCheckTime limits how long one attempt spends checking recipients, so
+	// that a resubmission with many of them doesn't tie up a connection. The
+	// rest are left for the next attempt.
+	maxCheckTime = 30 * time.Second
 )
 
 // Deliver implements deliver.Transport.
 func (t Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
-	if a.Destination.IMAP == "" || a.Again { // with Again, the operator wants the message stored in any case
+	if a.Destination.IMAP == "" || a.AllowDuplicates { // with AllowDuplicates, the operator wants it stored regardless
 		return t.Prober.Deliver(ctx, a)
 	}
-	answers, unanswered := t.askMailboxes(ctx, a)
-	if len(unanswered) == 0 {
-		return answers
+	results, toSend := t.checkMailboxes(ctx, a)
+	if len(toSend) == 0 {
+		return results
 	}
 	rest := *a
 	rest.Recipients = nil
-	for _, i := range unanswered {
+	for _, i := range toSend {
 		rest.Recipients = append(rest.Recipients, a.Recipients[i])
 	}
-	for n, answer := range t.Prober.Deliver(ctx, &rest) {
-		i := unanswered[n]
-		answer.Missing = answers[i].Missing && !answer.Duplicate
-		answers[i] = answer
+	for n, result := range t.Prober.Deliver(ctx, &rest) {
+		i := toSend[n]
+		result.Missing = results[i].Missing && !result.Duplicate
+		results[i] = result
 	}
-	return answers
+	return results
 }
 
-// askMailboxes returns the answers for recipients that have the message or must wait, and the positions of the
-// recipients to which it must be sent.
-func (t Transport) askMailboxes(ctx context.Context, a *deliver.Attempt) (answers []deliver.RecipientResult, unanswered []int) {
+// checkMailboxes looks for the message in each recipient's mailbox. It fills in
+// results for recipients that already have it or must be deferred, and returns
+// the indexes of those that it should be sent to. Recipients that it runs out
+// of time for get neither.
+func (t Transport) checkMailboxes(ctx context.Context, a *deliver.Attempt) (results []deliver.RecipientResult, toSend []int) {
 	isResubmission := a.Request != 0
 	if !isResubmission {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, doubtTimeout)
+		ctx, cancel = context.WithTimeout(ctx, inDoubtTimeout)
 		defer cancel()
 	}
 
-	answers = make([]deliver.RecipientResult, len(a.Recipients))
-	begun := time.Now()
+	results = make([]deliver.RecipientResult, len(a.Recipients))
+	start := time.Now()
 	for i, r := range a.Recipients {
-		if time.Since(begun) > askTime {
+		if time.Since(start) > maxCheckTime {
 			break
 		}
 		if isResubmission || r.InDoubt {
-			answers[i] = t.askMailbox(ctx, a, r)
+			results[i] = t.checkMailbox(ctx, a, r)
 		}
-		if answers[i].Reply.Code == 0 {
-			unanswered = append(unanswered, i)
+		if results[i].Reply.Code == 0 {
+			toSend = append(toSend, i)
 		}
 	}
-	return answers, unanswered
+	return results, toSend
 }
 
-// askMailbox returns an answer without a reply if the message must be sent to the recipient.
-func (t Transport) askMailbox(ctx context.Context, a *deliver.Attempt, r deliver.Recipient) deliver.RecipientResult {
+// checkMailbox looks for the message in r's mailbox. A result with a zero Reply
+// means that the message should be sent.
+func (t Transport) checkMailbox(ctx context.Context, a *deliver.Attempt, r deliver.Recipient) deliver.RecipientResult {
 	addr := a.Destination.IMAP
-	sendAt := a.Requested.Add(WaitMax)
+	sendAt := a.RequestedAt.Add(MaxWait)
 	mayWait := a.Request != 0 && t.Now() < sendAt && !a.Last
 	if !mayWait && t.Reader.expectsFailure(addr, r.Address) {
-		return deliver.RecipientResult{} // each question could take until its timeout
+		return deliver.RecipientResult{} // don't make every delivery wait for a timeout
 	}
 
-	id, accepted := a.Source()
+	id, accepted := a.SourceMessage()
 	var inventory Inventory
 	var err error
-	if r.InDoubt { // an inventory from before the last attempt would lack the message
+	if r.InDoubt { // a cached inventory could predate the last attempt
 		inventory, err = t.Reader.Read(ctx, addr, r.Address, accepted)
 	} else {
 		key := cacheKey{addr: addr, mailbox: r.Address, activation: a.Destination.Activation, request: a.Request}
-		inventory, err = t.Reader.readShared(ctx, key, accepted)
+		inventory, err = t.Reader.readCached(ctx, key, accepted)
 	}
 
 	switch folder, found := inventory.Folders[id]; {

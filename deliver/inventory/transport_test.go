@@ -12,7 +12,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// site is a copy that has message 1, and a transport that asks it.
+// site is a database copy containing message 1, along with a transport that queries it.
 type site struct {
 	*fakeServer
 	deliver.Prober
@@ -30,7 +30,7 @@ func runSite(t *testing.T, f func(*site)) {
 	})
 }
 
-// Deliver stands for LMTP.
+// Deliver stands in for LMTP delivery.
 func (s *site) Deliver(_ context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	return slices.Repeat([]deliver.RecipientResult{{Reply: mail.Reply{Code: 250}}}, len(a.Recipients))
 }
@@ -41,10 +41,10 @@ func (s *site) newMail(n int) *deliver.Attempt {
 	return &deliver.Attempt{Job: deliver.Job{ID: id(n), Accepted: 1e12, Destination: to, Recipients: []deliver.Recipient{{Address: "ann@example.test"}}}}
 }
 
-// resubmission returns an attempt of request 1 to deliver message n again.
+// resubmission returns an attempt to resubmit message n for request 1.
 func (s *site) resubmission(n int) *deliver.Attempt {
 	a := s.newMail(99)
-	a.Origin, a.Request, a.Requested = id(n), 1, s.requested
+	a.Origin, a.Request, a.RequestedAt = id(n), 1, s.requested
 	return a
 }
 
@@ -53,7 +53,7 @@ func inDoubt(a *deliver.Attempt) *deliver.Attempt {
 	return a
 }
 
-// want delivers a message, and compares the result for each recipient.
+// want runs an attempt and checks each recipient's result.
 func (s *site) want(a *deliver.Attempt, want ...string) {
 	s.t.Helper()
 	var got []string
@@ -98,7 +98,7 @@ func TestLaterRequestSeesThatAMailboxWasLost(t *testing.T) {
 	})
 }
 
-func TestDeliveryInDoubtIsCheckedAnew(t *testing.T) {
+func TestDeliveryInDoubtIsRechecked(t *testing.T) {
 	runSite(t, func(s *site) {
 		s.want(s.resubmission(2), "was missing")
 		s.folders["INBOX"] = append(s.folders["INBOX"], stamped(id(2)))
@@ -107,10 +107,10 @@ func TestDeliveryInDoubtIsCheckedAnew(t *testing.T) {
 	})
 }
 
-func TestNewMailAndAgainAreSentWithoutAsking(t *testing.T) {
+func TestNewMailAndAllowDuplicatesSkipTheCheck(t *testing.T) {
 	runSite(t, func(s *site) {
 		again := s.resubmission(1)
-		again.Again = true
+		again.AllowDuplicates = true
 		s.want(again, "sent")
 		s.want(s.newMail(1), "sent")
 		s.wantLogins(0)
@@ -119,19 +119,19 @@ func TestNewMailAndAgainAreSentWithoutAsking(t *testing.T) {
 
 func TestOnlyResubmissionsWaitForIMAPAndOnlyForALimitedTime(t *testing.T) {
 	runSite(t, func(s *site) {
-		s.refusals["AUTHENTICATE"] = true
+		s.rejections["AUTHENTICATE"] = true
 		s.want(inDoubt(s.newMail(1)), "sent")
 		s.want(s.resubmission(1), "deferred")
-		time.Sleep(WaitMax)
+		time.Sleep(MaxWait)
 		s.want(s.resubmission(1), "sent")
 	})
 }
 
-func TestFailedReadingIsNotKept(t *testing.T) {
+func TestFailedReadIsNotCached(t *testing.T) {
 	runSite(t, func(s *site) {
-		s.refusals["AUTHENTICATE"] = true
+		s.rejections["AUTHENTICATE"] = true
 		s.want(s.resubmission(1), "deferred")
-		clear(s.refusals)
+		clear(s.rejections)
 		s.want(s.resubmission(1), "skipped")
 	})
 }
@@ -139,29 +139,29 @@ func TestFailedReadingIsNotKept(t *testing.T) {
 func TestSilentServerDoesNotDelayEachMessage(t *testing.T) {
 	runSite(t, func(s *site) {
 		s.isSilent = true
-		time.Sleep(WaitMax)
+		time.Sleep(MaxWait)
 		for range 10 {
 			s.want(s.resubmission(1), "sent")
 		}
-		s.wantLogins(failuresMax)
+		s.wantLogins(maxFailures)
 	})
 }
 
-func TestBrokenMailboxDoesNotEndTheQuestionsAboutOthers(t *testing.T) {
+func TestBrokenMailboxDoesNotDisableChecksForOthers(t *testing.T) {
 	runSite(t, func(s *site) {
-		time.Sleep(WaitMax)
+		time.Sleep(MaxWait)
 		s.want(s.resubmission(1), "skipped")
-		s.refusals["AUTHENTICATE"] = true
+		s.rejections["AUTHENTICATE"] = true
 		broken := s.resubmission(1)
 		broken.Recipients[0].Address = "bob@example.test"
-		for range failuresMax {
+		for range maxFailures {
 			s.want(broken, "sent")
 		}
 		s.want(s.resubmission(1), "skipped")
 	})
 }
 
-func TestSlowAnswersLeaveFurtherRecipientsDue(t *testing.T) {
+func TestSlowResponsesLeaveRemainingRecipientsDue(t *testing.T) {
 	runSite(t, func(s *site) {
 		s.isSilent = true
 		a := s.resubmission(1)
@@ -170,18 +170,18 @@ func TestSlowAnswersLeaveFurtherRecipientsDue(t *testing.T) {
 	})
 }
 
-func TestUnreadableFolderLeavesTheAnswerOpen(t *testing.T) {
+func TestUnreadableFolderMakesCheckInconclusive(t *testing.T) {
 	runSite(t, func(s *site) {
-		s.folders["Lists"], s.refusals["EXAMINE Lists"] = nil, true
+		s.folders["Lists"], s.rejections["EXAMINE Lists"] = nil, true
 		s.want(s.resubmission(1), "skipped")
 		s.want(s.resubmission(2), "sent")
 	})
 }
 
-func TestInventoriesLeaveTheMemory(t *testing.T) {
+func TestInventoriesAreEvictedFromCache(t *testing.T) {
 	runSite(t, func(s *site) {
 		s.want(s.resubmission(1), "skipped")
-		time.Sleep(cacheLife + time.Second)
+		time.Sleep(cacheTTL + time.Second)
 		r := s.transport.Reader
 		r.mu.Lock()
 		defer r.mu.Unlock()

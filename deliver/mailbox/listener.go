@@ -7,28 +7,28 @@ import (
 	"time"
 )
 
-// listener limits the number of connections to the LMTP server. If all are in use, it closes
-// the one that has been silent for longest, so that idle clients cannot keep out the members
-// that want to deliver mail.
+// listener limits the number of connections to the LMTP server. At the limit,
+// it closes the connection that has been idle the longest, so that idle clients
+// can't lock out members that have mail to deliver.
 type listener struct {
 	net.Listener
-	slots     chan struct{} // has an element for each open or awaited connection
-	silentMax time.Duration // how long a connection may be silent before it can be closed
+	slots   chan struct{} // semaphore; held by each open connection and pending Accept
+	maxIdle time.Duration // idle time after which a connection may be closed
 
 	mu   sync.Mutex
 	open map[*conn]struct{}
 }
 
-func newListener(l net.Listener, connections int, silentMax time.Duration) *listener {
+func newListener(l net.Listener, connections int, maxIdle time.Duration) *listener {
 	return &listener{
-		Listener:  l,
-		slots:     make(chan struct{}, connections),
-		silentMax: silentMax,
-		open:      map[*conn]struct{}{},
+		Listener: l,
+		slots:    make(chan struct{}, connections),
+		maxIdle:  maxIdle,
+		open:     map[*conn]struct{}{},
 	}
 }
 
-// Accept waits for a free slot, and then for a connection.
+// Accept waits for a free slot, then accepts the next connection.
 func (l *listener) Accept() (net.Conn, error) {
 	l.acquireSlot()
 	nc, err := l.Listener.Accept()
@@ -55,54 +55,57 @@ func (l *listener) acquireSlot() {
 		case l.slots <- struct{}{}:
 			return
 		default:
-			l.closeSilent()
+			l.closeIdlest()
 		}
 		select {
 		case l.slots <- struct{}{}:
 			return
-		case <-time.After(l.silentMax / 10):
+		case <-time.After(l.maxIdle / 10):
 		}
 	}
 }
 
-// closeSilent closes the connection that has been silent for longest, if that is longer than
-// silentMax.
-func (l *listener) closeSilent() {
+// closeIdlest closes the connection that has been idle the longest, provided it
+// has been idle for more than maxIdle.
+func (l *listener) closeIdlest() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	var silent *conn
-	since := time.Now().Add(-l.silentMax).UnixNano()
+	var idlest *conn
+	since := time.Now().Add(-l.maxIdle).UnixNano()
 	for c := range l.open {
 		if at := c.readingSince.Load(); at != 0 && at < since {
-			silent, since = c, at
+			idlest, since = c, at
 		}
 	}
-	if silent != nil {
-		silent.Conn.Close() // its session notices that, and frees the slot
+	if idlest != nil {
+		idlest.Conn.Close() // its session will see the error and free the slot
 	}
 }
 
-// conn works around two properties of go-smtp. It sets one deadline for the whole message,
-// so each read gets a new deadline here. And it treats a connection that ends within the last
-// chunk of BDAT as the end of the message, so conn records that the connection has ended.
+// conn wraps a connection to work around two go-smtp behaviors:
+//
+//   - go-smtp sets one deadline for the whole message, so conn resets the
+//     deadline on every read.
+//   - go-smtp treats a disconnect during the last BDAT chunk as the end of the
+//     message, so conn records read errors for the session to check.
 type conn struct {
 	net.Conn
-	ended        atomic.Bool
-	readingSince atomic.Int64 // Unix time in nanoseconds since which a read waits; 0 if none does
+	readFailed   atomic.Bool
+	readingSince atomic.Int64 // start of the pending read in Unix nanoseconds, or 0
 	free         func()
 }
 
 func (c *conn) Read(b []byte) (int, error) {
 	now := time.Now()
 	if err := c.SetReadDeadline(now.Add(readTimeout)); err != nil {
-		c.ended.Store(true)
+		c.readFailed.Store(true)
 		return 0, err
 	}
 	c.readingSince.Store(now.UnixNano())
 	n, err := c.Conn.Read(b)
 	c.readingSince.Store(0)
 	if err != nil {
-		c.ended.Store(true)
+		c.readFailed.Store(true)
 	}
 	return n, err
 }

@@ -1,11 +1,14 @@
-// Package mailbox is an LMTP server (RFC 2033) that stores mail in the Maildirs of one copy of
-// a mailbox database. With it, the members of the mail queue can deliver to a host that has
-// Maildirs, but runs no member itself.
+// Package mailbox implements an LMTP server (RFC 2033) that stores mail in the
+// Maildirs of one mailbox database copy. It lets the cluster deliver to a host
+// that has Maildirs but doesn't run a member. [Server] is the entry point, and
+// session.go handles the LMTP commands.
 //
-// It accepts every valid address, and answers for each recipient after that mailbox has the
-// message on disk. It recognizes a message that a member sends again by its queue id. There is
-// no queue and no authentication: everybody who can connect can deliver, so it must listen only
-// where the members can connect.
+// The server accepts any valid address and has no queue. It replies for each
+// recipient once the message is on disk in that mailbox, and uses the queue ID
+// to recognize messages that a member sends again.
+//
+// There is no authentication. Anyone who can connect can deliver mail, so the
+// server must only be reachable by the members.
 package mailbox
 
 import (
@@ -22,22 +25,22 @@ import (
 )
 
 const (
-	recipientsMax  = 1000
-	connectionsMax = 256
-	lineMax        = 1 << 20          // in bytes; go-smtp applies it to the message too
-	readTimeout    = 5 * time.Minute  // for each read (RFC 5321 §4.5.3.2.7)
-	silentTimeout  = 10 * time.Second // if all connections are in use
+	maxRecipients  = 1000
+	maxConnections = 256
+	maxLine        = 1 << 20          // bytes; go-smtp also applies this to message lines
+	readTimeout    = 5 * time.Minute  // per read (RFC 5321 §4.5.3.2.7)
+	idleTimeout    = 10 * time.Second // only enforced when all connections are in use
 	writeTimeout   = time.Minute
 )
 
 // Options configures a Server.
 type Options struct {
-	Dir    string // directory of the copy; it is created if it is missing
-	Host   string // host name for the greeting
+	Dir    string // the copy's directory; created if it doesn't exist
+	Host   string // hostname for the greeting
 	Logger hclog.Logger
 }
 
-// Server is an LMTP server for one copy.
+// Server is an LMTP server for one mailbox database copy.
 type Server struct {
 	opts  Options
 	store *maildir.Store
@@ -45,11 +48,12 @@ type Server struct {
 
 	mu      sync.Mutex
 	closing bool
-	// pending counts each message twice: until it is stored, and until its replies are sent.
+	// pending counts each message twice: once until it's stored, and once until
+	// its replies have been sent.
 	pending sync.WaitGroup
 }
 
-// New returns a server. It accepts no connections before Serve.
+// New returns a Server. Call Serve to start accepting connections.
 func New(o Options) *Server {
 	s := &Server{
 		opts:  o,
@@ -60,32 +64,35 @@ func New(o Options) *Server {
 	}))
 	s.smtp.LMTP = true
 	s.smtp.Domain = o.Host
-	s.smtp.MaxRecipients = recipientsMax
-	s.smtp.MaxLineLength = lineMax
+	s.smtp.MaxRecipients = maxRecipients
+	s.smtp.MaxLineLength = maxLine
 	s.smtp.WriteTimeout = writeTimeout
 	s.smtp.EnableSMTPUTF8 = true
 	s.smtp.ErrorLog = o.Logger.StandardLogger(&hclog.StandardLoggerOptions{ForceLevel: hclog.Warn})
 	return s
 }
 
-// Serve accepts connections from l. It returns nil after Close.
+// Serve accepts connections on l and blocks until the server or l is closed, in
+// which case it returns nil.
 func (s *Server) Serve(l net.Listener) error {
-	err := s.smtp.Serve(newListener(l, connectionsMax, silentTimeout))
+	err := s.smtp.Serve(newListener(l, maxConnections, idleTimeout))
 	if errors.Is(err, net.ErrClosed) || errors.Is(err, smtp.ErrServerClosed) {
 		return nil
 	}
 	return err
 }
 
-// Close rejects new messages, waits for the pending ones until ctx ends, and closes all
-// connections.
+// Close shuts the server down gracefully. It defers new messages, waits for
+// those in progress, and then closes all connections. If ctx is done first, it
+// closes the connections immediately, but still waits for the messages in
+// progress to finish or fail.
 func (s *Server) Close(ctx context.Context) error {
 	s.mu.Lock()
 	s.closing = true
 	s.mu.Unlock()
 
 	closeConnections := sync.OnceValue(s.smtp.Close)
-	stop := context.AfterFunc(ctx, func() { _ = closeConnections() }) // without connections, the pending messages fail soon
+	stop := context.AfterFunc(ctx, func() { _ = closeConnections() }) // makes pending messages fail quickly
 	defer stop()
 	s.pending.Wait()
 	err := closeConnections()
@@ -95,8 +102,9 @@ func (s *Server) Close(ctx context.Context) error {
 	return err
 }
 
-// addMessage counts a new message. It returns false if the server is closing. Otherwise
-// pending.Done must be called twice: when the message is stored, and when its replies are sent.
+// addMessage registers a new message, or returns false if the server is
+// closing. On success, s.pending.Done must be called twice: once when the
+// message is stored, and once when its replies have been sent.
 func (s *Server) addMessage() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

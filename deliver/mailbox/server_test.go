@@ -19,8 +19,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// startServer runs a server on a loopback port until the test ends. dir is the directory of
-// its Maildirs.
+// startServer runs a server on a loopback port until the test ends. Its
+// Maildirs are in dir.
 func startServer(t *testing.T) (s *Server, addr, dir string) {
 	t.Helper()
 	dir = t.TempDir()
@@ -75,7 +75,8 @@ func connect(t *testing.T, addr string) *client {
 	return c
 }
 
-// expect reads a reply of one or more lines, whose last one must begin with the given text.
+// expect reads a possibly multiline reply and checks that its last line starts
+// with want.
 func (c *client) expect(want string) {
 	c.t.Helper()
 	for {
@@ -93,7 +94,7 @@ func (c *client) expect(want string) {
 	}
 }
 
-// send sends a command, and checks the reply.
+// send sends a command and checks the reply.
 func (c *client) send(command, want string) {
 	c.t.Helper()
 	fmt.Fprint(c, command+"\r\n")
@@ -138,8 +139,9 @@ func expectMessages(t *testing.T, dir, folder string, want int) {
 
 const dottedMessage = "Message-ID: <1@example.org>\r\n\r\n..dot\r\n" // as sent after DATA
 
-// A member sends a message again with the same queue id. Equal messages with different queue ids, or
-// from clients without queue ids, are different messages.
+// A message that a member resends with the same queue ID is a duplicate.
+// Identical messages are distinct if their queue IDs differ or the client
+// doesn't supply any.
 func TestMessageIsStoredOncePerRecipient(t *testing.T) {
 	_, addr, dir := startServer(t)
 	c := connect(t, addr)
@@ -162,8 +164,9 @@ func TestMessageIsStoredOncePerRecipient(t *testing.T) {
 	}
 }
 
-// The server puts Return-Path and Delivered-To above the message. An empty line must separate
-// them from text without a header, and a Return-Path field that came with the message is removed.
+// The server prepends Return-Path and Delivered-To, and removes any existing
+// Return-Path. If the message has no header, a blank line must separate them
+// from the text.
 func TestDeliveredHeader(t *testing.T) {
 	_, addr, dir := startServer(t)
 	c := connect(t, addr)

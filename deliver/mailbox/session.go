@@ -15,26 +15,27 @@ import (
 	"mailraft/internal/mail"
 )
 
-// session receives messages on one LMTP connection and stores them in Maildirs. It confirms a
-// recipient only after that mailbox has the message on disk, because the client then stops
-// trying.
+// session receives messages on one LMTP connection and stores them in Maildirs.
+// It only acknowledges a recipient once the message is on disk, because the
+// client won't retry after that.
 //
-// go-smtp calls the methods one after the other, with one exception, which is the reason for
-// mu: while LMTPData receives a message that was sent with BDAT, go-smtp may call Reset or Logout.
+// go-smtp calls a session's methods sequentially, with one exception that makes
+// mu necessary: it may call Reset or Logout while LMTPData is receiving a BDAT
+// message.
 type session struct {
 	server *Server
 	conn   *smtp.Conn
 
 	mu             sync.Mutex
 	reversePath    string
-	hasReversePath bool // MAIL was accepted; the reverse-path may be empty
+	hasReversePath bool // MAIL was accepted, possibly with an empty reverse-path
 	recipients     []recipient
-	repliesPending bool // a message was received, and its replies were not sent yet
+	repliesPending bool // a message's replies haven't been sent yet
 	ended          bool
 }
 
 type recipient struct {
-	key  string // go-smtp identifies the recipient by this text
+	key  string // the string that go-smtp uses to identify the recipient
 	addr mail.Address
 }
 
@@ -69,8 +70,9 @@ func (s *session) Rcpt(to string, _ *smtp.RcptOptions) error {
 	return nil
 }
 
-// parsePath parses a path from go-smtp, which has removed the quotes of the local part. So
-// the local part ends at the last "@", and is quoted again before it is checked.
+// parsePath parses a path from go-smtp, which has already unquoted the local
+// part. We split at the last "@" and requote the local part before validating
+// it.
 func parsePath(s string) (mail.Address, error) {
 	at := strings.LastIndexByte(s, '@')
 	if at < 0 {
@@ -79,8 +81,8 @@ func parsePath(s string) (mail.Address, error) {
 	return mail.ParseAddress(mail.Address{Local: s[:at], Domain: s[at+1:]}.String())
 }
 
-// Reset implements smtp.Session. go-smtp calls it after it has sent the replies to a message,
-// too.
+// Reset implements smtp.Session. go-smtp also calls it after sending a
+// message's replies.
 func (s *session) Reset() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -96,7 +98,8 @@ func (s *session) Logout() error {
 	return nil
 }
 
-// endTransaction resets the envelope. The caller holds mu.
+// endTransaction resets the envelope and marks any pending replies as sent.
+// s.mu must be held.
 func (s *session) endTransaction() {
 	s.reversePath = ""
 	s.hasReversePath = false
@@ -107,8 +110,8 @@ func (s *session) endTransaction() {
 	}
 }
 
-// beginMessage returns the envelope for a new message. It returns false if the session has
-// ended or the server is closing.
+// beginMessage registers a new message with the server and returns its
+// envelope. ok is false if the session has ended or the server is closing.
 func (s *session) beginMessage() (reversePath string, recipients []recipient, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -119,11 +122,12 @@ func (s *session) beginMessage() (reversePath string, recipients []recipient, ok
 	return s.reversePath, s.recipients, true
 }
 
-// Data implements smtp.Session. go-smtp does not call it, because LMTP uses LMTPData.
+// Data implements smtp.Session. It's never called, because go-smtp uses
+// LMTPData for LMTP.
 func (s *session) Data(io.Reader) error { return newReply(502, "5.5.1", "this is an LMTP server") }
 
-// LMTPData implements smtp.LMTPSession. It receives the message into a temporary file, and
-// copies it from there to each mailbox.
+// LMTPData implements smtp.LMTPSession. It spools the message to a temporary
+// file, then copies it into each recipient's mailbox.
 func (s *session) LMTPData(r io.Reader, status smtp.StatusCollector) error {
 	reversePath, recipients, ok := s.beginMessage()
 	if !ok {
@@ -137,8 +141,10 @@ func (s *session) LMTPData(r io.Reader, status smtp.StatusCollector) error {
 	}
 	defer content.Close()
 
-	// Any message may have been sent before. Only a resubmission whose stamp is not marked as repeated asks for a duplicate.
-	stamp, _ := mail.ReadStamp(io.NewSectionReader(content, 0, size)) // the header field with the queue id, if any
+	// Any message may have been sent before, so check for duplicates. The
+	// exception is a resubmission whose stamp isn't marked as repeated, which
+	// means that a duplicate was requested.
+	stamp, _ := mail.ReadStamp(io.NewSectionReader(content, 0, size)) // the header with the queue ID, if any
 	stamp.Repeated = stamp.Repeated || !mail.IsResubmission(io.NewSectionReader(content, 0, size))
 
 	for _, to := range recipients {
@@ -149,8 +155,8 @@ func (s *session) LMTPData(r io.Reader, status smtp.StatusCollector) error {
 
 var errDisconnected = errors.New("client disconnected before the end of the message")
 
-// receive writes the message to a temporary file. The file has no name any more, so the
-// system removes it when it is closed.
+// receive spools the message to a temporary file, and returns the file and its
+// size. The file is already unlinked, so it disappears when closed.
 func (s *session) receive(r io.Reader) (*os.File, int64, error) {
 	if err := os.MkdirAll(s.server.opts.Dir, 0o700); err != nil {
 		return nil, 0, err
@@ -162,7 +168,7 @@ func (s *session) receive(r io.Reader) (*os.File, int64, error) {
 	os.Remove(f.Name())
 	size, err := io.CopyBuffer(f, struct{ io.Reader }{r}, make([]byte, 64<<10))
 	c, ok := s.conn.Conn().(*conn)
-	if err == nil && ok && c.ended.Load() { // go-smtp can take a lost connection for the end of the message
+	if err == nil && ok && c.readFailed.Load() { // go-smtp can mistake a disconnect for the end of the message
 		err = errDisconnected
 	}
 	if err != nil {
@@ -172,9 +178,9 @@ func (s *session) receive(r io.Reader) (*os.File, int64, error) {
 	return f, size, nil
 }
 
-// receiveFailed returns the reply for a message that could not be received. It closes the
-// connection if the rest of the message cannot be read, because that would be taken for
-// commands.
+// receiveFailed returns the reply for a message that couldn't be received. If
+// the rest of the message can't be drained, it closes the connection, because
+// the remaining data would be parsed as commands.
 func (s *session) receiveFailed(r io.Reader, err error) error {
 	if libraryReply, ok := errors.AsType[*smtp.SMTPError](err); ok { // the message was aborted
 		return libraryReply
@@ -186,9 +192,11 @@ func (s *session) receiveFailed(r io.Reader, err error) error {
 	return newReply(reply.Code, reply.Enhanced, "%s", reply.Text)
 }
 
-// store stores the message in the mailbox of one recipient, and returns the reply.
+// store delivers the message to one recipient's mailbox and returns the reply,
+// which is non-nil even on success.
 func (s *session) store(to recipient, stamp mail.Stamp, reversePath string, content io.ReadSeeker) error {
-	// A client other than mailraft may send text without a header, or a Return-Path field.
+	// Clients other than mailraft may send a message with no headers, or with
+	// its own Return-Path. The overlay handles both.
 	overlay := mail.Overlay{Omit: []string{"Return-Path"}}
 	r, err := s.server.store.Deliver(maildir.Message{
 		Mailbox:     to.addr,
@@ -212,8 +220,8 @@ func (s *session) store(to recipient, stamp mail.Stamp, reversePath string, cont
 	return newReply(250, "2.0.0", "saved")
 }
 
-// newReply returns a reply, also a positive one, as the type of error that go-smtp sends
-// unchanged.
+// newReply returns a reply as an *smtp.SMTPError, which go-smtp sends
+// unchanged. This also works for positive replies.
 func newReply(code int, enhanced, format string, a ...any) *smtp.SMTPError {
 	e := &smtp.SMTPError{Code: code, Message: fmt.Sprintf(format, a...)}
 	fmt.Sscanf(enhanced, "%d.%d.%d", &e.EnhancedCode[0], &e.EnhancedCode[1], &e.EnhancedCode[2])

@@ -15,8 +15,8 @@ type nopCloser struct{ *bytes.Reader }
 
 func (nopCloser) Close() error { return nil }
 
-// The LMTP client of the members delivers to this server. It must recognize the reply for a
-// duplicate, which a resubmission can cause.
+// The members' LMTP client must recognize this server's reply to a duplicate,
+// which a resubmission can cause.
 func TestMemberDeliversAndRecognizesDuplicates(t *testing.T) {
 	_, addr, dir := startServer(t)
 	transport := &remote.Transport{Host: "m1.example.test"}
@@ -56,7 +56,7 @@ func TestMemberDeliversAndRecognizesDuplicates(t *testing.T) {
 		expectMessages(t, dir, folder, 1)
 	}
 
-	a.Again = true
+	a.AllowDuplicates = true
 	transport.Deliver(t.Context(), a)
 	expectMessages(t, dir, "alice", 2)
 }

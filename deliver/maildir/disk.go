@@ -6,11 +6,12 @@ import (
 	"mailraft/internal/files"
 )
 
-// disk makes changes durable, which a delivery must do before it reports success. It is an
-// interface so that tests can make it fail, and can see what would survive a power failure.
+// disk provides the fsync operations that a delivery must complete before
+// reporting success. It's an interface so that tests can inject errors and
+// track what would survive a power failure.
 type disk interface {
 	SyncFile(f *os.File) error
-	SyncDir(path string) error // makes the names in a directory durable
+	SyncDir(path string) error // makes the directory's entries durable
 }
 
 type realDisk struct{}

@@ -10,12 +10,12 @@ import (
 	"testing"
 )
 
-// volatileDisk simulates a power failure: it loses everything that was not synced.
+// volatileDisk simulates a power failure, in which anything that wasn't synced is lost.
 type volatileDisk struct {
 	t     *testing.T
 	files map[uint64]string          // content of synced files by inode
-	names map[uint64]map[string]bool // synced names by inode of the directory
-	fail  string                     // base name of a directory that cannot be synced, or "file"
+	names map[uint64]map[string]bool // synced names by directory inode
+	fail  string                     // base name of the directory whose sync should fail, or "file"
 }
 
 func newVolatileDisk(t *testing.T) *volatileDisk {
@@ -74,7 +74,7 @@ func inode(t *testing.T, path string) uint64 {
 	return fi.Sys().(*syscall.Stat_t).Ino
 }
 
-// wantDurable checks that a file below root survives a power failure.
+// wantDurable checks that a file under root would survive a power failure.
 func (d *volatileDisk) wantDurable(root, path string) {
 	d.t.Helper()
 	b, _ := os.ReadFile(path)
@@ -119,9 +119,9 @@ func TestDeliveredMessagesSurvivePowerFailure(t *testing.T) {
 	}
 }
 
-// A delivery whose sync fails is repeated. It must not report success before, and the message
-// must not arrive twice.
-func TestFailedSyncIsNoDelivery(t *testing.T) {
+// A delivery must not report success if its sync fails, and the retry must not
+// create a duplicate.
+func TestFailedSyncFailsDelivery(t *testing.T) {
 	for _, fail := range []string{"file", "new"} {
 		t.Run(fail, func(t *testing.T) {
 			root := t.TempDir()

@@ -1,9 +1,14 @@
-// Package maildir delivers to the Maildirs of one copy of a mailbox database. They are below
-// one directory, in which several processes may deliver at the same time.
+// Package maildir delivers mail directly to local Maildirs, without a mailbox
+// server.
 //
-// A mailbox is a directory with tmp, new and cur. The package adds files that name the owner and
-// contain a lock. A message has its queue id in the name of its file. So a resubmitted message is
-// stored only if it is missing.
+// A Store manages one copy of a mailbox database, which is a directory with a
+// Maildir for each address, such as example.org/alice. Several processes can
+// safely deliver to it concurrently. Transport adapts Store to the
+// deliver.Transport interface. Start reading at Store.Deliver.
 //
-// The package does not know queues or members.
+// Besides the usual tmp, new and cur, each Maildir gets a lock file and a file
+// recording the address that owns it. Message filenames include the queue ID,
+// so a resubmitted message is stored only if it's missing.
+//
+// The package knows nothing about queues or cluster members.
 package maildir

@@ -13,40 +13,43 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file finds out whether a mailbox already has a message, so that a repeated delivery adds no
-// duplicate. It looks at the files themselves, because a separate record could differ from the mailbox
-// after a restore. The queue id is in the name of a file, and in a header field, the stamp.
+// This file searches a mailbox for a message, so that repeating a delivery
+// doesn't create a duplicate. We look for the queue ID in each filename and
+// fall back to the stamp header (see mail.Stamp). There's no separate index,
+// because it could disagree with the mailbox after a restore.
 
-// clockSlop is the time by which the clock of the mailbox server may be behind.
-const clockSlop = time.Hour
+// maxClockSkew is how far behind the mailbox server's clock may be.
+const maxClockSkew = time.Hour
 
-// search looks for a message in a mailbox. It reads each file at most once, so that further scans
-// are fast.
+// search looks for one message in a mailbox. It remembers which files it has
+// ruled out, so repeated scans are cheap.
 type search struct {
-	id    mail.ID         // the search is for this message; with zero it finds nothing
-	other map[string]bool // names, without flags, of files that were read and are other messages
+	id       mail.ID         // message to look for; zero matches nothing
+	ruledOut map[string]bool // names (without flags) of files known to be other messages
 }
 
-// newSearch returns a search for an earlier delivery of a message. It finds nothing if there can be
-// none.
+// newSearch returns a search for an earlier delivery of m. Unless m.Repeated is
+// set, the search is a no-op.
 func newSearch(m Message) *search {
-	s := &search{other: map[string]bool{}}
+	s := &search{ruledOut: map[string]bool{}}
 	if m.Repeated {
 		s.id = m.ID
 	}
 	return s
 }
 
-// scan reports whether any folder of a mailbox contains the message. It ignores folders that it
-// cannot read, because a message that arrives twice is better than a missing one. It can miss a
-// file that a mail reader renames at the same time, so call it twice.
+// scan reports whether the message is in any of the mailbox's folders.
+// Unreadable folders are skipped, since a duplicate is better than lost mail. A
+// scan can miss a file that a mail client is renaming, so callers should scan
+// twice.
 func (s *search) scan(mailbox string) bool {
 	return !s.id.IsZero() && findFile(mailbox, s.isMessage)
 }
 
-// ListMessages returns a folder of each message in a mailbox of the copy in dir, by queue id. It includes all
-// messages that were accepted at since or later, except those in folders that it cannot read. A mailbox that does not
-// exist is empty, but dir must exist.
+// ListMessages maps the queue ID of each message in mailbox to a folder that
+// contains it. dir is the root of the database copy and must exist, but a
+// missing mailbox is treated as empty. The result covers at least the messages
+// accepted at or after since, except for those in unreadable folders.
 func ListMessages(dir, mailbox string, since mail.Time) (map[mail.ID]string, error) {
 	a, err := mail.ParseAddress(mailbox)
 	if err == nil {
@@ -60,7 +63,7 @@ func ListMessages(dir, mailbox string, since mail.Time) (map[mail.ID]string, err
 	findFile(filepath.Join(dir, folderName(a)), func(dir, name string) bool {
 		id, ok := idInName(name)
 		if !ok {
-			id, _ = readFileID(filepath.Join(dir, name), since.Std().Add(-clockSlop)) // zero if it cannot be read
+			id, _ = readFileID(filepath.Join(dir, name), since.Std().Add(-maxClockSkew)) // zero if unreadable
 		}
 		if known, ok := folders[id]; !ok || mail.IsExpungedFolder(known) {
 			folders[id] = filepath.Base(filepath.Dir(dir))
@@ -70,9 +73,10 @@ func ListMessages(dir, mailbox string, since mail.Time) (map[mail.ID]string, err
 	return folders, nil
 }
 
-// findFile calls match with the files in all folders of a mailbox, until it returns true.
+// findFile reports whether match returns true for any message file in the
+// mailbox's folders. It stops at the first match.
 func findFile(mailbox string, match func(dir, name string) bool) (found bool) {
-	mailbox, err := filepath.EvalSymlinks(mailbox) // WalkDir does not follow a link
+	mailbox, err := filepath.EvalSymlinks(mailbox) // WalkDir doesn't follow symlinks
 	if err != nil {
 		return false
 	}
@@ -83,7 +87,7 @@ func findFile(mailbox string, match func(dir, name string) bool) (found bool) {
 		if path != mailbox && slices.Contains([]string{"tmp", "new", "cur"}, d.Name()) {
 			return fs.SkipDir
 		}
-		// Mail readers move messages from new to cur, so new comes first.
+		// Check new before cur, since mail clients move messages in that direction.
 		found = findInDir(filepath.Join(path, "new"), match) || findInDir(filepath.Join(path, "cur"), match)
 		if found {
 			return fs.SkipAll
@@ -103,29 +107,31 @@ func findInDir(dir string, match func(dir, name string) bool) bool {
 	return slices.ContainsFunc(names, func(name string) bool { return match(dir, name) })
 }
 
-// isMessage reports whether a file is the message. The queue id is in its name, unless a mail
-// reader or a synchronization has given it a new one. Then the file must be read, but only if its
-// name and its modification time are not older than the message.
+// isMessage reports whether the named file is the message we're looking for.
+// The filename normally contains the queue ID, but a mail client or replication
+// may have renamed it. In that case we read the stamp, unless the timestamp in
+// the name or the mtime shows that the file predates the message.
 func (s *search) isMessage(dir, name string) bool {
 	if known, ok := idInName(name); ok {
 		return known == s.id
 	}
-	oldest := s.id.Time().Std().Add(-clockSlop)
+	oldest := s.id.Time().Std().Add(-maxClockSkew)
 	seconds, _, _ := strings.Cut(name, ".")
-	named, err := strconv.ParseInt(seconds, 10, 64)
-	if err != nil || time.Unix(named, 0).Before(oldest) {
+	timestamp, err := strconv.ParseInt(seconds, 10, 64)
+	if err != nil || time.Unix(timestamp, 0).Before(oldest) {
 		return false
 	}
 	unique, _, _ := strings.Cut(name, ":")
-	if s.other[unique] {
+	if s.ruledOut[unique] {
 		return false
 	}
 	id, err := readFileID(filepath.Join(dir, name), oldest)
-	s.other[unique] = err == nil && id != s.id
+	s.ruledOut[unique] = err == nil && id != s.id
 	return err == nil && id == s.id
 }
 
-// readFileID returns the queue id in a file, or zero if the file is older than the given time.
+// readFileID returns the queue ID from a file's stamp. It returns zero if
+// there's no stamp or the file was last modified before oldest.
 func readFileID(path string, oldest time.Time) (mail.ID, error) {
 	fi, err := os.Stat(path)
 	if err != nil || fi.ModTime().Before(oldest) {

@@ -13,7 +13,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// writeRenamed writes a message under a name without a queue id, as dsync does.
+// writeRenamed writes a message whose filename has no queue ID, as dsync does.
 func writeRenamed(t *testing.T, mailbox string, n int, text string) (path string) {
 	t.Helper()
 	path = filepath.Join(mailbox, "cur", fmt.Sprintf("%d.M%dP2.store:2,S", time.Now().Unix(), n))
@@ -23,7 +23,8 @@ func writeRenamed(t *testing.T, mailbox string, n int, text string) (path string
 	return path
 }
 
-// A search in a large mailbox can take long. Other mail for the mailbox must not wait for it.
+// Searching a large mailbox can be slow, so it must not block other deliveries
+// to that mailbox.
 func TestSearchDoesNotNeedTheLock(t *testing.T) {
 	s := newStore(t.TempDir())
 	dir := deliverMessage(t, s, message(alice, hello)).Dir
@@ -45,7 +46,7 @@ func TestFilesAreReadOnce(t *testing.T) {
 		t.Fatal("cannot remove the message")
 	}
 	old := writeRenamed(t, dir, 1, string(m.Header)+hello)
-	before := m.ID.Time().Std().Add(-2 * clockSlop)
+	before := m.ID.Time().Std().Add(-2 * maxClockSkew)
 	if err := os.Chtimes(old, before, before); err != nil {
 		t.Fatal(err)
 	}
@@ -64,7 +65,7 @@ func TestFilesAreReadOnce(t *testing.T) {
 	}
 }
 
-// readerFunc calls a function at the first Read, and is at its end.
+// readerFunc is a reader that calls the function and returns io.EOF.
 type readerFunc func()
 
 func (f readerFunc) Read([]byte) (int, error) { f(); return 0, io.EOF }

@@ -12,16 +12,18 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file finds and creates the directory of a mailbox. A file in the directory names the address
-// that owns it, so that mail never goes to another person's directory. That file is written last, so
-// the next delivery completes a directory that a crash has left unfinished.
+// This file locates and creates mailbox directories. Each contains an owner
+// file recording its address, which guards against delivering to someone else's
+// mailbox. The owner file is written last, so if a crash leaves a directory
+// half-created, the next delivery finishes the job.
 
-// ownerFile is in the folder of each mailbox and contains its address. If it exists, the folder
-// is complete and synced.
+// ownerFile holds the mailbox's address. Its presence means that the directory
+// has been fully created and synced.
 const ownerFile = ".mailraft-mailbox"
 
-// findFolder returns the folder of a mailbox, and creates it if necessary.
-func (s *Store) findFolder(a mail.Address) (string, error) {
+// ensureFolder returns the mailbox directory for a, creating it if necessary.
+// It fails if the directory belongs to another address.
+func (s *Store) ensureFolder(a mail.Address) (string, error) {
 	dir := filepath.Join(s.dir, folderName(a))
 	id := mailboxID(a)
 	owner, err := readOwner(dir)
@@ -34,13 +36,15 @@ func (s *Store) findFolder(a mail.Address) (string, error) {
 	return dir, err
 }
 
-// readOwner returns the address to which a folder belongs, or fs.ErrNotExist if it has no owner.
+// readOwner returns the address that owns dir. The error matches fs.ErrNotExist
+// if there's no owner file.
 func readOwner(dir string) (string, error) {
 	b, err := os.ReadFile(filepath.Join(dir, ownerFile))
 	return string(bytes.TrimSuffix(b, []byte("\n"))), err
 }
 
-// createFolder creates the folder of a mailbox, or completes an existing Maildir, and writes its owner.
+// createFolder creates a Maildir at dir, or completes an existing one, and
+// records a as its owner.
 func (s *Store) createFolder(dir string, a mail.Address) error {
 	unlock, err := s.lock(s.dir)
 	if err != nil {
@@ -48,7 +52,7 @@ func (s *Store) createFolder(dir string, a mail.Address) error {
 	}
 	defer unlock()
 	if _, err := readOwner(dir); !errors.Is(err, fs.ErrNotExist) {
-		return err // another delivery has created the folder
+		return err // nil if another delivery got here first
 	}
 
 	domain := filepath.Dir(dir)
@@ -60,7 +64,7 @@ func (s *Store) createFolder(dir string, a mail.Address) error {
 		return err
 	}
 
-	// Write the owner last, because its file shows that the folder is complete.
+	// The owner file marks the directory as complete, so it must come last.
 	tmp, _, err := s.writeTmp(dir, strings.NewReader(mailboxID(a)+"\n"))
 	if err != nil {
 		return err

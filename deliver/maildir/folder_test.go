@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// makeMaildir creates a Maildir with an old message. The owner may be empty.
+// makeMaildir creates a Maildir containing one old message. owner may be empty.
 func makeMaildir(dir, owner string) error {
 	var err error
 	for _, sub := range []string{"tmp", "new", "cur", ".Sent/cur"} {
@@ -78,8 +78,8 @@ func TestMailboxesWithSameLocalPartHaveTheSameFoldersInEachCopy(t *testing.T) {
 	}
 }
 
-// A site with one domain can keep its Maildirs where they are, if the directory of the domain is a
-// link to the directory of the copy.
+// A single-domain site can leave its Maildirs in place by symlinking the
+// domain's directory to the copy's directory.
 func TestDomainIsLinkToCopy(t *testing.T) {
 	s := newStore(t.TempDir())
 	if err := errors.Join(os.Symlink(".", filepath.Join(s.dir, "example.test")), makeMaildir(filepath.Join(s.dir, "alice"), "")); err != nil {

@@ -16,29 +16,30 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file names the directories of mailboxes and the files of messages. An address can contain
-// almost any character, so it is encoded: it must not lead out of the mail directory, or to the
-// directory of another mailbox.
+// This file generates names for mailbox directories and message files.
+// Addresses can contain almost any character, so we escape them to prevent path
+// traversal and collisions between mailboxes.
 
-// folderNameMax is less than the 255 bytes that file systems allow.
-const folderNameMax = 200
+// maxFolderName stays below the usual file system limit of 255 bytes.
+const maxFolderName = 200
 
-// folderName returns the path of a mailbox within a copy: "example.org/alice". It depends only on
-// the address, and no two mailboxes have the same one.
+// folderName returns a mailbox's path relative to the Store's root, such as
+// "example.org/alice". The path depends only on the address and is unique to
+// the mailbox.
 func folderName(a mail.Address) string {
 	return filepath.Join(shorten(encodeName(a.Domain)), shorten(encodeName(a.Local)))
 }
 
-// mailboxID returns the same text for all addresses of a mailbox, which differ only in the case
-// of ASCII letters. Other letters are not changed, because systems disagree about their case,
-// and two mailboxes must never become one.
+// mailboxID returns the canonical form of a, with ASCII letters lowercased.
+// Other letters are left alone, because systems disagree about how to fold them
+// and we must never merge two mailboxes.
 func mailboxID(a mail.Address) string {
 	return mail.Address{Local: lowerASCII(a.Local), Domain: lowerASCII(a.Domain)}.String()
 }
 
-// encodeName turns a part of an address into the name of a directory, in lower case. It writes as
-// %xx every byte that could have a meaning for a file system, such as a separator or a dot at the
-// beginning. The empty text becomes "%".
+// encodeName converts a local part or domain to a lowercase directory name. It
+// percent-encodes any byte that could be special to a file system, such as a
+// separator or a leading dot. The empty string becomes "%".
 func encodeName(s string) string {
 	if s == "" {
 		return "%"
@@ -58,15 +59,15 @@ func encodeName(s string) string {
 	return b.String()
 }
 
-// shorten replaces the end of a long name by a hash. The hash follows "%-", which encodeName
-// writes nowhere else, so the result differs from all other names.
+// shorten replaces the end of an overlong name with "%-" and a hash. encodeName
+// never produces "%-", so the result can't collide with an unshortened name.
 func shorten(name string) string {
-	if len(name) <= folderNameMax {
+	if len(name) <= maxFolderName {
 		return name
 	}
 	sum := sha256.Sum256([]byte(name))
 	end := "%-" + hex.EncodeToString(sum[:16])
-	return name[:folderNameMax-len(end)] + end
+	return name[:maxFolderName-len(end)] + end
 }
 
 func lowerASCII(s string) string {
@@ -79,16 +80,17 @@ func lowerASCII(s string) string {
 	return string(b)
 }
 
-var filesNamed atomic.Uint64
+var fileCounter atomic.Uint64
 
-// newFileName returns a unique name for a file, as Maildir requires: time, process, counter,
-// random digits, and host. The name of a message also has its queue id, by which a search finds
-// it, and its size in the form that Dovecot and Courier use.
+// newFileName returns a unique Maildir filename built from the time, PID, a
+// counter, random digits and the host. Unless they're zero, it also includes
+// the queue ID, for duplicate detection, and the size in the ",S=" format used
+// by Dovecot and Courier.
 func newFileName(host string, size int64, id mail.ID) string {
 	var random [6]byte
 	rand.Read(random[:])
 	now := time.Now()
-	name := fmt.Sprintf("%d.M%dP%dQ%dR%x", now.Unix(), now.Nanosecond()/1000, os.Getpid(), filesNamed.Add(1), random)
+	name := fmt.Sprintf("%d.M%dP%dQ%dR%x", now.Unix(), now.Nanosecond()/1000, os.Getpid(), fileCounter.Add(1), random)
 	if !id.IsZero() {
 		name += "_" + id.String()
 	}
@@ -99,7 +101,7 @@ func newFileName(host string, size int64, id mail.ID) string {
 	return name
 }
 
-// idInName returns the queue id in the name of a message, or false if it has none.
+// idInName extracts the queue ID from a filename and reports whether there was one.
 func idInName(name string) (mail.ID, bool) {
 	_, rest, _ := strings.Cut(name, "_")
 	text, _, _ := strings.Cut(rest, ".")
@@ -107,10 +109,10 @@ func idInName(name string) (mail.ID, bool) {
 	return id, err == nil
 }
 
-var notInHost = regexp.MustCompile(`[^-.0-9a-zA-Z]`)
+var invalidHostChars = regexp.MustCompile(`[^-.0-9a-zA-Z]`)
 
-// cleanHost removes characters that the name of a message must not contain.
+// cleanHost makes a hostname safe for use in a Maildir filename.
 func cleanHost(h string) string {
-	h = cmp.Or(notInHost.ReplaceAllString(h, ""), "localhost")
+	h = cmp.Or(invalidHostChars.ReplaceAllString(h, ""), "localhost")
 	return h[:min(len(h), 64)]
 }

@@ -39,7 +39,7 @@ func TestFolderName(t *testing.T) {
 	}
 }
 
-// Names are safe on every file system, and two mailboxes never have the same one.
+// Folder names must be safe on every file system and unique to each mailbox.
 func FuzzFolderNames(f *testing.F) {
 	for _, s := range []string{"alice", "..", ".", "", "A", "a/../b", "%2e", "\x00", strings.Repeat("x", 300), "é", "a@b"} {
 		f.Add(s, "example.test", "bob", "example.test")
@@ -52,7 +52,7 @@ func FuzzFolderNames(f *testing.F) {
 			t.Fatalf("%q and %q: name %q", l1, d1, a)
 		}
 		for _, n := range parts {
-			if n == "" || filepath.Base(n) != n || n[0] == '.' || len(n) > folderNameMax || strings.ToLower(n) != n || strings.ContainsAny(n, "\\\x00:@") {
+			if n == "" || filepath.Base(n) != n || n[0] == '.' || len(n) > maxFolderName || strings.ToLower(n) != n || strings.ContainsAny(n, "\\\x00:@") {
 				t.Fatalf("%q and %q: unsafe name %q", l1, d1, a)
 			}
 		}

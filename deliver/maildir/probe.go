@@ -9,15 +9,17 @@ import (
 	"strings"
 )
 
-// This file is the health check for a copy of a mailbox database that is a directory of Maildirs.
-// It notices a missing, full or hanging file system even while no mail is delivered there.
+// This file implements the health check for a Maildir database copy. It detects
+// a missing, full or hung file system even when no mail is being delivered.
 
-// syncEvery says which of the probes of a healthy copy sync their file, so that the disk of an idle member can rest.
-// After a failure, each probe syncs until one succeeds.
+// syncEvery is the number of probes per fsync while a copy is healthy. Skipping
+// the others lets an idle member's disk rest. After a failure, every probe
+// syncs until one succeeds.
 const syncEvery = 4
 
-// Probe returns nil if the copy can accept mail. It writes a file, syncs it if mustSync is set, and removes it. The name of
-// the file depends only on the host, so at most one such file is left after crashes.
+// Probe checks that s can accept mail by writing a file, syncing it if mustSync
+// is set, and removing it. The filename is fixed for each host, so crashes
+// leave at most one behind.
 func (s *Store) Probe(mustSync bool) error {
 	if err := s.checkDir(); err != nil {
 		return err
@@ -32,7 +34,7 @@ func (s *Store) Probe(mustSync bool) error {
 	}
 	err = errors.Join(err, f.Close())
 	removeErr := os.Remove(path)
-	if !errors.Is(removeErr, os.ErrNotExist) { // another process of this host may have removed it
+	if !errors.Is(removeErr, os.ErrNotExist) { // another process on this host may have removed it
 		err = errors.Join(err, removeErr)
 	}
 	return err
@@ -43,8 +45,9 @@ type runningProbe struct {
 	err  error // valid after done is closed
 }
 
-// Probe implements deliver.Prober, with Store.Probe. A file system that hangs cannot be
-// interrupted. So there is at most one probe of each copy, and further calls wait for its result.
+// Probe implements deliver.Prober by calling Store.Probe. I/O on a hung file
+// system can't be interrupted, so only one probe runs per directory. Concurrent
+// callers wait for its result, or until ctx is done.
 func (t *Transport) Probe(ctx context.Context, addr string) error {
 	path := strings.TrimPrefix(addr, Scheme+":")
 	t.mu.Lock()

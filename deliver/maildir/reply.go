@@ -8,22 +8,23 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file turns errors of the file system into SMTP replies, because the queue handles a delivery
-// to a Maildir like one to a server.
+// This file maps file system errors to SMTP replies, so that the queue can
+// treat a Maildir like any other server.
 
-// copyError is an error that affects all mailboxes of the copy, which is the directory of a Store.
-type copyError struct{ error }
+// storeError marks an error that affects every mailbox in the Store.
+type storeError struct{ error }
 
-func (e *copyError) Unwrap() error { return e.error }
+func (e *storeError) Unwrap() error { return e.error }
 
-// Reply returns the reply for an error of Deliver. It is always temporary, because an
-// administrator can remove the cause. down means that the other mailboxes of the copy are
-// affected, too.
+// Reply converts an error from Deliver to an SMTP reply. File system errors are
+// always temporary, since an administrator can fix them. A *mail.Reply is
+// returned unchanged. down reports whether the Store's other mailboxes are
+// affected too.
 func (s *Store) Reply(err error) (r mail.Reply, down bool) {
 	if reply, ok := errors.AsType[*mail.Reply](err); ok {
 		return *reply, false
 	}
-	var c *copyError
+	var c *storeError
 	switch {
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT), errors.Is(err, syscall.EROFS):
 		return *mail.Replyf(452, "4.3.1", "no space left in %s: %v", s.dir, err), true

@@ -14,16 +14,20 @@ import (
 
 // Options configure a Store.
 type Options struct {
-	Dir  string // the copy is in this directory
-	Host string // it becomes a part of file names
-	// Create allows creating Dir if it is missing. Do not set it if a file system is mounted there,
-	// because an empty directory would take the place of a mount that is missing for now.
+	Dir  string // root directory of the database copy
+	Host string // hostname to use in filenames
+	// Create allows Dir to be created if it doesn't exist. Don't set it for a
+	// mounted file system, or mail would go to an empty directory whenever the
+	// mount is missing.
 	Create bool
 }
 
-// Store delivers to the Maildirs below one directory, which is one copy of a mailbox database.
-// A message is written to tmp/ and becomes visible in new/ only when it is complete and synced, so a
-// crash leaves no partial message. A Store keeps no files open between deliveries.
+// A Store delivers to the Maildirs under one directory, which together form one
+// copy of a mailbox database. Messages are written to tmp/ and synced before
+// they appear in new/, so a crash never exposes a partial message.
+//
+// A Store is safe for concurrent use and keeps no files open between
+// deliveries.
 type Store struct {
 	dir    string
 	host   string
@@ -31,45 +35,48 @@ type Store struct {
 	disk   disk
 }
 
-// New returns the Store for a copy. It does not use the disk.
+// New returns a Store for o.Dir. It doesn't access the disk.
 func New(o Options) *Store {
 	return &Store{dir: filepath.Clean(o.Dir), host: cleanHost(o.Host), create: o.Create, disk: realDisk{}}
 }
 
-// Message is a message for one mailbox.
+// Message is a message to be delivered to one mailbox.
 type Message struct {
 	Mailbox     mail.Address
-	ID          mail.ID // queue id under which the message was accepted; zero: unknown
-	Repeated    bool    // the mailbox may already have the message
+	ID          mail.ID // queue ID it was originally accepted under, or zero if unknown
+	Repeated    bool    // check whether the mailbox already has the message
 	ReversePath string
-	Header      []byte       // fields to add above the content, as whole lines with CRLF
-	Content     io.Reader    // as received
-	Final       func() error // called before the message becomes visible, and may deny it; nil: never denies
+	Header      []byte       // header fields to prepend, as complete CRLF-terminated lines
+	Content     io.Reader    // the message as received
+	Final       func() error // if non-nil, called just before moving to new/; an error aborts the delivery
 }
 
-// Receipt describes a delivery.
+// Receipt describes the outcome of Store.Deliver.
 type Receipt struct {
-	Dir       string // the mailbox is in this directory
-	Duplicate bool   // the mailbox already had the message, so nothing was added
+	Dir       string // the mailbox's directory
+	Duplicate bool   // the mailbox already had the message, so nothing was stored
 }
 
-// Deliver stores a message in a mailbox. When it returns, the message is in new/, and its
-// content and name are synced.
+// Deliver stores m in its mailbox, creating the mailbox if necessary. On
+// success, the message is in new/ and both the file and its directory entry
+// have been synced. Use Reply to convert an error to an SMTP reply.
 //
-// If m.Repeated is set, Deliver first searches the mailbox for the queue id, and adds nothing if it finds
-// the message. Otherwise the scans below do nothing.
+// If m.Repeated is set, Deliver first searches the mailbox for m.ID and stores
+// nothing if it's already there.
 func (s *Store) Deliver(m Message) (Receipt, error) {
 	if err := s.checkDir(); err != nil {
 		return Receipt{}, err
 	}
-	dir, err := s.findFolder(m.Mailbox)
+	dir, err := s.ensureFolder(m.Mailbox)
 	if err != nil {
 		return Receipt{}, err
 	}
 
 	r := Receipt{Dir: dir}
 	earlier := newSearch(m)
-	// The first scan may read many files. It precedes the lock, so that other mail does not wait.
+	// The first scan may read many files, so do it before taking the lock to
+	// avoid blocking other mail. Both scans are no-ops unless m.Repeated is
+	// set.
 	if earlier.scan(dir) {
 		return s.confirmDuplicate(r)
 	}
@@ -81,8 +88,9 @@ func (s *Store) Deliver(m Message) (Receipt, error) {
 	}
 	defer os.Remove(tmp)
 
-	// Another delivery may have stored the message since the first scan, so scan again under the lock.
-	unlock, err := s.lock(dir) // against another delivery of the same message
+	// Scan again under the lock, in case a concurrent delivery has stored the
+	// same message.
+	unlock, err := s.lock(dir)
 	if err != nil {
 		return r, err
 	}
@@ -99,14 +107,15 @@ func (s *Store) Deliver(m Message) (Receipt, error) {
 	return r, s.publish(dir, tmp, newFileName(s.host, size, m.ID))
 }
 
-// confirmDuplicate syncs the name of the message that the mailbox already has, because an earlier
-// delivery may have failed to do this.
+// confirmDuplicate marks r as a duplicate and syncs new/, in case the earlier
+// delivery failed before doing so.
 func (s *Store) confirmDuplicate(r Receipt) (Receipt, error) {
 	r.Duplicate = true
 	return r, s.disk.SyncDir(filepath.Join(r.Dir, "new"))
 }
 
-// writeTmp writes a new file in tmp/ of a mailbox, and syncs it. After an error, no file is left.
+// writeTmp writes content to a new file in dir/tmp and syncs it. The file is
+// removed on error.
 func (s *Store) writeTmp(dir string, content io.Reader) (path string, size int64, err error) {
 	path = filepath.Join(dir, "tmp", newFileName(s.host, 0, mail.ID{}))
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
@@ -123,11 +132,12 @@ func (s *Store) writeTmp(dir string, content io.Reader) (path string, size int64
 	return path, size, err
 }
 
-// publish moves a file to new/ and syncs its name.
+// publish links the file tmp into new/ under name and syncs the directory.
 func (s *Store) publish(dir, tmp, name string) error {
 	to := filepath.Join(dir, "new", name)
 	if err := os.Link(tmp, to); err != nil {
-		// Some file systems have no links. The name is unique, so Rename replaces no file.
+		// Some file systems don't support hard links. The name is unique, so
+		// Rename won't overwrite anything.
 		if err := os.Rename(tmp, to); err != nil {
 			return err
 		}
@@ -135,13 +145,12 @@ func (s *Store) publish(dir, tmp, name string) error {
 	return s.disk.SyncDir(filepath.Join(dir, "new"))
 }
 
-// checkDir returns an error if the directory of the copy does not exist, after creating it if
-// that is allowed.
+// checkDir checks that the root directory exists, creating it if s.create is set.
 func (s *Store) checkDir() error {
 	fi, err := os.Stat(s.dir)
 	if errors.Is(err, os.ErrNotExist) && s.create {
 		if err := os.MkdirAll(s.dir, 0o700); err != nil {
-			return &copyError{error: err}
+			return &storeError{error: err}
 		}
 		return s.disk.SyncDir(filepath.Dir(s.dir))
 	}
@@ -149,7 +158,7 @@ func (s *Store) checkDir() error {
 		err = fmt.Errorf("%s: %w", s.dir, syscall.ENOTDIR)
 	}
 	if err != nil {
-		return &copyError{error: err}
+		return &storeError{error: err}
 	}
 	return nil
 }

@@ -29,14 +29,14 @@ func message(to, content string) Message {
 	return Message{Mailbox: a, ID: firstID, ReversePath: "s@example.org", Header: mail.Stamp{ID: firstID}.Field(), Content: strings.NewReader(content)}
 }
 
-// repeated returns the same message as message does, for a delivery that may be a repetition.
+// repeated is like message, but marks the delivery as a possible repeat.
 func repeated(to, content string) Message {
 	m := message(to, content)
 	m.Repeated = true
 	return m
 }
 
-// newMessages returns the messages in new/ of a mailbox.
+// newMessages returns the messages in a mailbox's new/ directory.
 func newMessages(t *testing.T, dir string) []string {
 	t.Helper()
 	names, err := os.ReadDir(filepath.Join(dir, "new"))
@@ -92,7 +92,7 @@ func TestDeliveredMessage(t *testing.T) {
 	}
 }
 
-func TestEqualMessagesAreNoDuplicates(t *testing.T) {
+func TestIdenticalMessagesAreNotDuplicates(t *testing.T) {
 	s := newStore(t.TempDir())
 	for n := range 3 {
 		m := repeated(alice, hello)
@@ -105,7 +105,7 @@ func TestEqualMessagesAreNoDuplicates(t *testing.T) {
 	wantMessages(t, filepath.Join(s.dir, folderName(message(alice, "").Mailbox)), 3)
 }
 
-// A mail reader moves and renames messages. A user or a disk error can remove them.
+// Mail readers move and rename messages, and users or disk errors can remove them.
 func TestRepeatedDeliveryRestoresOnlyMissingMessages(t *testing.T) {
 	for name, c := range map[string]struct {
 		to          string // where the message was moved to; empty: removed
@@ -144,9 +144,10 @@ func TestRepeatedDeliveryRestoresOnlyMissingMessages(t *testing.T) {
 	}
 }
 
-// Mailing lists, forwarded messages and bounces quote the stamp of another message. A mail
-// reader has given the files new names, so only their content has a queue id.
-func TestQuotedQueueIDIsNoDuplicate(t *testing.T) {
+// Mailing lists, forwarded messages and bounces can quote another message's
+// stamp. Here a mail reader has renamed the files, so the queue ID only appears
+// in their content.
+func TestQuotedQueueIDIsNotDuplicate(t *testing.T) {
 	quoted := string(message(alice, "").Header)
 	later := mail.NewID(firstID.Time(), 8, 0).String()
 	for name, c := range map[string]struct {
@@ -187,7 +188,7 @@ func TestDuplicateInLinkedMaildir(t *testing.T) {
 	}
 }
 
-func TestMessageForAnotherMailboxIsNoDuplicate(t *testing.T) {
+func TestMessageForAnotherMailboxIsNotDuplicate(t *testing.T) {
 	s := newStore(t.TempDir())
 	for _, to := range []string{alice, "bob@example.test", "alice@example.org"} {
 		if deliverMessage(t, s, repeated(to, hello)).Duplicate {
@@ -196,7 +197,7 @@ func TestMessageForAnotherMailboxIsNoDuplicate(t *testing.T) {
 	}
 }
 
-func TestDeniedMessageIsNotVisible(t *testing.T) {
+func TestVetoedMessageIsNotVisible(t *testing.T) {
 	dir := t.TempDir()
 	m := message(alice, hello)
 	denied := errors.New("lease lost")
@@ -278,7 +279,7 @@ func TestConcurrentDeliveries(t *testing.T) {
 	wantMessages(t, filepath.Join(dir, "example.test", "alice"), messages)
 }
 
-// On a full disk, each attempt would otherwise leave another partial file.
+// Otherwise, every attempt on a full disk would leave another partial file behind.
 func TestFailedWriteLeavesNoFile(t *testing.T) {
 	m := message(alice, hello)
 	m.Content = io.MultiReader(m.Content, iotest.ErrReader(syscall.EIO))

@@ -13,37 +13,38 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Scheme begins the address of a copy that is a directory.
+// Scheme is the scheme of Maildir addresses, such as "maildir:/srv/mail".
 const Scheme = "maildir"
 
-// Transport lets the queue deliver straight into local Maildirs, without a mailbox server, at
-// addresses such as "maildir:/srv/mail". It answers for each recipient as an LMTP server would.
-// It implements deliver.Transport and deliver.Prober.
+// Transport delivers queued mail directly to local Maildirs, at addresses such
+// as "maildir:/srv/mail". Like an LMTP server, it produces a separate reply for
+// each recipient. It implements deliver.Transport and deliver.Prober, and is
+// safe for concurrent use.
 type Transport struct {
-	Host   string                 // it becomes a part of file names
-	Create func(path string) bool // reports whether a missing directory may be created; nil: never
+	Host   string                 // hostname to use in filenames
+	Create func(path string) bool // reports whether a missing root directory may be created; nil means never
 
 	mu        sync.Mutex
 	probes    map[string]*runningProbe  // by path
-	passed    map[string]int            // probes in a row that have succeeded, by path
-	probePath func(mustSync bool) error // replaced by tests; nil: Store.Probe
+	passed    map[string]int            // consecutive successful probes, by path
+	probePath func(mustSync bool) error // overrides Store.Probe in tests
 }
 
 func (t *Transport) openStore(path string) *Store {
 	return New(Options{Dir: path, Host: t.Host, Create: t.Create != nil && t.Create(path)})
 }
 
-// Deliver implements deliver.Transport. If several recipients have the same mailbox, it gets
-// the message once.
+// Deliver implements deliver.Transport. A mailbox shared by several recipients
+// gets the message only once.
 func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	s := t.openStore(strings.TrimPrefix(a.Destination.Addr, Scheme+":"))
 	content, err := a.Open()
 	if err != nil {
-		return slices.Repeat([]deliver.RecipientResult{unreadableAnswer(err)}, len(a.Recipients))
+		return slices.Repeat([]deliver.RecipientResult{unreadableResult(err)}, len(a.Recipients))
 	}
 	defer content.Close()
 
-	answers := make([]deliver.RecipientResult, len(a.Recipients))
+	results := make([]deliver.RecipientResult, len(a.Recipients))
 	header := a.AddedHeader()
 	byMailbox := make(map[string]deliver.RecipientResult)
 	for i, r := range a.Recipients {
@@ -52,58 +53,60 @@ func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 		}
 		to, err := mail.ParseAddress(r.Address)
 		if err != nil {
-			answers[i].Reply = *mail.Replyf(553, "5.1.3", "malformed address")
+			results[i].Reply = *mail.Replyf(553, "5.1.3", "malformed address")
 			continue
 		}
 
 		id := mailboxID(to)
 		if _, done := byMailbox[id]; !done {
-			skipsDuplicate := r.Repeated && !a.Again
-			byMailbox[id] = s.deliverTo(to, skipsDuplicate, a, header, content)
+			skipDuplicate := r.Repeated && !a.AllowDuplicates
+			byMailbox[id] = s.deliverTo(to, skipDuplicate, a, header, content)
 		}
-		answers[i] = byMailbox[id]
+		results[i] = byMailbox[id]
 	}
-	return answers
+	return results
 }
 
-// deliverTo stores the message in one mailbox. With skipsDuplicate, it first searches the mailbox for the message.
-// The answer is empty if Attempt.Final has denied the delivery, so that the recipient stays due.
+// deliverTo stores the message in one mailbox. If skipDuplicate is set, it
+// first checks whether the message is already there. If a.Final vetoes the
+// delivery, it returns a zero result, which leaves the recipient queued as
+// untried.
 func (s *Store) deliverTo(
-	to mail.Address, skipsDuplicate bool, a *deliver.Attempt, header []byte, content io.ReadSeeker,
+	to mail.Address, skipDuplicate bool, a *deliver.Attempt, header []byte, content io.ReadSeeker,
 ) deliver.RecipientResult {
 	if _, err := content.Seek(0, io.SeekStart); err != nil {
-		return unreadableAnswer(err)
+		return unreadableResult(err)
 	}
 	var denied error
 	final := func() error {
 		denied = a.Final()
 		return denied
 	}
-	id, _ := a.Source()
+	id, _ := a.SourceMessage()
 	r, err := s.Deliver(Message{
 		Mailbox:     to,
 		ID:          id,
-		Repeated:    skipsDuplicate,
+		Repeated:    skipDuplicate,
 		ReversePath: a.ReversePath,
 		Header:      header,
 		Content:     content,
 		Final:       final,
 	})
-	answer := deliver.RecipientResult{Remote: cmp.Or(r.Dir, s.dir), Duplicate: r.Duplicate}
+	result := deliver.RecipientResult{Remote: cmp.Or(r.Dir, s.dir), Duplicate: r.Duplicate}
 	switch {
 	case err == nil && r.Duplicate:
-		answer.Reply = mail.Reply{Code: 250, Enhanced: "2.0.0", Text: deliver.DuplicateText}
+		result.Reply = mail.Reply{Code: 250, Enhanced: "2.0.0", Text: deliver.DuplicateText}
 	case err == nil:
-		answer.Reply = mail.Reply{Code: 250, Enhanced: "2.0.0", Text: "delivered to " + r.Dir}
-		answer.Missing = skipsDuplicate // only then was the mailbox searched for the message
+		result.Reply = mail.Reply{Code: 250, Enhanced: "2.0.0", Text: "delivered to " + r.Dir}
+		result.Missing = skipDuplicate // otherwise we didn't search
 	case denied != nil && errors.Is(err, denied):
 		return deliver.RecipientResult{}
 	default:
-		answer.Reply, answer.Down = s.Reply(err)
+		result.Reply, result.Down = s.Reply(err)
 	}
-	return answer
+	return result
 }
 
-func unreadableAnswer(err error) deliver.RecipientResult {
+func unreadableResult(err error) deliver.RecipientResult {
 	return deliver.RecipientResult{Reply: *mail.Replyf(451, "4.3.0", "cannot read the stored content: %v", err)}
 }

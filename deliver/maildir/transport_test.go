@@ -21,7 +21,7 @@ func (readSeekNopCloser) Close() error { return nil }
 func newAttempt(dir string, to ...string) *deliver.Attempt {
 	a := &deliver.Attempt{
 		Job: deliver.Job{
-			ID: mail.NewID(1e12, 5, 0), ReversePath: "s@example.org", Accepted: 1e12, All: to,
+			ID: mail.NewID(1e12, 5, 0), ReversePath: "s@example.org", Accepted: 1e12, EnvelopeRecipients: to,
 			Trace: mail.Trace{By: "m1.example.test"}, Header: []byte("X-Mailraft-Resubmit: 9\r\n"), Destination: deliver.Destination{Addr: "maildir:" + dir},
 		},
 		Open:  func() (io.ReadSeekCloser, error) { return readSeekNopCloser{bytes.NewReader([]byte(hello))}, nil },
@@ -33,7 +33,7 @@ func newAttempt(dir string, to ...string) *deliver.Attempt {
 	return a
 }
 
-// newTransport returns a transport that may create dir.
+// newTransport returns a transport that's allowed to create dir.
 func newTransport(dir string) *Transport {
 	return &Transport{Host: "mx", Create: func(path string) bool { return path == dir }}
 }
@@ -67,7 +67,7 @@ func TestTransportDeliversOnceToEachMailbox(t *testing.T) {
 	}
 }
 
-// Local parts that a file system would take for a path stay inside the copy.
+// Local parts that look like paths must not escape the copy's directory.
 func TestTransportWritesOnlyInsideTheCopy(t *testing.T) {
 	root := t.TempDir()
 	dir := filepath.Join(root, "parent", "copy")
@@ -122,7 +122,7 @@ func TestTransportStoresADuplicateOnRequest(t *testing.T) {
 	a := newAttempt(dir, "alice@example.test")
 	wantCodes(t, tr.Deliver(t.Context(), a), 250)
 
-	a.Again, a.Recipients[0].Repeated = true, true
+	a.AllowDuplicates, a.Recipients[0].Repeated = true, true
 	wantCodes(t, tr.Deliver(t.Context(), a), 250)
 	if n := len(newMessages(t, filepath.Join(dir, "example.test", "alice"))); n != 2 {
 		t.Errorf("the mailbox has %d messages, want 2", n)
@@ -139,7 +139,7 @@ func TestTransportWithoutLease(t *testing.T) {
 	}
 }
 
-func TestTransportWithDamagedContent(t *testing.T) {
+func TestTransportWithCorruptContent(t *testing.T) {
 	dir := t.TempDir()
 	a := newAttempt(dir, "alice@example.test")
 	a.Open = func() (io.ReadSeekCloser, error) { return nil, errors.New("damaged") }

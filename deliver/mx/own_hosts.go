@@ -8,21 +8,24 @@ import (
 	"time"
 )
 
-// OwnHosts prevents mail loops. If the MX records of a domain lead to our own boundary, mail that we send there would
-// come back again and again. OwnHosts recognises such hosts by the name of a member or by an address of this machine.
+// OwnHosts recognizes MX hosts that point back to our own cluster, where
+// sending mail would cause a loop. A host matches if it has a member's name or
+// one of this machine's addresses. OwnHosts is safe for concurrent use.
 type OwnHosts struct {
+	// IsOwnName reports whether host is a member's name. It must not be nil.
 	IsOwnName func(host string) bool
 
-	mu  sync.Mutex
-	at  time.Time    // when own was read
-	own []netip.Addr // the addresses of this machine
+	mu        sync.Mutex
+	refreshed time.Time    // when own was last refreshed
+	own       []netip.Addr // this machine's addresses
 }
 
-// addressesFor is how long the addresses of this machine are cached.
-const addressesFor = 30 * time.Second
+// addressCacheTTL is how long we cache this machine's addresses.
+const addressCacheTTL = 30 * time.Second
 
-// Contains reports whether a host belongs to this boundary. It is called with the
-// name of a host, and then with each of its addresses.
+// Contains reports whether a host belongs to our cluster. It checks addr if
+// that's valid, and name otherwise. It's meant for use as Resolver.IsSelf,
+// which is called first with just the name and then with each address.
 func (h *OwnHosts) Contains(name string, addr netip.Addr) bool {
 	if addr.IsValid() {
 		return addr.IsLoopback() || addr.IsUnspecified() || slices.Contains(h.addresses(), addr)
@@ -33,12 +36,12 @@ func (h *OwnHosts) Contains(name string, addr netip.Addr) bool {
 func (h *OwnHosts) addresses() []netip.Addr {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if time.Since(h.at) < addressesFor {
+	if time.Since(h.refreshed) < addressCacheTTL {
 		return h.own
 	}
-	h.at = time.Now()
+	h.refreshed = time.Now()
 	h.own = nil
-	all, _ := net.InterfaceAddrs() // if this fails, only names are compared
+	all, _ := net.InterfaceAddrs() // on error, we just don't match any interface addresses
 	for _, a := range all {
 		if p, err := netip.ParsePrefix(a.String()); err == nil {
 			h.own = append(h.own, p.Addr().Unmap())

@@ -12,44 +12,46 @@ import (
 	"github.com/miekg/dns"
 )
 
-// This file sends DNS queries and caches the answers. An answer that a domain or record does not
-// exist makes us return mail, so it is believed only from a resolver that shows no sign of being
-// broken. Everything else is an error, and the mail waits.
+// This file sends DNS queries and caches the answers. A negative answer can
+// bounce mail, so we only trust one if the resolver shows no sign of being
+// broken. Anything doubtful is treated as an error, which defers the mail.
 
 const (
 	queryTimeout = 5 * time.Second
-	rootTimeout  = 2 * time.Second // for deniesRoot; some resolvers do not answer this question
-	aliasesMax   = 8               // CNAME records to follow with further queries
+	rootTimeout  = 2 * time.Second // for deniesRoot, whose query some resolvers ignore
+	maxAliases   = 8               // limits the queries made while following CNAMEs
 
-	// How long an answer is cached, whatever its TTL.
-	ttlMin         = 10 * time.Second
-	ttlMax         = time.Hour
-	negativeTTLMax = 5 * time.Minute // for a missing name or record
-	failureTTL     = 5 * time.Second // for a failed query
-	cacheMax       = 20_000          // answers
+	// Cache limits. These override the records' own TTLs.
+	minTTL          = 10 * time.Second
+	maxTTL          = time.Hour
+	maxNegativeTTL  = 5 * time.Minute // for NXDOMAIN and NODATA
+	failureTTL      = 5 * time.Second // for failed queries
+	maxCacheEntries = 20_000          // answers
 
-	udpSize = 1232 // largest answer by UDP that needs no fragments on common networks
+	udpSize = 1232 // largest UDP response that avoids fragmentation on common networks
 )
 
 type question struct {
-	name       string // in lower case, with a dot at the end
+	name       string // lowercase, with a trailing dot
 	recordType uint16
 }
 
-// answer is the answer to a question. If the name exists, but has no such record, all
-// fields except expires are empty. A failed query is an answer too, so that it is cached for a moment.
+// answer is the cached outcome of a DNS query, including a failed one. If the
+// name exists but has no records of the requested type (NODATA), only expires
+// is set.
 type answer struct {
-	noName  bool // the name does not exist
-	mx      []*dns.MX
-	addrs   []netip.Addr
-	alias   string // name to look up instead, if the resolver has not done that
-	err     error  // no resolver has answered
-	expires time.Time
+	nxdomain bool // the name doesn't exist
+	mx       []*dns.MX
+	addrs    []netip.Addr
+	alias    string // CNAME target that the resolver didn't follow
+	err      error  // set if no resolver gave a usable response
+	expires  time.Time
 }
 
-// lookUp returns the answer to a question, from the cache if possible. It follows aliases.
-func (r *Resolver) lookUp(ctx context.Context, name string, recordType uint16) (*answer, error) {
-	for range aliasesMax {
+// lookup returns the records of the given type for name, using the cache and
+// following CNAMEs.
+func (r *Resolver) lookup(ctx context.Context, name string, recordType uint16) (*answer, error) {
+	for range maxAliases {
 		q := question{name: strings.ToLower(dns.Fqdn(name)), recordType: recordType}
 		a := r.cachedAnswer(q)
 		if a == nil {
@@ -67,7 +69,7 @@ func (r *Resolver) lookUp(ctx context.Context, name string, recordType uint16) (
 	return nil, fmt.Errorf("%s: too many aliases", name)
 }
 
-// cachedAnswer returns nil if there is no valid answer.
+// cachedAnswer returns the cached answer to q, or nil if it's missing or expired.
 func (r *Resolver) cachedAnswer(q question) *answer {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -77,7 +79,7 @@ func (r *Resolver) cachedAnswer(q question) *answer {
 	return nil
 }
 
-// cacheAnswer adds an answer. If the cache is full it removes random ones.
+// cacheAnswer caches a, evicting random entries if the cache is full.
 func (r *Resolver) cacheAnswer(q question, a *answer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -85,7 +87,7 @@ func (r *Resolver) cacheAnswer(q question, a *answer) {
 		r.cache = make(map[question]*answer)
 	}
 	for old := range r.cache {
-		if len(r.cache) < cacheMax {
+		if len(r.cache) < maxCacheEntries {
 			break
 		}
 		delete(r.cache, old)
@@ -93,8 +95,7 @@ func (r *Resolver) cacheAnswer(q question, a *answer) {
 	r.cache[q] = a
 }
 
-// query sends a question to one resolver after the other, until one gives a definite
-// answer.
+// query tries each resolver in turn until one gives a definitive answer to q.
 func (r *Resolver) query(ctx context.Context, q question) *answer {
 	m := new(dns.Msg)
 	m.SetQuestion(q.name, q.recordType)
@@ -126,8 +127,9 @@ func (r *Resolver) query(ctx context.Context, q question) *answer {
 	return &answer{err: err, expires: time.Now().Add(failureTTL)}
 }
 
-// deniesRoot reports whether a resolver denies that the root zone exists, as one without a connection to
-// the Internet may do. Then it denies that any domain exists, and mail must not be returned for that.
+// deniesRoot reports whether server returns NXDOMAIN for the root zone, as a
+// resolver without Internet access may. Such a resolver claims that no domain
+// exists, so we must not bounce mail on its word.
 func deniesRoot(ctx context.Context, server string) bool {
 	ctx, cancel := context.WithTimeout(ctx, rootTimeout)
 	defer cancel()
@@ -137,8 +139,8 @@ func deniesRoot(ctx context.Context, server string) bool {
 	return err == nil && reply.Rcode == dns.RcodeNameError
 }
 
-// exchange sends a query to a server. It tries UDP twice, because packets can be lost, and
-// TCP if the answer does not fit into a packet.
+// exchange sends m to server. It tries UDP up to twice in case of packet loss,
+// and falls back to TCP if the response is truncated.
 func exchange(ctx context.Context, m *dns.Msg, server string) (reply *dns.Msg, err error) {
 	for _, network := range []string{"udp", "udp", "tcp"} {
 		if network == "tcp" && (reply == nil || !reply.Truncated) {
@@ -160,12 +162,12 @@ func exchange(ctx context.Context, m *dns.Msg, server string) (reply *dns.Msg, e
 	return nil, fmt.Errorf("query %s: %w", server, err)
 }
 
-// parseAnswer returns the records of the wanted type. The message may also contain the
-// aliases that lead to them.
+// parseAnswer extracts the records that q asked for from m, which may also
+// contain the CNAME chain leading to them.
 func parseAnswer(m *dns.Msg, q question) *answer {
 	a := &answer{}
-	ttl := ttlMax
-	target := "" // of the last alias
+	ttl := maxTTL
+	target := "" // target of the last CNAME
 	for _, rr := range m.Answer {
 		ttl = min(ttl, time.Duration(rr.Header().Ttl)*time.Second)
 		if c, ok := rr.(*dns.CNAME); ok {
@@ -176,18 +178,19 @@ func parseAnswer(m *dns.Msg, q question) *answer {
 	}
 
 	if len(a.mx) == 0 && len(a.addrs) == 0 {
-		a.noName = m.Rcode == dns.RcodeNameError
-		if !a.noName && findSOA(m) == nil {
-			a.alias = target // if there is one, the resolver has not followed it
+		a.nxdomain = m.Rcode == dns.RcodeNameError
+		if !a.nxdomain && findSOA(m) == nil {
+			a.alias = target // if non-empty, we have to follow it ourselves
 		}
-		ttl = min(ttl, negativeTTL(m), negativeTTLMax)
+		ttl = min(ttl, negativeTTL(m), maxNegativeTTL)
 	}
 
-	a.expires = time.Now().Add(max(ttl, ttlMin))
+	a.expires = time.Now().Add(max(ttl, minTTL))
 	return a
 }
 
-// addRecord ignores records without data, which only a faulty or hostile server sends.
+// addRecord adds rr to a. It ignores empty records, which only a broken or
+// malicious server would send.
 func (a *answer) addRecord(rr dns.RR) {
 	var ip []byte
 	switch rr := rr.(type) {
@@ -205,8 +208,9 @@ func (a *answer) addRecord(rr dns.RR) {
 	}
 }
 
-// findSOA returns the SOA record of a negative answer, or nil if there is none. With it, the
-// resolver confirms that the record does not exist (RFC 2308 §2.2).
+// findSOA returns the SOA record in m's authority section, or nil. In a
+// negative answer, it confirms that the requested record doesn't exist (RFC
+// 2308 §2.2).
 func findSOA(m *dns.Msg) *dns.SOA {
 	for _, rr := range m.Ns {
 		if soa, ok := rr.(*dns.SOA); ok {
@@ -216,17 +220,17 @@ func findSOA(m *dns.Msg) *dns.SOA {
 	return nil
 }
 
-// isReferral reports whether the answer only names other servers (RFC 2308 §2.2). It does
-// not mean that the record is missing.
+// isReferral reports whether m merely points to other name servers (RFC 2308
+// §2.2). A referral says nothing about whether the record exists.
 func isReferral(m *dns.Msg) bool {
 	hasServers := slices.ContainsFunc(m.Ns, func(rr dns.RR) bool { _, ok := rr.(*dns.NS); return ok })
 	return len(m.Answer) == 0 && hasServers && findSOA(m) == nil
 }
 
-// negativeTTL returns how long a negative answer is valid (RFC 2308 §5).
+// negativeTTL returns how long the negative answer m may be cached (RFC 2308 §5).
 func negativeTTL(m *dns.Msg) time.Duration {
 	if soa := findSOA(m); soa != nil {
 		return time.Duration(min(soa.Hdr.Ttl, soa.Minttl)) * time.Second
 	}
-	return ttlMin
+	return minTTL
 }

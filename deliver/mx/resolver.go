@@ -1,9 +1,13 @@
-// Package mx is a caching stub resolver that finds the mail servers of a domain (RFC 5321 §5.1): the hosts in its MX
-// records, or the domain's own addresses if there are none. It also finds out that a domain accepts no mail (RFC 7505).
+// Package mx looks up a domain's mail servers (RFC 5321 §5.1). These are the
+// hosts in its MX records or, if there are none, the domain itself. It also
+// recognizes a null MX (RFC 7505), which means that the domain accepts no mail.
 //
-// It queries the DNS resolvers itself, because the standard library does not distinguish
-// between a missing name, a missing record and a resolver that fails. It caches the answers.
-// It does not connect to mail servers.
+// The entry point is Resolver.Hosts. OwnHosts detects MX records that point
+// back to us. Connecting to the servers is left to package remote.
+//
+// Resolver is a caching stub resolver. We don't use the standard library's
+// because it can't distinguish between a nonexistent name, a missing record and
+// a failing resolver.
 package mx
 
 import (
@@ -25,46 +29,49 @@ import (
 )
 
 const (
-	hostsMax     = 10 // hosts of a domain; those with a lower priority are ignored
-	addressesMax = 4  // IPv4 addresses of a host, and as many IPv6 addresses
+	maxHosts     = 10 // per domain; less preferred hosts are ignored
+	maxAddresses = 4  // per host and IP version
 )
 
-// Resolver finds mail servers with the help of DNS resolvers. Set the fields before the
+// A Resolver looks up mail servers through recursive DNS resolvers and caches
+// the results. It's safe for concurrent use, but its fields must be set before
 // first use.
 type Resolver struct {
-	Servers []string // host:port of recursive resolvers, queried one after the other
-	File    string   // file in the format of resolv.conf(5) with the resolvers, if Servers is empty
-	// Self reports whether a host name or an address belongs to our own boundary, so that mail sent there would come
-	// back. If Self is nil, no host does.
-	Self func(name string, addr netip.Addr) bool
+	Servers []string // recursive resolvers as host:port, tried in order
+	File    string   // path of a resolv.conf(5) file, used if Servers is empty
+	// IsSelf reports whether a host belongs to our own cluster, so that sending
+	// mail there would cause a loop. addr is zero when only the name is being
+	// checked. If IsSelf is nil, no host matches.
+	IsSelf func(name string, addr netip.Addr) bool
 
 	mu           sync.Mutex
 	cache        map[question]*answer
-	failingSince time.Time // zero if the last query was answered
+	failingSince time.Time // zero if the last query succeeded
 }
 
-// FailingSince returns the time since which all queries have failed. It returns the zero
-// time if the last query was answered, or if there was none. Failures of single domains are
-// common, but a failure of all queries is a problem of the resolvers.
+// FailingSince returns the start of the current run of failed queries, or the
+// zero time if the last query succeeded or none has been made. Individual
+// domains often fail, but a long run of failures points to a problem with the
+// resolvers.
 func (r *Resolver) FailingSince() time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.failingSince
 }
 
-func (r *Resolver) recordQuery(answered bool) {
+func (r *Resolver) recordQuery(succeeded bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
-	case answered:
+	case succeeded:
 		r.failingSince = time.Time{}
 	case r.failingSince.IsZero():
 		r.failingSince = time.Now()
 	}
 }
 
-// currentServers returns the DNS resolvers. It reads the file each time, because the
-// resolvers of a host can change.
+// currentServers returns the addresses of the DNS resolvers. It rereads r.File
+// on each call to pick up changes.
 func (r *Resolver) currentServers() ([]string, error) {
 	if len(r.Servers) > 0 {
 		return r.Servers, nil
@@ -83,22 +90,24 @@ func (r *Resolver) currentServers() ([]string, error) {
 	return servers, nil
 }
 
-// Host is a mail server of a domain.
+// Host is one of a domain's mail servers.
 type Host struct {
-	Name  string // without a dot at the end; for an address literal, the address
+	Name  string // hostname without a trailing dot, or the IP address for an address literal
 	Addrs []netip.Addr
 }
 
-// Hosts returns the mail servers of a domain in the order in which they should be tried.
-// Servers with the same preference are in random order (RFC 5321 §5.1).
+// Hosts returns the mail servers for domain, which may be an address literal,
+// in the order they should be tried. Servers with equal preference are shuffled
+// (RFC 5321 §5.1).
 //
-// The error is a *mail.Reply. It is permanent only if the DNS has given a definite answer.
+// Any error is a *mail.Reply. Failed lookups are temporary, so an error is only
+// permanent if DNS gave a definitive answer or the literal is unusable.
 func (r *Resolver) Hosts(ctx context.Context, domain string) ([]Host, error) {
 	if strings.HasPrefix(domain, "[") {
 		return r.parseLiteral(domain)
 	}
 
-	a, err := r.lookUp(ctx, domain, dns.TypeMX)
+	a, err := r.lookup(ctx, domain, dns.TypeMX)
 	if err != nil {
 		return nil, lookupFailed(domain, err)
 	}
@@ -108,13 +117,13 @@ func (r *Resolver) Hosts(ctx context.Context, domain string) ([]Host, error) {
 	}
 
 	var hosts []Host
-	var failure error // of the last host whose addresses could not be looked up
-	reachesUs := false
+	var failure error // most recent address lookup error
+	loops := false
 	for _, record := range records {
-		addrs, err := r.lookUpAddresses(ctx, record.Mx)
-		reachesUs = slices.ContainsFunc(addrs, func(a netip.Addr) bool { return r.isSelf(record.Mx, a) })
-		if reachesUs {
-			break // ignore this host and those with a lower priority, as selectRecords does
+		addrs, err := r.lookupAddresses(ctx, record.Mx)
+		loops = slices.ContainsFunc(addrs, func(a netip.Addr) bool { return r.isSelf(record.Mx, a) })
+		if loops {
+			break // skip this host and the less preferred ones to avoid a loop
 		}
 		failure = cmp.Or(err, failure)
 		if len(addrs) > 0 {
@@ -125,19 +134,19 @@ func (r *Resolver) Hosts(ctx context.Context, domain string) ([]Host, error) {
 	switch {
 	case len(hosts) > 0:
 		return hosts, nil
-	case failure != nil: // this host may be found later
+	case failure != nil: // a later lookup may succeed
 		return nil, lookupFailed(domain, failure)
-	case reachesUs:
+	case loops:
 		return nil, mailLoop(domain)
 	}
 	return nil, mail.Replyf(550, "5.4.4", "no IP address found for any mail server for %s", domain)
 }
 
-// selectRecords returns the MX records to use, in order. If one of them names this
-// boundary, only those with a higher priority are used, so that mail does not loop
-// (RFC 5321 §5.1).
+// selectRecords returns the usable MX records in order of preference. If one of
+// them names our own cluster, only more preferred records are kept, to prevent
+// a mail loop (RFC 5321 §5.1).
 func (r *Resolver) selectRecords(domain string, a *answer) ([]*dns.MX, error) {
-	if a.noName {
+	if a.nxdomain {
 		return nil, mail.Replyf(550, "5.1.2", "the domain %s does not exist", domain)
 	}
 	records := slices.Clone(a.mx)
@@ -145,7 +154,7 @@ func (r *Resolver) selectRecords(domain string, a *answer) ([]*dns.MX, error) {
 		return nil, mail.Replyf(556, "5.1.10", "%s does not accept mail (null MX)", domain)
 	}
 	if len(records) == 0 {
-		records = []*dns.MX{{Mx: domain + "."}} // the implicit MX
+		records = []*dns.MX{{Mx: domain + "."}} // implicit MX
 	}
 	records = slices.DeleteFunc(records, func(mx *dns.MX) bool { return mx.Mx == "." })
 	rand.Shuffle(len(records), func(i, j int) { records[i], records[j] = records[j], records[i] })
@@ -153,7 +162,7 @@ func (r *Resolver) selectRecords(domain string, a *answer) ([]*dns.MX, error) {
 
 	ours := slices.IndexFunc(records, func(mx *dns.MX) bool { return r.isSelf(mx.Mx, netip.Addr{}) })
 	if ours >= 0 {
-		// Hosts with the same preference as ours are excluded, too.
+		// Also drop hosts with the same preference as ours.
 		preference := records[ours].Preference
 		n := slices.IndexFunc(records, func(mx *dns.MX) bool { return mx.Preference == preference })
 		records = records[:n]
@@ -161,11 +170,11 @@ func (r *Resolver) selectRecords(domain string, a *answer) ([]*dns.MX, error) {
 	if len(records) == 0 {
 		return nil, mailLoop(domain)
 	}
-	return records[:min(len(records), hostsMax)], nil
+	return records[:min(len(records), maxHosts)], nil
 }
 
 func (r *Resolver) isSelf(name string, addr netip.Addr) bool {
-	return r.Self != nil && r.Self(strings.ToLower(strings.TrimSuffix(name, ".")), addr)
+	return r.IsSelf != nil && r.IsSelf(strings.ToLower(strings.TrimSuffix(name, ".")), addr)
 }
 
 func mailLoop(domain string) *mail.Reply {
@@ -193,13 +202,13 @@ func (r *Resolver) parseLiteral(domain string) ([]Host, error) {
 	return []Host{{Name: a.String(), Addrs: []netip.Addr{a}}}, nil
 }
 
-// lookUpAddresses returns the addresses of a host, alternating between IPv6 and IPv4. It
-// returns an error only if it has found no address and a query has failed.
-func (r *Resolver) lookUpAddresses(ctx context.Context, name string) ([]netip.Addr, error) {
-	ipv6, err6 := r.lookUp(ctx, name, dns.TypeAAAA)
-	ipv4, err4 := r.lookUp(ctx, name, dns.TypeA)
+// lookupAddresses returns a host's addresses, alternating between IPv6 and
+// IPv4. Query errors are returned only if no address was found.
+func (r *Resolver) lookupAddresses(ctx context.Context, name string) ([]netip.Addr, error) {
+	ipv6, err6 := r.lookup(ctx, name, dns.TypeAAAA)
+	ipv4, err4 := r.lookup(ctx, name, dns.TypeA)
 	var addrs []netip.Addr
-	for i := range addressesMax {
+	for i := range maxAddresses {
 		for _, a := range []*answer{ipv6, ipv4} {
 			if a != nil && i < len(a.addrs) {
 				addrs = append(addrs, a.addrs[i])

@@ -18,9 +18,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// fakeDNS is a DNS resolver. Its records map "NAME TYPE" to lines of a zone file, or to one of
-// these texts: an error code such as "SERVFAIL", "silent" for no answer, or "referral" for an
-// answer that only names other servers. A name without any record does not exist.
+// fakeDNS is a fake DNS resolver. records maps "NAME TYPE" to zone file lines
+// or to one of these special values:
+//   - an error code, such as "SERVFAIL"
+//   - "silent", for no response
+//   - "referral", for a response that only lists other servers
+//
+// Names without any records don't exist.
 type fakeDNS struct {
 	records map[string]string
 
@@ -134,7 +138,7 @@ var records = map[string]string{
 
 func TestHosts(t *testing.T) {
 	server := &fakeDNS{records: records}
-	r := &Resolver{Servers: []string{server.serve(t)}, Self: func(name string, a netip.Addr) bool {
+	r := &Resolver{Servers: []string{server.serve(t)}, IsSelf: func(name string, a netip.Addr) bool {
 		return name == "me.test" || a == netip.MustParseAddr("127.0.0.9")
 	}}
 	for domain, want := range map[string]string{
@@ -173,7 +177,7 @@ func TestHosts(t *testing.T) {
 	}
 }
 
-// A resolver that knows no domain at all is broken. The next one is asked.
+// A resolver that claims no domain exists is broken, so we move on to the next one.
 func TestResolverDeniesAllDomains(t *testing.T) {
 	broken, good := (&fakeDNS{}).serve(t), (&fakeDNS{records: records}).serve(t)
 	for _, c := range []struct{ servers, domain, want string }{
@@ -188,7 +192,7 @@ func TestResolverDeniesAllDomains(t *testing.T) {
 	}
 }
 
-// format returns the hosts with their addresses, or the text of the reply.
+// format returns the hosts and their addresses, or the reply text if err is set.
 func format(hosts []Host, err error) string {
 	if err != nil {
 		if r := (*mail.Reply)(nil); !errors.As(err, &r) {
@@ -283,7 +287,7 @@ func TestResolversAreReadFromFile(t *testing.T) {
 
 func TestTTLIsLimited(t *testing.T) {
 	for text, want := range map[string]time.Duration{
-		"x.test. 1 IN A 127.0.0.1": ttlMin, "x.test. 300 IN A 127.0.0.1": 5 * time.Minute, "x.test. 90000 IN A 127.0.0.1": ttlMax,
+		"x.test. 1 IN A 127.0.0.1": minTTL, "x.test. 300 IN A 127.0.0.1": 5 * time.Minute, "x.test. 90000 IN A 127.0.0.1": maxTTL,
 	} {
 		rr, err := dns.NewRR(text)
 		if err != nil {
@@ -297,7 +301,7 @@ func TestTTLIsLimited(t *testing.T) {
 	}
 }
 
-// FuzzAnswer checks that any answer can be parsed, and is cached.
+// FuzzAnswer checks that any DNS response can be parsed and cached.
 func FuzzAnswer(f *testing.F) {
 	for _, line := range records {
 		m := new(dns.Msg)

@@ -14,44 +14,48 @@ import (
 	"mailraft/internal/mail"
 )
 
-// replySizeMax limits the bytes between two commands. An LMTP server may send a hundred replies
-// with several lines of 512 bytes (RFC 5321 §4.5.3.1.5) after the final dot.
-const replySizeMax = 256 << 10
+// maxReplySize limits the bytes we'll read between commands. It's large
+// because, after the final dot, an LMTP server may send 100 multiline replies
+// of up to 512 bytes per line (RFC 5321 §4.5.3.1.5).
+const maxReplySize = 256 << 10
 
 var (
-	errReplySize  = errors.New("server reply is too long")
-	errEarlyReply = errors.New("the server replied before the end of the message")
-	errUnasked    = errors.New("the server sent an unsolicited reply")
+	errReplySize   = errors.New("server reply is too long")
+	errEarlyReply  = errors.New("the server replied before the end of the message")
+	errUnsolicited = errors.New("the server sent an unsolicited reply")
 )
 
-// conn sends commands to a server and reads its replies. It expects servers that break the protocol, because a
-// reply that is taken for the wrong command could lose or return mail.
+// conn sends SMTP or LMTP commands and reads the replies. Matching a reply to
+// the wrong command could lose or bounce mail, so conn doesn't assume that the
+// server follows the protocol:
 //
-//   - It detects replies that no command has asked for. Otherwise they would be taken for
-//     the reply to the next command.
-//   - It accepts replies in forms that real servers send, see readLines.
-//   - It limits the length of replies, and the time of each write while a message is sent.
-//     One limit for the whole message would interrupt a slow but steady server.
+//   - It detects unsolicited replies, which would otherwise be mistaken for the
+//     reply to the next command.
+//   - It tolerates the malformed replies that real servers send (see
+//     readLines).
+//   - It limits the size of replies.
+//   - It applies a timeout to each write rather than to the whole message, so
+//     that a slow but steady server isn't cut off.
 type conn struct {
 	net.Conn
-	buffer    [4096]byte  // for one read
-	replySize int         // bytes received since the last command
-	received  []byte      // from the server, after the last complete reply
-	heard     atomic.Bool // while listen runs, the server has sent something or hung up
-	lost      error       // why the connection was lost while listen ran
+	buffer      [4096]byte  // scratch space for reads
+	replySize   int         // bytes read since the last command
+	received    []byte      // input not yet consumed as a reply
+	interrupted atomic.Bool // listen saw the server send data or hang up
+	listenErr   error       // read error seen by listen
 
-	secrets mail.Secrets // of the login; they are removed from all text of the server
+	secrets mail.Secrets // login credentials to redact from the server's replies
 }
 
-// command is a line for the server, with the reply that we expect.
+// command is a command line and the reply that we expect for it.
 type command struct {
 	line     string
-	positive string // the digits with which the code of a positive reply begins; empty if any reply is positive
+	wantCode string // prefix of a successful reply code; empty accepts any reply
 	timeout  time.Duration
-	result   error // set by sendGroup: nil, or the refusal
+	result   error // set by sendGroup; nil unless rejected
 }
 
-// exchange sends a command and reads its reply, see readReply.
+// exchange sends cmd and reads its reply. Errors are as for readReply.
 func (c *conn) exchange(cmd *command) (mail.Reply, error) {
 	if err := c.send(cmd); err != nil {
 		return mail.Reply{}, err
@@ -59,7 +63,7 @@ func (c *conn) exchange(cmd *command) (mail.Reply, error) {
 	return c.readReply(cmd)
 }
 
-// send sends a command without waiting for its reply.
+// send sends cmd without waiting for a reply.
 func (c *conn) send(cmd *command) error {
 	text, err := c.prepare(cmd)
 	if err == nil {
@@ -68,8 +72,8 @@ func (c *conn) send(cmd *command) error {
 	return err
 }
 
-// prepare returns the text of commands, and starts the timeout of the first one. It returns errUnasked if the
-// server has sent a reply that nothing has asked for.
+// prepare serializes commands and starts the first one's timeout. It returns
+// errUnsolicited if there's unread input from the server.
 func (c *conn) prepare(commands ...*command) (string, error) {
 	var text strings.Builder
 	for _, cmd := range commands {
@@ -79,44 +83,50 @@ func (c *conn) prepare(commands ...*command) (string, error) {
 		text.WriteString(cmd.line + "\r\n")
 	}
 	c.replySize = 0
-	_ = c.SetDeadline(time.Now().Add(commands[0].timeout)) // if the connection is closed, the write fails too
-	return text.String(), c.checkUnasked()
+	_ = c.SetDeadline(time.Now().Add(commands[0].timeout)) // only fails on a closed connection, which the write will report
+	return text.String(), c.checkUnsolicited()
 }
 
-// checkUnasked returns an error if the server has sent more than the reply to the last command.
-func (c *conn) checkUnasked() error {
+// checkUnsolicited returns an error if the server has sent anything beyond its
+// reply to the last command.
+func (c *conn) checkUnsolicited() error {
 	if len(c.received) > 0 {
-		return fmt.Errorf("%w: %s", errUnasked, c.quoteReceived())
+		return fmt.Errorf("%w: %s", errUnsolicited, c.quoteReceived())
 	}
 	return nil
 }
 
-// quoteReceived returns the unread text of the server, in a form that suits an error.
+// quoteReceived returns the unread input, redacted and sanitized for use in an
+// error message.
 func (c *conn) quoteReceived() string {
-	return mail.CleanText(c.secrets.Hide(string(c.received)), replyLineMax)
+	return mail.CleanText(c.secrets.Redact(string(c.received)), maxReplyLine)
 }
 
-// Write sends a part of a message while listen runs. It returns errEarlyReply if the server has replied meanwhile.
+// Write sends part of a message body, and must be called while listen is
+// running. It returns errEarlyReply if the server has already replied or hung
+// up.
 func (c *conn) Write(b []byte) (int, error) {
 	if err := c.SetWriteDeadline(time.Now().Add(writeTimeout)); err != nil {
 		return 0, err
 	}
-	if c.heard.Load() { // checked after the deadline is set, because listen sets it to the past
+	if c.interrupted.Load() { // check after setting the deadline, in case we just overwrote listen's
 		return 0, errEarlyReply
 	}
 	return c.Conn.Write(b)
 }
 
-// readReply returns the reply to a command. Unless the reply is the positive one, the error is a replyError.
+// readReply reads the reply to cmd. If the code doesn't match cmd.wantCode, it
+// returns both the reply and a replyError.
 func (c *conn) readReply(cmd *command) (mail.Reply, error) {
 	code, lines, err := c.readLines(cmd)
 	return parseReply(code, lines...), err
 }
 
-// readLines is like readReply, but returns the text of each line. Only the code of the last line counts, because
-// Postscreen begins with "220-" and then refuses the connection with 521.
+// readLines is like readReply, but returns the text of each line separately.
+// The code is taken from the last line, because Postscreen starts with "220-"
+// and may then reject the connection with 521.
 func (c *conn) readLines(cmd *command) (code int, lines []string, err error) {
-	_ = c.SetDeadline(time.Now().Add(cmd.timeout)) // if the connection is closed, the read fails too
+	_ = c.SetDeadline(time.Now().Add(cmd.timeout)) // only fails on a closed connection, which the read will report
 	defer c.SetDeadline(time.Time{})
 
 	if lines, err = c.receiveReply(); err != nil {
@@ -125,7 +135,7 @@ func (c *conn) readLines(cmd *command) (code int, lines []string, err error) {
 
 	last := lines[len(lines)-1]
 	if !hasCode(last) || last[0] == '0' {
-		return 0, nil, fmt.Errorf("invalid reply: %s", mail.CleanText(last, replyLineMax))
+		return 0, nil, fmt.Errorf("invalid reply: %s", mail.CleanText(last, maxReplyLine))
 	}
 	code, _ = strconv.Atoi(last[:3])
 
@@ -133,27 +143,27 @@ func (c *conn) readLines(cmd *command) (code int, lines []string, err error) {
 		if hasCode(line) {
 			line = line[min(4, len(line)):]
 		}
-		lines[i] = line[:min(len(line), replyLineMax)]
+		lines[i] = line[:min(len(line), maxReplyLine)]
 	}
 
-	if !strings.HasPrefix(last, cmd.positive) {
+	if !strings.HasPrefix(last, cmd.wantCode) {
 		err = replyError{reply: parseReply(code, lines...)}
 	}
 	return code, lines, err
 }
 
-// receiveReply waits until the server has sent a complete reply, and returns its lines. If the connection is lost
-// before, the error contains what the server has sent, because it may be the reason.
+// receiveReply reads a complete reply and returns its lines. If the connection
+// fails first, the error quotes any partial reply, since it may explain why.
 func (c *conn) receiveReply() (lines []string, err error) {
 	for next := 0; ; {
-		// Take the complete lines that have arrived.
+		// Consume any complete lines in the buffer.
 		for {
 			length := bytes.IndexByte(c.received[next:], '\n') + 1
 			if length == 0 {
 				break
 			}
 			line := strings.TrimRight(string(c.received[next:next+length]), "\r\n")
-			lines = append(lines, c.secrets.Hide(line))
+			lines = append(lines, c.secrets.Redact(line))
 			next += length
 			if endsReply(line, len(lines) == 1) {
 				c.received = c.received[next:]
@@ -161,7 +171,7 @@ func (c *conn) receiveReply() (lines []string, err error) {
 			}
 		}
 
-		if c.replySize > replySizeMax {
+		if c.replySize > maxReplySize {
 			return nil, errReplySize
 		}
 		n, err := c.Conn.Read(c.buffer[:])
@@ -176,7 +186,7 @@ func (c *conn) receiveReply() (lines []string, err error) {
 	}
 }
 
-// hasCode reports whether a line begins with a reply code.
+// hasCode reports whether line starts with a three-digit reply code.
 func hasCode(line string) bool {
 	for i := range 3 {
 		if i >= len(line) || line[i] < '0' || line[i] > '9' {
@@ -186,8 +196,9 @@ func hasCode(line string) bool {
 	return len(line) == 3 || line[3] == ' ' || line[3] == '-' || line[3] == '\t'
 }
 
-// endsReply reports whether a line is the last one of a reply. Some servers send further
-// lines without a code.
+// endsReply reports whether line is the last in a reply. Some servers omit the
+// code on continuation lines, so a line without one ends the reply only if it's
+// the first.
 func endsReply(line string, first bool) bool {
 	if !hasCode(line) {
 		return first
@@ -195,44 +206,48 @@ func endsReply(line string, first bool) bool {
 	return len(line) == 3 || line[3] != '-'
 }
 
-// replyLineMax is the length to which lines of a reply are shortened. Servers should send 512
-// bytes at most (RFC 5321 §4.5.3.1.5).
-const replyLineMax = 1000
+// maxReplyLine is the length in bytes at which we truncate reply lines. Servers
+// shouldn't send more than 512 (RFC 5321 §4.5.3.1.5).
+const maxReplyLine = 1000
 
-// listen reads from the server while it owes no reply: while a message is sent, and while
-// the session is idle. If the server sends something or hangs up, the present write fails.
-// stop ends the listening after the grace time, and reports whether the server has sent
-// something or hung up.
+// listen watches the connection in the background at times when the server
+// should be silent: while we're sending a message, and while the session is
+// idle. If the server sends data or hangs up, any write in progress is
+// interrupted.
+//
+// The returned function waits up to grace for that to happen, then stops
+// listening and reports whether it did.
 func (c *conn) listen() (stop func(grace time.Duration) bool) {
-	c.heard.Store(len(c.received) > 0)
+	c.interrupted.Store(len(c.received) > 0)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		if c.heard.Load() {
+		if c.interrupted.Load() {
 			return
 		}
 		n, err := c.Conn.Read(c.buffer[:])
 		var timeout net.Error
 		if n == 0 && errors.As(err, &timeout) && timeout.Timeout() {
-			return // stop has set the deadline
+			return // stop was called
 		}
 		c.received = append(c.received, c.buffer[:n]...)
-		c.lost = err
-		c.heard.Store(true)
-		_ = c.SetWriteDeadline(time.Unix(1, 0)) // a time in the past interrupts the present write
+		c.listenErr = err
+		c.interrupted.Store(true)
+		_ = c.SetWriteDeadline(time.Unix(1, 0)) // interrupt any write in progress
 	}()
 
 	return func(grace time.Duration) bool {
 		_ = c.SetReadDeadline(time.Now().Add(grace))
 		<-done
 		_ = c.SetReadDeadline(time.Time{})
-		return c.heard.Load()
+		return c.interrupted.Load()
 	}
 }
 
-// readEarlyReply returns the refusal that came before the end of the message. It returns
-// false if the server has hung up without one, or has sent something else.
+// readEarlyReply reads a reply that arrived before the end of the message, and
+// reports whether it's a rejection. It returns false if the server sent
+// something else or just hung up.
 func (c *conn) readEarlyReply() (mail.Reply, bool) {
 	r, _ := c.readReply(&command{timeout: earlyReplyTimeout})
-	return r, isRefusal(r)
+	return r, isRejection(r)
 }

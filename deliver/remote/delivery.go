@@ -16,59 +16,65 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file is the dialogue from MAIL to the replies after the final dot. Its task is to give
-// each recipient the right answer even if the server misbehaves, because a wrong success loses
-// mail and a wrong refusal returns it. So if an earlier message on the connection may have caused
-// a refusal, the recipients are tried on a new connection. If a reply to the final dot is missing
-// or unclear, they are marked as uncertain, and get the message again later.
+// This file runs the mail transaction, from MAIL to the replies after the final
+// dot. It has to get each recipient's result right even if the server
+// misbehaves, since a false success loses mail and a false rejection bounces
+// it:
 //
-// A refusal is not the only problem that would repeat in each attempt. If a server hangs up or miscounts its
-// replies when it has several recipients, later transactions with it get fewer recipients (sendFewer, limits).
-// Replies are "out of step" if they no longer belong to our commands; then no refusal in the transaction counts.
+//   - If a rejection may be due to an earlier message on the connection, we
+//     retry on a new connection.
+//   - If the reply to the final dot is missing or ambiguous, the recipients are
+//     marked Uncertain and retried later.
+//   - If the replies get out of sync with our commands, we disregard every
+//     rejection in the transaction.
+//   - If the server hangs up or sends the wrong number of replies when given
+//     several recipients, we send it fewer in future transactions (see
+//     limits.go). Otherwise every retry would fail the same way.
 
-// delivery is one attempt to deliver a message. It usually takes one transaction, from MAIL
-// to the replies after the final dot. It takes more of them, on one session or several, if a
-// server limits the number of recipients or of messages, or if a server of a domain is down.
+// delivery holds the state of one delivery attempt. An attempt is usually a
+// single transaction, but can span several transactions or sessions if the
+// server limits recipients or messages, or if we fall back to another of the
+// domain's servers.
 type delivery struct {
-	*session // nil if no session could be opened
+	*session // current session, or nil if we couldn't open one
 	attempt  *deliver.Attempt
-	header   []byte                    // fields that are added above the content
-	from     string                    // reverse-path as sent
-	to       []string                  // address of each recipient as sent; empty if it is invalid
-	utf8     bool                      // the message or an address needs SMTPUTF8
-	answers  []deliver.RecipientResult // for each recipient; Reply.Code is 0 until there is an answer
-	denied   bool                      // Attempt.Final has denied the final step, so nothing more may be sent
-	servers  int                       // this many servers have begun a transaction
-	peer     netip.Addr                // the last connection was accepted at this address
+	header   []byte                    // header fields to prepend to the content
+	from     string                    // encoded reverse-path
+	to       []string                  // encoded recipient addresses; empty for invalid ones
+	utf8     bool                      // the message or an address requires SMTPUTF8
+	results  []deliver.RecipientResult // one per recipient; Reply.Code is 0 while pending
+	vetoed   bool                      // Attempt.Final returned an error, so we must stop sending
+	servers  int                       // number of servers we've had a session with
+	peer     netip.Addr                // IP address of the last server that accepted a connection
 
-	servesOthers func(suspect string) bool // see Transport.askControl
+	respondsForOthers func(suspect string) bool // see Transport.checkControl
 
-	// What the server can take:
-	limits      *recipientLimits // it knows how many recipients each server takes in a transaction
-	groupLimits *recipientLimits // it knows the servers that must get one command at a time
-	stepwise    bool             // a group of commands has failed, so this delivery sends one command at a time
-	groupMax    int              // recipients for further transactions, after the server has refused more; 0: it has refused none
+	// Server limitations.
+	limits         *recipientLimits // recipients per transaction, by server
+	pipelineLimits *recipientLimits // servers for which pipelining is suspended
+	pipelineFailed bool             // pipelining failed earlier in this delivery
+	maxRecipients  int              // recipient limit that we hit in this delivery, or 0
 
-	// Of the present transaction:
-	reused    bool  // the session has had other transactions before
-	pipelined bool  // the commands were sent as a group, so the server waits for the message, or has got QUIT
-	named     []int // indexes of the recipients that were sent with RCPT
-	accepted  []int // indexes of the named recipients that the server accepted
-	hasMore   bool  // the server accepts the remaining recipients only in another transaction
+	// State of the current transaction.
+	reused    bool  // this isn't the session's first transaction
+	pipelined bool  // the commands through DATA were sent together (see tryPipelining)
+	sent      []int // indexes of recipients sent in RCPT commands
+	accepted  []int // the subset of sent that the server accepted
+	hasMore   bool  // some recipients need another transaction
 }
 
-// transact makes one transaction for the recipients that have no answer yet. It returns
-// whether the session can be used for another one. It returns errNewConnection if recipients
-// are left that need a new connection.
+// transact runs one transaction for the pending recipients and reports whether
+// the session can be reused. It returns errNewConnection if any recipients need
+// to be retried on a new connection.
 func (d *delivery) transact() (reusable bool, err error) {
 	d.hasMore = false
-	d.named, d.accepted = nil, nil
+	d.sent, d.accepted = nil, nil
 	d.reused = d.transactions > 0
 	d.transactions++
 	d.encodeDomains()
 	d.dropUnsupportedSender()
-	if r := d.findUnsupported(); r != nil {
-		d.answerRemaining(*r, false)
+	if r := d.checkSupported(); r != nil {
+		d.failPending(*r, false)
 		return true, nil
 	}
 	chosen := d.chooseRecipients()
@@ -85,37 +91,38 @@ func (d *delivery) transact() (reusable bool, err error) {
 	}
 	if err := d.run(commands.mail); err != nil {
 		if d.reused {
-			// The server may only limit the messages on one connection.
+			// The server may just be limiting messages per connection.
 			return false, errNewConnection
 		}
-		d.answerFailure(err)
-		return false, nil // the server may refuse every further MAIL on this connection
+		d.failTransaction(err)
+		return false, nil // it may reject every MAIL on this connection
 	}
 	if err := d.sendRecipients(chosen, commands.rcpts); err != nil {
-		if !d.reused { // otherwise earlier transactions may be the cause
-			d.sendFewer(err, len(d.named)-1, rcptLimitTime) // the last RCPT may have been one too many
-			if d.isFaultOfRecipient(err) {
+		if !d.reused { // on a reused session, an earlier transaction could be to blame
+			d.limitRecipients(err, len(d.sent)-1, rcptLimitTTL) // the last RCPT may have been one too many
+			if d.isRecipientFailure(err) {
 				return false, d.deferLastRecipient(err)
 			}
 		}
 		return d.endTransaction(err)
 	}
 	if len(d.accepted) == 0 {
-		return d.continueAfter(!d.pipelined) // after a group, the server waits for the message or has got QUIT
+		return d.continueAfter(!d.pipelined) // if we pipelined, we've already sent DATA and maybe QUIT
 	}
 
 	if err := d.run(commands.data); err != nil {
 		if !d.reused {
-			d.sendHalf(err)
+			d.halveRecipients(err)
 		}
 		r, _ := serverReply(err)
 		if d.reused && r.Permanent() {
-			return false, errNewConnection // it may be a late reply to an earlier transaction
+			return false, errNewConnection // could be a late reply to an earlier transaction
 		}
-		if r.Permanent() && !requiresSettings(r) && d.hasMore {
-			// The refusal is final, but only for the recipients of this transaction.
-			for _, i := range d.accepted { // the remaining recipients get a transaction of their own
-				d.setAnswer(i, d.refusedAnswer(r))
+		if r.Permanent() && !requiresAuthOrTLS(r) && d.hasMore {
+			// The rejection is final, but only for this transaction's
+			// recipients. The rest get a transaction of their own.
+			for _, i := range d.accepted {
+				d.setResult(i, d.rejectedResult(r))
 			}
 			return false, errNewConnection
 		}
@@ -130,7 +137,9 @@ func (d *delivery) transact() (reusable bool, err error) {
 	return d.continueAfter(d.finishSMTP())
 }
 
-// continueAfter returns the result of a transaction whose recipients have got their answers.
+// continueAfter returns transact's result for a completed transaction,
+// requesting a new connection if recipients remain and the session can't be
+// reused.
 func (d *delivery) continueAfter(reusable bool) (bool, error) {
 	if !reusable && d.hasMore {
 		return false, errNewConnection
@@ -138,25 +147,27 @@ func (d *delivery) continueAfter(reusable bool) (bool, error) {
 	return reusable, nil
 }
 
-// chooseRecipients returns the indexes of the recipients for the next transaction, one for each address.
+// chooseRecipients returns the indexes of the recipients for the next
+// transaction, omitting duplicate addresses. It sets d.hasMore if they don't
+// all fit.
 func (d *delivery) chooseRecipients() (chosen []int) {
 	isChosen := make(map[string]bool)
 	limit := d.limits.get(d.target.addr)
-	limit = min(limit, cmp.Or(d.target.hop.RecipientsMax, limit)) // as configured
-	limit = min(limit, cmp.Or(d.groupMax, limit))
+	limit = min(limit, cmp.Or(d.target.hop.MaxRecipients, limit)) // configured limit
+	limit = min(limit, cmp.Or(d.maxRecipients, limit))
 	if slices.ContainsFunc(d.attempt.Recipients, func(r deliver.Recipient) bool { return r.DeliveredBefore }) {
-		// The mailbox has accepted this message before, so suppressionFields adds a header field with the
-		// address of the recipient. Other recipients must not see that address.
+		// For a repeat delivery, suppressionFields puts the recipient's address
+		// in a header field, which other recipients must not see.
 		limit = 1
 	}
 
-	// Each attempt begins with another recipient. Otherwise a recipient that always breaks the
-	// connection would block all recipients after it.
+	// Start from a different recipient on each attempt. Otherwise one that
+	// always breaks the connection would block everyone after it.
 	first := d.attempt.Recipients[0].Attempts
 	for n := range d.to {
 		i := (first + n) % len(d.to)
 		to := d.to[i]
-		if to == "" || d.answers[i].Reply.Code != 0 || isChosen[to] {
+		if to == "" || d.results[i].Reply.Code != 0 || isChosen[to] {
 			continue
 		}
 		if len(chosen) >= limit {
@@ -164,7 +175,7 @@ func (d *delivery) chooseRecipients() (chosen []int) {
 			break
 		}
 		if r := d.checkCharacters(to); r != nil {
-			d.setAnswer(i, deliver.RecipientResult{Reply: *r, Remote: d.name})
+			d.setResult(i, deliver.RecipientResult{Reply: *r, Remote: d.name})
 			continue
 		}
 
@@ -174,69 +185,70 @@ func (d *delivery) chooseRecipients() (chosen []int) {
 	return chosen
 }
 
-// sendRecipients runs RCPT for the chosen recipients. It returns an error if the transaction
-// cannot continue. If the server has only refused some recipients, it returns nil.
+// sendRecipients runs RCPT for each chosen recipient. Individual rejections are
+// recorded in d.results. It returns an error only if the transaction can't
+// continue.
 func (d *delivery) sendRecipients(chosen []int, rcpts []*command) error {
-	isFull := false // the server has said that the transaction has too many recipients
+	isFull := false // the server has reported too many recipients
 	for n, i := range chosen {
-		d.named = append(d.named, i)
+		d.sent = append(d.sent, i)
 		err := d.run(rcpts[n])
 		if err == nil {
 			d.accepted = append(d.accepted, i)
 			continue
 		}
 		if isFull {
-			continue // this refusal may be due to the limit too
+			continue // this rejection may also be due to the limit
 		}
 
 		r, ok := serverReply(err)
-		if !ok || isClosing(r) || requiresSettings(r) || isOutOfStep(err) {
+		if !ok || isClosing(r) || requiresAuthOrTLS(r) || isOutOfSync(err) {
 			return err
 		}
-		r = correctRcptReply(r)
+		r = softenRecipientLimit(r)
 		if isRecipientLimit(r) && len(d.accepted) > 0 {
 			d.hasMore, isFull = true, true
 			if !d.pipelined {
 				return nil
 			}
-			continue // the server has got the other commands, and may have accepted some
+			continue // the remaining RCPTs were already sent, and some may have been accepted
 		}
 
 		if d.reused && mayConcernSession(r) {
 			return err
 		}
-		d.setAnswer(i, d.refusedAnswer(r))
+		d.setResult(i, d.rejectedResult(r))
 	}
 
 	if isFull {
-		d.groupMax = len(d.accepted)
+		d.maxRecipients = len(d.accepted)
 	}
 	return nil
 }
 
-// endTransaction handles a failure of RCPT or DATA that ends the transaction. It returns
-// errNewConnection if an earlier transaction on the connection may be the cause. Otherwise
-// the remaining recipients get an answer.
+// endTransaction handles an RCPT or DATA failure that aborts the transaction.
+// It returns errNewConnection if an earlier transaction on the connection could
+// be the cause. Otherwise it fails all pending recipients.
 func (d *delivery) endTransaction(err error) (reusable bool, _ error) {
-	if isOutOfStep(err) {
-		for _, i := range d.named {
-			d.setAnswer(i, deliver.RecipientResult{}) // a refusal may have been for another recipient
+	if isOutOfSync(err) {
+		for _, i := range d.sent {
+			d.setResult(i, deliver.RecipientResult{}) // the rejection may have been meant for another recipient
 		}
 	}
 	r, replied := serverReply(err)
-	if d.reused && (!replied || isOutOfStep(err) || mayConcernSession(r)) {
+	if d.reused && (!replied || isOutOfSync(err) || mayConcernSession(r)) {
 		return false, errNewConnection
 	}
-	return d.answerFailure(err) && !d.pipelined, nil
+	return d.failTransaction(err) && !d.pipelined, nil
 }
 
-// sendMessage sends the message without the final dot. It returns false if the dot must not
-// be sent: the message is incomplete, the server has replied already, or Attempt.Final
-// denies the final step.
+// sendMessage sends the message up to, but not including, the final dot. It
+// returns false if the dot must not be sent because the message is incomplete,
+// the server has already replied, or Attempt.Final vetoed the delivery.
 func (d *delivery) sendMessage() bool {
 	content, err := d.attempt.Open()
 	if err != nil {
-		d.answerUnreadable(err)
+		d.failUnreadable(err)
 		return false
 	}
 	defer content.Close()
@@ -248,23 +260,23 @@ func (d *delivery) sendMessage() bool {
 
 	grace := time.Duration(0)
 	if err != nil && source.err == nil && !errors.Is(err, os.ErrDeadlineExceeded) {
-		grace = lastReplyTimeout // the server may have sent its reason before it hung up
+		grace = lastReplyTimeout // the server may have sent a reason before hanging up
 	}
-	heard := stopListening(grace)
+	interrupted := stopListening(grace)
 	switch {
 	case source.err != nil:
-		d.answerUnreadable(source.err)
+		d.failUnreadable(source.err)
 		return false
-	case heard || err != nil:
-		d.answerInterrupted(heard, err)
+	case interrupted || err != nil:
+		d.failInterrupted(interrupted, err)
 		return false
 	}
 
-	d.denied = d.attempt.Final() != nil
-	return !d.denied
+	d.vetoed = d.attempt.Final() != nil
+	return !d.vetoed
 }
 
-// errorReader records an error of reading, to distinguish it from one of writing.
+// errorReader records read errors so that they can be distinguished from write errors.
 type errorReader struct {
 	io.Reader
 	err error
@@ -279,94 +291,95 @@ func (r *errorReader) Read(b []byte) (int, error) {
 }
 
 // finalDot returns the command that ends a message.
-func finalDot() *command { return &command{line: ".", positive: "250", timeout: finalTimeout} }
+func finalDot() *command { return &command{line: ".", wantCode: "250", timeout: finalTimeout} }
 
-// finishSMTP sends the final dot and reads the reply, which is for all accepted recipients.
+// finishSMTP sends the final dot and applies the single reply to all accepted
+// recipients.
 func (d *delivery) finishSMTP() (reusable bool) {
 	r, err := d.conn.exchange(finalDot())
-	refusal, replied := serverReply(err)
+	rejection, replied := serverReply(err)
 	if err != nil && !replied {
-		d.sendHalf(err)
+		d.halveRecipients(err)
 	}
 	for _, i := range d.accepted {
 		if err == nil {
-			d.setAnswer(i, d.acceptedAnswer(i, r))
+			d.setResult(i, d.acceptedResult(i, r))
 		} else {
-			d.setAnswer(i, d.answerAfterDot(err))
+			d.setResult(i, d.resultAfterDot(err))
 		}
 	}
-	if replied && refusal.Temporary() {
-		// The server wants to wait. It would refuse the message for the others, too.
-		d.answerRemaining(refusal, d.isMailbox() && isClosing(refusal))
+	if replied && rejection.Temporary() {
+		// The server would defer any remaining recipients too, so don't try them.
+		d.failPending(rejection, d.isMailbox() && isClosing(rejection))
 	}
-	first := d.answers[d.accepted[0]]
-	return !first.Reply.Temporary() // such a server may accept no more messages on this connection
+	first := d.results[d.accepted[0]]
+	return !first.Reply.Temporary() // after a 4xx, the server may not take more mail on this connection
 }
 
-// finishLMTP sends the final dot and reads a reply for each accepted recipient (RFC 2033
-// §4.2). If the connection breaks, the replies that have arrived count, and only the other
-// recipients are tried again. If it is unclear which reply is for which recipient, none of
-// them counts.
+// finishLMTP sends the final dot and reads one reply per accepted recipient
+// (RFC 2033 §4.2). If the connection fails partway, we keep the replies
+// received so far and retry only the other recipients. If we can't match
+// replies to recipients, all of them are marked Uncertain.
 func (d *delivery) finishLMTP() (reusable bool) {
 	dot := finalDot()
-	lost := d.conn.send(dot) // why no further reply can be read
+	connErr := d.conn.send(dot) // once set, we stop reading replies
 	replies := 0
-	var refused, unclear bool
+	var rejected, ambiguous bool
 
 	reusable = true
 	for _, i := range d.accepted {
-		a := d.uncertainAnswer("no reply")
-		if lost == nil {
+		result := d.uncertainResult("no reply")
+		if connErr == nil {
 			r, err := d.conn.readReply(dot)
 			switch _, replied := serverReply(err); {
 			case err == nil:
-				a = d.acceptedAnswer(i, r)
+				result = d.acceptedResult(i, r)
 				replies++
 			case replied:
-				a = d.answerAfterDot(err)
-				refused = true
-				unclear = unclear || a.Uncertain
+				result = d.resultAfterDot(err)
+				rejected = true
+				ambiguous = ambiguous || result.Uncertain
 				replies++
 			default:
-				lost = err
+				connErr = err
 			}
 		}
-		reusable = reusable && !a.Uncertain && !a.Down
-		d.setAnswer(i, a)
+		reusable = reusable && !result.Uncertain && !result.Down
+		d.setResult(i, result)
 	}
 
 	switch {
-	case lost == nil: // the server has counted correctly, so it needs no limit
+	case connErr == nil: // every recipient got a reply
 	case replies > 0:
-		d.sendSingly() // a server that sends too few replies does so each time
+		d.limitToOneRecipient() // a server that sends too few replies will do it again
 	default:
-		d.sendHalf(lost)
+		d.halveRecipients(connErr)
 	}
 
-	if len(d.named) > len(d.accepted) {
-		// Some servers also reply for the recipients that they refused at RCPT, which shifts
-		// the replies. QUIT shows whether there are more replies than there should be.
+	if len(d.sent) > len(d.accepted) {
+		// Some servers also reply for recipients that they rejected at RCPT,
+		// which shifts the replies. Send QUIT to flush out any extras.
 		surplus, complete := d.quit()
-		mayBeShifted := refused && !(reusable && complete)
-		unclear = unclear || mayBeShifted || !d.matchReplies(surplus)
+		mayBeShifted := rejected && !(reusable && complete)
+		ambiguous = ambiguous || mayBeShifted || !d.matchReplies(surplus)
 		reusable = false
-		if unclear || len(surplus) > 0 {
-			d.sendSingly()
+		if ambiguous || len(surplus) > 0 {
+			d.limitToOneRecipient()
 		}
 	}
 
-	if unclear {
+	if ambiguous {
 		for _, i := range d.accepted {
-			d.setAnswer(i, d.uncertainAnswer("ambiguous reply"))
+			d.setResult(i, d.uncertainResult("ambiguous reply"))
 		}
 	}
 	return reusable
 }
 
-// matchReplies corrects the answers if an LMTP server has sent more replies than there are
-// accepted recipients. Some servers also reply for the recipients that they refused at RCPT,
-// against RFC 2033 §4.2. It returns false if it is unclear which reply is for which
-// recipient.
+// matchReplies corrects d.results after an LMTP server sent surplus replies.
+// Some servers violate RFC 2033 §4.2 by also replying for recipients that they
+// rejected at RCPT. It returns false if the replies can't be matched to
+// recipients unambiguously.
 func (d *delivery) matchReplies(surplus []mail.Reply) bool {
 	if len(surplus) == 0 {
 		return true
@@ -374,146 +387,153 @@ func (d *delivery) matchReplies(surplus []mail.Reply) bool {
 
 	var replies []mail.Reply
 	for _, i := range d.accepted {
-		replies = append(replies, d.answers[i].Reply)
+		replies = append(replies, d.results[i].Reply)
 	}
 	replies = append(replies, surplus...)
 
 	isNegative := func(r mail.Reply) bool { return r.Code/100 != 2 }
 	if !slices.ContainsFunc(replies, isNegative) {
-		return true // all replies are positive, so their order does not matter
+		return true // all succeeded, so the order doesn't matter
 	}
 
-	// The replies can be matched only if there is one for each RCPT, and those for refused recipients refuse again.
-	if len(replies) != len(d.named) {
+	// Require exactly one reply per RCPT, with a negative one for each
+	// recipient that was already rejected.
+	if len(replies) != len(d.sent) {
 		return false
 	}
-	for n, i := range d.named {
+	for n, i := range d.sent {
 		if !slices.Contains(d.accepted, i) && !isNegative(replies[n]) {
 			return false
 		}
 	}
 
-	for n, i := range d.named {
+	for n, i := range d.sent {
 		if !slices.Contains(d.accepted, i) {
 			continue
 		}
 		if isNegative(replies[n]) {
-			d.setAnswer(i, d.refusedAnswer(replies[n]))
+			d.setResult(i, d.rejectedResult(replies[n]))
 		} else {
-			d.setAnswer(i, d.acceptedAnswer(i, replies[n]))
+			d.setResult(i, d.acceptedResult(i, replies[n]))
 		}
 	}
 	return true
 }
 
-// setAnswer sets the answer for a recipient and for the others with the same address.
-func (d *delivery) setAnswer(i int, a deliver.RecipientResult) {
-	if a.Remote != "" {
-		a.TLS, a.Encrypted = d.tls, d.encrypted
+// setResult sets the result for recipient i and any others with the same address.
+func (d *delivery) setResult(i int, result deliver.RecipientResult) {
+	if result.Remote != "" {
+		result.TLS, result.Encrypted = d.tls, d.encrypted
 	}
 	for j, to := range d.to {
 		if j == i || to == d.to[i] {
-			d.answers[j] = a
+			d.results[j] = result
 		}
 	}
 }
 
-// answerRemaining gives a reply to all recipients that have no answer. down means that the
-// server cannot be used at all, and not only for this message.
-func (d *delivery) answerRemaining(r mail.Reply, down bool) {
+// failPending sets the reply r for every recipient that doesn't have one yet.
+// down means that the server is unusable for all mail, not just this message.
+func (d *delivery) failPending(r mail.Reply, down bool) {
 	d.hasMore = false
-	a := deliver.RecipientResult{Reply: r, Down: down}
+	result := deliver.RecipientResult{Reply: r, Down: down}
 	if d.session != nil {
-		a.Remote, a.TLS, a.Encrypted = d.name, d.tls, d.encrypted
+		result.Remote, result.TLS, result.Encrypted = d.name, d.tls, d.encrypted
 	}
-	for i := range d.answers {
-		if d.answers[i].Reply.Code == 0 {
-			d.answers[i] = a
+	for i := range d.results {
+		if d.results[i].Reply.Code == 0 {
+			d.results[i] = result
 		}
 	}
 }
 
-// answerUnreachable answers the remaining recipients if no session could be opened. The
-// answers are marked as busy if the server exists and has refused the connection for now.
-func (d *delivery) answerUnreachable(to target, err error) {
+// failUnreachable defers the pending recipients after we failed to open a
+// session. The results are marked Busy if the server is up but temporarily
+// turning connections away.
+func (d *delivery) failUnreachable(to target, err error) {
 	d.session = nil
 	if greeting, ok := errors.AsType[greetingError](err); ok {
 		d.peer = greeting.peer
 	}
 	if ours, ok := errors.AsType[*mail.Reply](err); ok {
-		d.answerRemaining(*ours, true)
+		d.failPending(*ours, true)
 		return
 	}
-	// Temporary even if the greeting is a permanent refusal, which is about the
-	// server or about us, and not about the message.
-	d.answerRemaining(*mail.Replyf(451, "4.4.1", "cannot connect to %s: %v", to.addr, err), true)
+	// Defer even after a 5xx greeting, which concerns the server or us rather
+	// than this message.
+	d.failPending(*mail.Replyf(451, "4.4.1", "cannot connect to %s: %v", to.addr, err), true)
 
-	// A database gets several connections at once, and a proxy in front of it closes the surplus ones without a reply.
+	// We open several connections to a mailbox database, and a proxy in front
+	// of it may close the excess ones without replying. Treat that as busy too.
 	r, _ := serverReply(err)
 	hasHungUp := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)
 	isBusy := r.Temporary() || (hasHungUp && d.isMailbox())
-	for i := range d.answers {
-		d.answers[i].Busy = d.answers[i].Down && isBusy
+	for i := range d.results {
+		d.results[i].Busy = d.results[i].Down && isBusy
 	}
 }
 
-// answerFailure answers the remaining recipients after MAIL, RCPT or DATA has failed. It
-// returns whether the session can be used for another transaction.
-func (d *delivery) answerFailure(err error) (reusable bool) {
+// failTransaction fails the pending recipients after an error from MAIL, RCPT
+// or DATA. It reports whether the session can be reused.
+func (d *delivery) failTransaction(err error) (reusable bool) {
 	r, ok := serverReply(err)
 	switch {
 	case !ok:
-		d.answerRemaining(*mail.Replyf(451, "4.4.2", "connection to %s lost: %v", d.name, err), d.isMailbox())
+		d.failPending(*mail.Replyf(451, "4.4.2", "connection to %s lost: %v", d.name, err), d.isMailbox())
 		return false
-	case isOutOfStep(err):
-		d.answerRemaining(*mail.Replyf(451, "4.5.0", "unexpected reply: %s", r.String()), false)
+	case isOutOfSync(err):
+		d.failPending(*mail.Replyf(451, "4.5.0", "unexpected reply: %s", r.String()), false)
 		return false
-	case requiresSettings(r):
+	case requiresAuthOrTLS(r):
 		const text = "%s requires authentication or TLS; update the settings for its address: %s"
-		d.answerRemaining(*mail.Replyf(451, "4.7.0", text, d.name, r.String()), true)
+		d.failPending(*mail.Replyf(451, "4.7.0", text, d.name, r.String()), true)
 		return false
 	}
-	r = correctRefusal(r, d.target)
-	aboutServer := isClosing(r) || strings.HasPrefix(r.Enhanced, "4.3.") // RFC 3463
-	d.answerRemaining(r, d.isMailbox() && aboutServer)
-	return !r.Temporary() // such a server may accept no more messages on this connection
+	r = softenRejection(r, d.target)
+	aboutServer := isClosing(r) || strings.HasPrefix(r.Enhanced, "4.3.") // mail system status (RFC 3463)
+	d.failPending(r, d.isMailbox() && aboutServer)
+	return !r.Temporary() // after a 4xx, the server may not take more mail on this connection
 }
 
-// isMailbox reports whether the destination is one of our mailbox servers. Only such a server counts as down after a failed
-// transaction. Other mail systems answer 421 or hang up because of one sender, and still accept the mail of other senders.
+// isMailbox reports whether the destination is one of our mailbox servers. Only
+// those are marked down after a failed transaction. Other mail systems may
+// reply 421 or hang up on one sender while still accepting mail from others.
 func (d *delivery) isMailbox() bool { return d.attempt.Destination.Database != "" }
 
-func (d *delivery) answerUnreadable(err error) {
-	d.answerRemaining(*mail.Replyf(451, "4.3.0", "cannot read the stored content: %v", err), false)
+// failUnreadable defers the pending recipients because we couldn't read the
+// stored message.
+func (d *delivery) failUnreadable(err error) {
+	d.failPending(*mail.Replyf(451, "4.3.0", "cannot read the stored content: %v", err), false)
 }
 
-// answerInterrupted answers the accepted recipients if the message could not be sent
-// completely. A refusal that the server has sent meanwhile counts. Anything else is
-// temporary: without the final dot the server cannot have accepted the message.
-// heard means that the server has sent something, or hung up, while the message was sent.
-func (d *delivery) answerInterrupted(heard bool, err error) {
+// failInterrupted fails the accepted recipients when we couldn't send the whole
+// message. interrupted means that the server sent data or hung up while we were
+// sending. If it sent a rejection, we use that. Anything else is a temporary
+// failure, since the server can't have accepted the message without the final
+// dot.
+func (d *delivery) failInterrupted(interrupted bool, err error) {
 	var r mail.Reply
 	ok := false
-	if heard {
+	if interrupted {
 		r, ok = d.conn.readEarlyReply()
-		r = correctRefusal(r, d.target)
+		r = softenRejection(r, d.target)
 		err = cmp.Or(err, errEarlyReply)
 	}
 	if !ok {
 		r = *mail.Replyf(451, "4.4.2", "connection to %s lost while sending the message: %v", d.name, err)
 	}
-	if heard && (!ok || isClosing(r)) {
-		d.sendHalf(cmp.Or(d.conn.lost, err))
+	if interrupted && (!ok || isClosing(r)) {
+		d.halveRecipients(cmp.Or(d.conn.listenErr, err))
 	}
 	d.hasMore = false
 	for _, i := range d.accepted {
-		d.setAnswer(i, deliver.RecipientResult{Reply: r, Remote: d.name, Down: d.isMailbox() && isClosing(r)})
+		d.setResult(i, deliver.RecipientResult{Reply: r, Remote: d.name, Down: d.isMailbox() && isClosing(r)})
 	}
 }
 
-// acceptedAnswer returns the answer for a recipient that the server has accepted after the final
-// dot.
-func (d *delivery) acceptedAnswer(i int, r mail.Reply) deliver.RecipientResult {
+// acceptedResult returns the result for recipient i, given a successful reply
+// to the final dot.
+func (d *delivery) acceptedResult(i int, r mail.Reply) deliver.RecipientResult {
 	return deliver.RecipientResult{
 		Reply:          r,
 		Remote:         d.name,
@@ -522,34 +542,36 @@ func (d *delivery) acceptedAnswer(i int, r mail.Reply) deliver.RecipientResult {
 	}
 }
 
-// refusedAnswer returns the answer for a recipient that the server has refused.
-func (d *delivery) refusedAnswer(r mail.Reply) deliver.RecipientResult {
-	r = correctRefusal(r, d.target)
+// rejectedResult returns the result for a recipient that the server rejected with r.
+func (d *delivery) rejectedResult(r mail.Reply) deliver.RecipientResult {
+	r = softenRejection(r, d.target)
 
-	// A failed notice is dropped without a trace. If the policy of the site's own server refuses it before its content
-	// (X.7.X, RFC 3463), that server probably refuses all notices. So the notice waits, and the status reports it.
+	// A DSN that bounces is silently dropped. If the site's own server rejects
+	// one for policy reasons (X.7.X, RFC 3463) before seeing the content, it's
+	// probably rejecting them all. Defer it instead, so that the problem shows
+	// up in the status.
 	if d.attempt.ToNoticeHop && strings.HasPrefix(r.Enhanced, "5.7.") {
 		r = *mail.Replyf(451, "4.7.1", "%s", r.String())
 	}
 	return deliver.RecipientResult{Reply: r, Remote: d.name}
 }
 
-// answerAfterDot returns the answer for a reply to the final dot that is not 250, or for a
-// missing one.
-func (d *delivery) answerAfterDot(err error) deliver.RecipientResult {
+// resultAfterDot returns the result when the reply to the final dot is missing
+// or isn't 250.
+func (d *delivery) resultAfterDot(err error) deliver.RecipientResult {
 	r, ok := serverReply(err)
 	switch {
 	case !ok:
-		return d.uncertainAnswer("no reply")
-	case isOutOfStep(err) && r.Code/100 != 2:
-		return d.uncertainAnswer("ambiguous reply")
+		return d.uncertainResult("no reply")
+	case isOutOfSync(err) && r.Code/100 != 2:
+		return d.uncertainResult("ambiguous reply")
 	}
-	return deliver.RecipientResult{Reply: correctRefusal(r, d.target), Remote: d.name, Down: d.isMailbox() && isClosing(r)}
+	return deliver.RecipientResult{Reply: softenRejection(r, d.target), Remote: d.name, Down: d.isMailbox() && isClosing(r)}
 }
 
-// uncertainAnswer returns the answer for a recipient if it is unclear whether the server has
-// accepted the message. It is sent again, and may arrive twice.
-func (d *delivery) uncertainAnswer(problem string) deliver.RecipientResult {
+// uncertainResult returns the result for when we can't tell whether the server
+// accepted the message. It will be retried and may arrive twice.
+func (d *delivery) uncertainResult(problem string) deliver.RecipientResult {
 	r := mail.Replyf(451, "4.4.2", "%s from %s after the end of the message, so the recipient may already have it", problem, d.name)
 	return deliver.RecipientResult{Reply: *r, Remote: d.name, Uncertain: true}
 }

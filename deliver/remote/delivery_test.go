@@ -15,8 +15,8 @@ import (
 
 var _ deliver.Transport = (*Transport)(nil)
 
-// Each row is a server that refuses, hangs up or breaks the rules at one step. LMTP and SMTP
-// differ only after the final dot.
+// In each case, the server rejects, disconnects or violates the protocol at one
+// step. LMTP and SMTP only differ after the final dot.
 func TestReplyAtEachStep(t *testing.T) {
 	const a, b, c = "a@x.test", "b@x.test", "c@x.test"
 	for name, row := range map[string]struct {
@@ -81,14 +81,14 @@ func TestReplyAtEachStep(t *testing.T) {
 		for scheme, want := range map[string]string{"lmtp": row.lmtp, "smtp": row.smtp} {
 			withAndWithoutPipelining(t, name+"/"+scheme, func(t *testing.T, pipelining bool) {
 				f := &fakeServer{script: row.script, lmtp: scheme == "lmtp", pipelining: pipelining}
-				wantAnswers(t, send(t, newTransport(t), newAttempt(scheme+"://"+f.listen(t), a, b, c)), want)
+				wantResults(t, send(t, newTransport(t), newAttempt(scheme+"://"+f.listen(t), a, b, c)), want)
 				f.wantMessages(t, row.messages)
 			})
 		}
 	}
 }
 
-// The operator needs the reason of the server, whenever and however it is sent.
+// The operator needs to see the server's reason, whenever and however it's sent.
 func TestReasonOfRefusedConnectionIsKept(t *testing.T) {
 	for name, s := range map[string]script{
 		"other code in the last line": {"connect": "220-mx.example\r\n521 5.7.1 blocked using bl.example"},
@@ -100,7 +100,7 @@ func TestReasonOfRefusedConnectionIsKept(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := &fakeServer{script: s}
 			answers := send(t, newTransport(t), newAttempt("smtp://"+f.listen(t), "a@x.test"))
-			wantAnswers(t, answers, "451d")
+			wantResults(t, answers, "451d")
 			if got := answers[0].Reply.String(); !strings.Contains(got, "blocked using bl.example") {
 				t.Errorf("reply %q does not contain the reason", got)
 			}
@@ -112,7 +112,7 @@ func TestMessageAsSent(t *testing.T) {
 	f := &fakeServer{lmtp: true}
 	a := newAttempt("lmtp://"+f.listen(t), "a@x.test", `"b> c"@x.test`, "bad@@x", "A@x.test", "a@x.test")
 	answers := send(t, newTransport(t), a)
-	wantAnswers(t, answers, "250 250 553 250 250")
+	wantResults(t, answers, "250 250 553 250 250")
 	if answers[0].Reply.Enhanced != "2.0.0" {
 		t.Errorf("enhanced status code %q", answers[0].Reply.Enhanced)
 	}
@@ -139,7 +139,7 @@ func TestReversePath(t *testing.T) {
 		f := &fakeServer{}
 		a := newAttempt("smtp://"+f.listen(t), "a@x.test")
 		a.ReversePath = path
-		wantAnswers(t, send(t, newTransport(t), a), want)
+		wantResults(t, send(t, newTransport(t), a), want)
 		if m := f.messages(); len(m) > 0 && m[0].from != path {
 			t.Errorf("reverse-path %q arrived as %q", path, m[0].from)
 		}
@@ -151,7 +151,7 @@ func TestNoFinalDotWithoutLease(t *testing.T) {
 		f := &fakeServer{lmtp: scheme == "lmtp", script: script{"RCPT b@x.test": "550 5.1.1 unknown"}}
 		a := newAttempt(scheme+"://"+f.listen(t), "a@x.test", "b@x.test")
 		a.Final = func() error { return errLease }
-		wantAnswers(t, send(t, newTransport(t), a), "0 550")
+		wantResults(t, send(t, newTransport(t), a), "0 550")
 		f.wantMessages(t, 0)
 		if slices.Contains(f.commandsReceived(), "QUIT") {
 			t.Errorf("%s: QUIT was sent within the message", scheme)
@@ -159,17 +159,17 @@ func TestNoFinalDotWithoutLease(t *testing.T) {
 	}
 }
 
-type damagedContent struct{ io.ReadSeeker }
+type corruptContent struct{ io.ReadSeeker }
 
-func (damagedContent) Read([]byte) (int, error) { return 0, errors.New("damaged record") }
-func (damagedContent) Close() error             { return nil }
+func (corruptContent) Read([]byte) (int, error) { return 0, errors.New("damaged record") }
+func (corruptContent) Close() error             { return nil }
 
-func TestDamagedContentIsNotDelivered(t *testing.T) {
+func TestCorruptContentIsNotDelivered(t *testing.T) {
 	f := &fakeServer{}
 	a := newAttempt("smtp://"+f.listen(t), "a@x.test")
-	a.Open = func() (io.ReadSeekCloser, error) { return damagedContent{}, nil }
+	a.Open = func() (io.ReadSeekCloser, error) { return corruptContent{}, nil }
 	answers := send(t, newTransport(t), a)
-	wantAnswers(t, answers, "451")
+	wantResults(t, answers, "451")
 	if !strings.Contains(answers[0].Reply.Text, "damaged") {
 		t.Errorf("the reply does not name the reason: %s", answers[0].Reply.Text)
 	}
@@ -182,9 +182,9 @@ func TestRemainingRecipientsGetAnotherTransaction(t *testing.T) {
 		"smtp": 1,
 		"lmtp": 3, // a connection with a refused recipient ends, see finishLMTP
 	} {
-		f := &fakeServer{recipientsMax: 3, lmtp: scheme == "lmtp", script: script{"RCPT c@x.test": "550 5.1.1 unknown"}}
+		f := &fakeServer{maxRecipients: 3, lmtp: scheme == "lmtp", script: script{"RCPT c@x.test": "550 5.1.1 unknown"}}
 		to := []string{"a@x.test", "b@x.test", "c@x.test", "d@x.test", "e@x.test", "a@x.test", "f@x.test", "g@x.test", "h@x.test"}
-		wantAnswers(t, send(t, newTransport(t), newAttempt(scheme+"://"+f.listen(t), to...)), "250 250 550 250 250 250 250 250 250")
+		wantResults(t, send(t, newTransport(t), newAttempt(scheme+"://"+f.listen(t), to...)), "250 250 550 250 250 250 250 250 250")
 		var got []string
 		for _, m := range f.messages() {
 			got = append(got, strings.Join(m.to, " "))
@@ -197,7 +197,7 @@ func TestRemainingRecipientsGetAnotherTransaction(t *testing.T) {
 }
 
 func TestLeaseLostBetweenTransactions(t *testing.T) {
-	f := &fakeServer{recipientsMax: 1}
+	f := &fakeServer{maxRecipients: 1}
 	a := newAttempt("smtp://"+f.listen(t), "a@x.test", "b@x.test")
 	calls := 0
 	a.Final = func() error {
@@ -206,10 +206,10 @@ func TestLeaseLostBetweenTransactions(t *testing.T) {
 		}
 		return nil
 	}
-	wantAnswers(t, send(t, newTransport(t), a), "250 0")
+	wantResults(t, send(t, newTransport(t), a), "250 0")
 }
 
-// largeContent does not fit into any buffer.
+// largeContent is too large to fit in any buffer.
 type largeContent struct{ left int }
 
 func (l *largeContent) Read(b []byte) (int, error) {
@@ -245,7 +245,7 @@ func TestReplyBeforeEndOfMessage(t *testing.T) {
 			a.Open = func() (io.ReadSeekCloser, error) { return &largeContent{left: 64 << 20}, nil }
 			a.Final = func() error { t.Error("the final step was requested"); return nil }
 			answers := send(t, newTransport(t), a)
-			wantAnswers(t, answers, want.answers)
+			wantResults(t, answers, want.answers)
 			if got := answers[0].Reply.String(); !strings.HasPrefix(got, want.text) {
 				t.Errorf("reply %q, want %q", got, want.text)
 			}
@@ -254,7 +254,8 @@ func TestReplyBeforeEndOfMessage(t *testing.T) {
 	}
 }
 
-// listenWithoutWaiting is like listen, but the test does not wait for sessions that sleep.
+// listenWithoutWaiting is like listen, but the test doesn't wait for sleeping
+// sessions to finish.
 func (f *fakeServer) listenWithoutWaiting(t *testing.T) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -286,7 +287,7 @@ func TestEndlessReplyIsCutOff(t *testing.T) {
 		return pipe{client}, nil
 	}
 	answers := send(t, tr, newAttempt("smtp://mx.example", "a@x.test"))
-	wantAnswers(t, answers, "451d")
+	wantResults(t, answers, "451d")
 	if !strings.Contains(answers[0].Reply.Text, errReplySize.Error()) {
 		t.Errorf("reply %q", answers[0].Reply.Text)
 	}
@@ -298,7 +299,7 @@ func TestControlCharactersAreRemovedFromReplies(t *testing.T) {
 		for _, scheme := range []string{"lmtp", "smtp"} {
 			f := &fakeServer{script: script{step: odd, step + " a@x.test": odd}, lmtp: scheme == "lmtp"}
 			answers := send(t, newTransport(t), newAttempt(scheme+"://"+f.listen(t), "a@x.test"))
-			wantAnswers(t, answers, "550")
+			wantResults(t, answers, "550")
 			if text := answers[0].Reply.Text; strings.ContainsFunc(text, unicode.IsControl) || !strings.Contains(text, "user") {
 				t.Errorf("%s after %s: %q", scheme, step, text)
 			}
@@ -306,9 +307,9 @@ func TestControlCharactersAreRemovedFromReplies(t *testing.T) {
 	}
 }
 
-// Some LMTP servers also reply for recipients that they refused at RCPT. A refusal counts
-// only if it is clear which recipient it is for.
-func TestLMTPRepliesForRefusedRecipients(t *testing.T) {
+// After the message, some LMTP servers also reply for recipients they rejected
+// at RCPT. A rejection only counts if it's clear which recipient it applies to.
+func TestLMTPRepliesForRejectedRecipients(t *testing.T) {
 	const a, b, c = "a@x.test", "b@x.test", "c@x.test"
 	for name, row := range map[string]struct {
 		script script
@@ -324,7 +325,7 @@ func TestLMTPRepliesForRefusedRecipients(t *testing.T) {
 	} {
 		withAndWithoutPipelining(t, name, func(t *testing.T, pipelining bool) {
 			f := &fakeServer{lmtp: true, script: row.script, pipelining: pipelining}
-			wantAnswers(t, send(t, newTransport(t), newAttempt("lmtp://"+f.listen(t), a, b, c)), row.want)
+			wantResults(t, send(t, newTransport(t), newAttempt("lmtp://"+f.listen(t), a, b, c)), row.want)
 		})
 	}
 }

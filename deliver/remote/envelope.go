@@ -10,20 +10,21 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file prepares what a server gets besides the content: the addresses and parameters of
-// MAIL and RCPT, and a few header fields. Much of that comes from the sender, who may be
-// hostile, and servers differ in the extensions that they support.
+// This file builds everything we send besides the content: the addresses and
+// parameters for MAIL and RCPT, and a few header fields. Much of it comes from
+// an untrusted sender, and it has to be adapted to the extensions that each
+// server supports.
 
-// encodeAddresses parses each address and encodes it again, so that no part of it can be
-// taken for SMTP syntax. Recipients with an invalid address get an answer. withDetail sends
-// user+detail@domain where the mailbox is that of user. It returns false if no recipient is
-// left.
+// encodeAddresses parses and re-encodes the envelope addresses into d.from and
+// d.to, so that they can't inject SMTP syntax. Invalid addresses are rejected.
+// If withDetail is set, each recipient's "+detail" is added back to the mailbox
+// address. It reports whether any recipients are left to deliver to.
 func (d *delivery) encodeAddresses(withDetail bool) bool {
 	a := d.attempt
 	if a.ReversePath != "" {
 		from, err := mail.ParseAddress(a.ReversePath)
 		if err != nil {
-			d.answerRemaining(*mail.Replyf(553, "5.1.7", "malformed sender address"), false)
+			d.failPending(*mail.Replyf(553, "5.1.7", "malformed sender address"), false)
 			return false
 		}
 		d.from = from.String()
@@ -35,7 +36,7 @@ func (d *delivery) encodeAddresses(withDetail bool) bool {
 	for i, r := range a.Recipients {
 		to, err := mail.ParseAddress(r.Address)
 		if err != nil {
-			d.answers[i].Reply = *mail.Replyf(553, "5.1.3", "malformed address")
+			d.results[i].Reply = *mail.Replyf(553, "5.1.3", "malformed address")
 			continue
 		}
 
@@ -49,8 +50,9 @@ func (d *delivery) encodeAddresses(withDetail bool) bool {
 	return anyValid
 }
 
-// encodeDomains writes international domains in their ASCII form if the server does not offer SMTPUTF8
-// (RFC 6531 §3.2). A local part has no such form.
+// encodeDomains converts internationalized domains to ASCII if the server
+// doesn't offer SMTPUTF8 (RFC 6531 §3.2). There's no equivalent for local
+// parts.
 func (d *delivery) encodeDomains() {
 	if !d.utf8 || d.offers("SMTPUTF8") {
 		return
@@ -69,20 +71,23 @@ func (d *delivery) encodeDomains() {
 	}
 }
 
-// dropUnsupportedSender gives one of our mailbox servers the null sender if it cannot take the real one. So the user gets the
-// message with an empty Return-Path, instead of not at all. Any other server passes it on, and needs the sender for its bounces.
+// dropUnsupportedSender switches to the null sender if one of our LMTP mailbox
+// servers can't handle the real address. An empty Return-Path is better than
+// not getting the message. We can't do this for other servers, which relay the
+// message and need the sender for bounces.
 func (d *delivery) dropUnsupportedSender() {
 	if d.target.lmtp && d.isMailbox() && d.checkCharacters(d.from) != nil {
 		d.from = ""
 	}
 }
 
-// findUnsupported returns the refusal of a message that the server does not support, or nil.
+// checkSupported returns a rejection if the server can't handle the sender's
+// address or the message's size, and nil otherwise.
 //
-// A message with 8-bit text is sent unchanged even if the server does not offer 8BITMIME.
-// RFC 6152 §3 would have it converted, which breaks signatures, or returned. The same applies
-// to a header in UTF-8 if the server does not offer SMTPUTF8 (RFC 6531 §3.2).
-func (d *delivery) findUnsupported() *mail.Reply {
+// We send 8-bit messages unchanged even if the server doesn't offer 8BITMIME.
+// RFC 6152 §3 says to either bounce or convert them, and converting breaks
+// signatures. The same goes for UTF-8 headers without SMTPUTF8 (RFC 6531 §3.2).
+func (d *delivery) checkSupported() *mail.Reply {
 	if r := d.checkCharacters(d.from); r != nil {
 		return r
 	}
@@ -93,8 +98,8 @@ func (d *delivery) findUnsupported() *mail.Reply {
 	return nil
 }
 
-// checkCharacters returns a refusal if an address is not ASCII and the server does not offer
-// SMTPUTF8, and otherwise nil.
+// checkCharacters returns a rejection if address requires SMTPUTF8 and the
+// server doesn't offer it, and nil otherwise.
 func (s *session) checkCharacters(address string) *mail.Reply {
 	if s.offers("SMTPUTF8") || mail.IsASCII(address) {
 		return nil
@@ -106,23 +111,25 @@ func (d *delivery) messageSize() int64 {
 	return d.attempt.Overlay.Size(d.attempt.Content.Size) + int64(len(d.header))
 }
 
-// suppressionFields returns header fields that keep the mailbox server from sending a vacation reply or a redirect
-// for the second time. Rules that file or discard the message still run. It returns "" unless the recipient of the
-// transaction is known to have got the message before, because otherwise the first reply or redirect could be lost.
+// suppressionFields returns header fields that stop the mailbox server from
+// repeating a vacation reply or redirect. Rules that file or discard the
+// message still run. It returns "" unless we know that the recipient has
+// received the message before, since we might otherwise suppress the first
+// reply or redirect.
 func (d *delivery) suppressionFields() string {
 	i := d.accepted[0]
 	if !d.attempt.Recipients[i].DeliveredBefore {
 		return ""
 	}
-	// Cyrus knows only X-IgnoreVacation. Dovecot takes the message for a redirect loop if X-Sieve-Redirected-From has
-	// exactly the address of RCPT.
+	// Cyrus only recognizes X-IgnoreVacation. Dovecot assumes a redirect loop
+	// if X-Sieve-Redirected-From exactly matches the RCPT address.
 	return "X-Auto-Response-Suppress: All\r\nX-IgnoreVacation: yes\r\nX-Sieve-Redirected-From: " + d.to[i] + "\r\n"
 }
 
-// mailCommand returns MAIL. The command is positive with any code 25x, because a client need not know the last digit
-// (RFC 5321 §4.3.2).
+// mailCommand returns a MAIL command. It accepts any 25x reply, since clients
+// needn't interpret the last digit (RFC 5321 §4.3.2).
 func (s *session) mailCommand(from string, utf8 bool) *command {
-	c := &command{line: "MAIL FROM:<" + from + ">", positive: "25", timeout: mailTimeout}
+	c := &command{line: "MAIL FROM:<" + from + ">", wantCode: "25", timeout: mailTimeout}
 	if s.offers("8BITMIME") {
 		c.line += " BODY=8BITMIME"
 	}
@@ -133,18 +140,19 @@ func (s *session) mailCommand(from string, utf8 bool) *command {
 }
 
 func rcptCommand(to string) *command {
-	return &command{line: "RCPT TO:<" + to + ">", positive: "25", timeout: rcptTimeout}
+	return &command{line: "RCPT TO:<" + to + ">", wantCode: "25", timeout: rcptTimeout}
 }
 
-// usesDSN reports whether the server gets the parameters of RFC 3461.
+// usesDSN reports whether to send DSN parameters (RFC 3461) to this server.
 func (d *delivery) usesDSN() bool { return d.offers("DSN") && !d.target.hop.NoDSN }
 
-// mailParameters returns the parameters of MAIL that describe the message, each after a space.
+// mailParameters returns the SIZE and DSN parameters for MAIL, each preceded by
+// a space.
 func (d *delivery) mailParameters() (text string) {
 	if d.offers("SIZE") {
 		text = fmt.Sprint(" SIZE=", d.messageSize())
 	}
-	if d.attempt.Quiet || !d.usesDSN() {
+	if d.attempt.SuppressDSN || !d.usesDSN() {
 		return text
 	}
 	if part := d.attempt.Return.String(); part != "" {
@@ -156,25 +164,26 @@ func (d *delivery) mailParameters() (text string) {
 	return text
 }
 
-// rcptParameters returns the parameters of RCPT, each after a space: the sender's wishes (RFC 3461 §5.2.1), or
-// NOTIFY=NEVER for a resubmission (Quiet). That is mail which is sent again after a failover, so its
-// sender was notified before.
+// rcptParameters returns the DSN parameters for recipient i, each preceded by a
+// space. We normally pass on what the sender requested (RFC 3461 §5.2.1).
+// Resubmitted mail gets NOTIFY=NEVER, because the sender was notified the first
+// time.
 func (d *delivery) rcptParameters(i int) (text string) {
 	if !d.usesDSN() {
 		return ""
 	}
-	if d.attempt.Quiet {
+	if d.attempt.SuppressDSN {
 		return " NOTIFY=NEVER"
 	}
 
-	wishes := d.attempt.Recipients[i].Asked
-	if events := wishes.Notify.String(); events != "" {
+	params := d.attempt.Recipients[i].DSN
+	if events := params.Notify.String(); events != "" {
 		text = " NOTIFY=" + events
 	}
 
-	kind, address, _ := strings.Cut(wishes.Original, ";")
+	kind, address, _ := strings.Cut(params.Original, ";")
 	switch {
-	case address == "" || !mail.IsPrintable(address): // ORCPT is left out
+	case address == "" || !mail.IsPrintable(address): // omit ORCPT
 	case strings.EqualFold(kind, "rfc822") && mail.IsASCII(address):
 		text += " ORCPT=RFC822;" + mail.EncodeXtext(address)
 	case strings.EqualFold(kind, "utf-8"):
@@ -183,10 +192,10 @@ func (d *delivery) rcptParameters(i int) (text string) {
 	return text
 }
 
-// notifiesSender reports whether the server notifies the sender that the message was
-// delivered to a recipient, because the sender wants it and the server supports DSN.
-// A server that got the null sender has nobody to notify, see dropUnsupportedSender.
+// notifiesSender reports whether the server will send a success DSN for
+// recipient i. The sender must have requested one, and the server must support
+// DSNs and have a reverse-path to send it to (see dropUnsupportedSender).
 func (d *delivery) notifiesSender(i int) bool {
-	isWanted := !d.attempt.Quiet && d.attempt.Recipients[i].Asked.Notify.Wants(mail.NotifySuccess)
+	isWanted := !d.attempt.SuppressDSN && d.attempt.Recipients[i].DSN.Notify.Wants(mail.NotifySuccess)
 	return isWanted && d.usesDSN() && d.from != ""
 }

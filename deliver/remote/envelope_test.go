@@ -11,22 +11,22 @@ import (
 	"mailraft/internal/mail"
 )
 
-func TestDetailIsSentOnlyIfConfigured(t *testing.T) {
+func TestSubaddressIsSentOnlyIfConfigured(t *testing.T) {
 	for keep, want := range map[bool]string{false: "bob@x.test", true: `"bob+Lists go"@x.test`} {
 		f := &fakeServer{lmtp: true}
 		tr := newTransport(t)
 		tr.Hop = func(addr string) directory.NextHop { return directory.NextHop{Address: addr, KeepDetail: keep} }
 		a := newAttempt("lmtp://"+f.listen(t), "bob@x.test", "eve@x.test")
 		a.Recipients[0].Detail = "+Lists go"
-		wantAnswers(t, send(t, tr, a), "250 250")
+		wantResults(t, send(t, tr, a), "250 250")
 		if got := f.messages()[0].to; !slices.Equal(got, []string{want, "eve@x.test"}) {
 			t.Errorf("KeepDetail %t: recipients %q", keep, got)
 		}
 	}
 }
 
-// RFC 3461: the parameters of MAIL and RCPT go to servers that support them. Such a server
-// also notifies the sender of the success.
+// The MAIL and RCPT parameters from RFC 3461 are passed on to servers that
+// support them. Such a server also takes over sending the success DSN.
 func TestDSNParameters(t *testing.T) {
 	for name, c := range map[string]struct {
 		extensions string
@@ -43,14 +43,14 @@ func TestDSNParameters(t *testing.T) {
 		"not supported": {"ENHANCEDSTATUSCODES", nil, []string{
 			"MAIL FROM:<s@example.org>", "RCPT TO:<a@x.test>", "RCPT TO:<b@x.test>", "RCPT TO:<c@x.test>",
 		}, []bool{false, false, false}},
-		"resubmission": {"DSN", func(a *deliver.Attempt) { a.Quiet = true }, []string{
+		"resubmission": {"DSN", func(a *deliver.Attempt) { a.SuppressDSN = true }, []string{
 			"MAIL FROM:<s@example.org>",
 			"RCPT TO:<a@x.test> NOTIFY=NEVER", "RCPT TO:<b@x.test> NOTIFY=NEVER", "RCPT TO:<c@x.test> NOTIFY=NEVER",
 		}, []bool{false, false, false}},
 		"invalid parameters": {"DSN", func(a *deliver.Attempt) {
 			a.EnvelopeID, a.Return = "\r\nQUIT", 77
-			a.Recipients[0].Asked = mail.DSNParams{Notify: 1 << 7, Original: "rfc822;a\r\nb"}
-			a.Recipients[1].Asked = mail.DSNParams{Original: "utf-8;\n"}
+			a.Recipients[0].DSN = mail.DSNParams{Notify: 1 << 7, Original: "rfc822;a\r\nb"}
+			a.Recipients[1].DSN = mail.DSNParams{Original: "utf-8;\n"}
 		}, []string{
 			"MAIL FROM:<s@example.org>", "RCPT TO:<a@x.test>", "RCPT TO:<b@x.test>", "RCPT TO:<c@x.test>",
 		}, []bool{false, false, false}},
@@ -60,13 +60,13 @@ func TestDSNParameters(t *testing.T) {
 				f := &fakeServer{extensions: c.extensions, lmtp: scheme == "lmtp"}
 				a := newAttempt(scheme+"://"+f.listen(t), "a@x.test", "b@x.test", "c@x.test")
 				a.EnvelopeID, a.Return = "Q+1", mail.ReturnHeaders
-				a.Recipients[0].Asked = mail.DSNParams{Notify: mail.NotifySuccess | mail.NotifyDelay, Original: "rfc822;Bob+x@y.test"}
-				a.Recipients[1].Asked = mail.DSNParams{Notify: mail.NotifyNever, Original: "utf-8;jörg@y.test"}
+				a.Recipients[0].DSN = mail.DSNParams{Notify: mail.NotifySuccess | mail.NotifyDelay, Original: "rfc822;Bob+x@y.test"}
+				a.Recipients[1].DSN = mail.DSNParams{Notify: mail.NotifyNever, Original: "utf-8;jörg@y.test"}
 				if c.change != nil {
 					c.change(a)
 				}
 				answers := send(t, newTransport(t), a)
-				wantAnswers(t, answers, "250 250 250")
+				wantResults(t, answers, "250 250 250")
 				for i, want := range c.passed {
 					if answers[i].NotifiesSender != want {
 						t.Errorf("recipient %d: server notifies the sender: %t, want %t", i, answers[i].NotifiesSender, want)
@@ -81,9 +81,9 @@ func TestDSNParameters(t *testing.T) {
 }
 
 // The other recipients must still get the message.
-func TestOnlyUTF8RecipientIsRefusedWithoutSMTPUTF8(t *testing.T) {
+func TestOnlyUTF8RecipientIsRejectedWithoutSMTPUTF8(t *testing.T) {
 	f := &fakeServer{extensions: "8BITMIME"}
-	wantAnswers(t, send(t, newTransport(t), newAttempt("smtp://"+f.listen(t), "jörg@x.test", "a@x.test")), "550 250")
+	wantResults(t, send(t, newTransport(t), newAttempt("smtp://"+f.listen(t), "jörg@x.test", "a@x.test")), "550 250")
 	f.wantRecipients(t, "[1]")
 }
 
@@ -91,25 +91,26 @@ func TestInternationalDomainIsSentInASCIIWithoutSMTPUTF8(t *testing.T) {
 	f := &fakeServer{extensions: "8BITMIME"}
 	a := newAttempt("smtp://"+f.listen(t), "anna@bücher.example")
 	a.ReversePath = "shop@bücher.example"
-	wantAnswers(t, send(t, newTransport(t), a), "250")
+	wantResults(t, send(t, newTransport(t), a), "250")
 }
 
-// Dovecot 2.3 offers no SMTPUTF8, but dovecot-lda and the virtual agent of Postfix have stored such mail.
+// Dovecot 2.3 doesn't advertise SMTPUTF8, but dovecot-lda and Postfix's virtual
+// delivery agent used to store such mail.
 func TestMailboxServerWithoutSMTPUTF8GetsMailFromAnInternationalSender(t *testing.T) {
 	f := &fakeServer{lmtp: true, extensions: "8BITMIME"}
 	a := newAttempt("lmtp://"+f.listen(t), "a@x.test")
 	a.ReversePath, a.Destination.Database = "jörg@example.org", "DB1"
-	wantAnswers(t, send(t, newTransport(t), a), "250")
+	wantResults(t, send(t, newTransport(t), a), "250")
 }
 
-func TestMailboxServerThatGotNoSenderDoesNotTakeOverTheNotice(t *testing.T) {
+func TestMailboxServerThatGotNoSenderDoesNotTakeOverDSN(t *testing.T) {
 	f := &fakeServer{lmtp: true, extensions: "DSN"}
 	a := newAttempt("lmtp://"+f.listen(t), "a@x.test")
 	a.ReversePath = "jörg@example.org"
-	a.Recipients[0].Asked.Notify = mail.NotifySuccess
+	a.Recipients[0].DSN.Notify = mail.NotifySuccess
 
 	answers := send(t, newTransport(t), a)
-	wantAnswers(t, answers, "250")
+	wantResults(t, answers, "250")
 	if answers[0].NotifiesSender {
 		t.Error("the notice of success is left to a server that does not know the sender")
 	}
@@ -148,8 +149,9 @@ func TestMessageThatServerDoesNotSupport(t *testing.T) {
 	}
 }
 
-// A recipient whose earlier delivery is only in doubt must get no such fields, because the first vacation reply or
-// redirect may not have happened.
+// The suppression headers must not be added if the earlier delivery is merely
+// in doubt, because the first vacation reply or redirect may never have been
+// sent.
 func TestRepliesAndRedirectsAreSuppressedOnlyAfterADelivery(t *testing.T) {
 	f := &fakeServer{lmtp: true}
 	tr := newTransport(t)
@@ -158,7 +160,7 @@ func TestRepliesAndRedirectsAreSuppressedOnlyAfterADelivery(t *testing.T) {
 	a.Recipients[0].DeliveredBefore = true
 	a.Recipients[1].DeliveredBefore, a.Recipients[1].Detail = true, "+lists"
 	a.Recipients[2].InDoubt = true
-	wantAnswers(t, send(t, tr, a), "250 250 250")
+	wantResults(t, send(t, tr, a), "250 250 250")
 	f.wantMessages(t, 3)
 	for i, fields := range []string{
 		"X-Auto-Response-Suppress: All\r\nX-IgnoreVacation: yes\r\nX-Sieve-Redirected-From: ann@x.test\r\n",

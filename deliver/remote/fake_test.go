@@ -27,10 +27,15 @@ import (
 	"mailraft/internal/mail"
 )
 
-// script replaces replies of a fakeServer. The keys are "connect", a command in upper case,
-// "RCPT <address>", "BODY" for a reply before the end of the message, "DOT", and for LMTP
-// "DOT <address>". With "again" before a command, the reply is for connections that had a
-// transaction before. The values are replies, hangUp, or staySilent.
+// script overrides a fakeServer's replies. Each value is a reply, hangUp or
+// staySilent. The keys are:
+//   - "connect", for the greeting
+//   - an uppercase command, or "RCPT <address>"
+//   - "BODY", for a reply before the end of the message
+//   - "DOT", or "DOT <address>" for LMTP
+//
+// Prefix a command with "again" to match only connections that have already had
+// a transaction.
 type script map[string]string
 
 const (
@@ -40,13 +45,13 @@ const (
 
 type fakeServer struct {
 	script        script
-	recipientsMax int    // in one transaction; 0: any number
-	limitReply    string // to further recipients; empty: 452 4.5.3
-	limitStep     string // "DATA" or "DOT": the server accepts further recipients, and gives limitReply only there
+	maxRecipients int    // per transaction; 0 means unlimited
+	limitReply    string // reply to excess recipients; defaults to 452 4.5.3
+	limitStep     string // if "DATA" or "DOT", accept excess recipients and send limitReply at that step
 	lmtp          bool
 	pipelining    bool
-	tls           *tls.Config // for STARTTLS; nil: not offered
-	extensions    string      // in the reply to EHLO, separated by commas; empty: some usual ones
+	tls           *tls.Config // for STARTTLS, which isn't offered if nil
+	extensions    string      // comma-separated EHLO extensions; defaults to a typical set
 
 	mu       sync.Mutex
 	received []message
@@ -61,7 +66,7 @@ type message struct {
 	encrypted  bool
 }
 
-// listen serves on a loopback port until the test ends, and returns host and port.
+// listen serves on a loopback port until the test ends, and returns its host:port.
 func (f *fakeServer) listen(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -150,7 +155,7 @@ type fakeSession struct {
 	in      *bufio.Reader
 	message message
 	open    bool // a transaction is open
-	again   bool // an earlier transaction was ended by RSET
+	again   bool // an earlier transaction ended with RSET
 }
 
 func (f *fakeServer) serveConnection(c net.Conn) {
@@ -177,7 +182,8 @@ func (f *fakeServer) serveConnection(c net.Conn) {
 	}
 }
 
-// reply sends the scripted reply, or the usual one. It returns false if the connection ends.
+// reply sends the scripted reply for key, falling back to usual. It returns
+// false if the connection should close.
 func (s *fakeSession) reply(key, usual string) bool {
 	reply := s.scripted(key)
 	if reply == "" {
@@ -219,7 +225,7 @@ func (s *fakeSession) handle(verb, line string) bool {
 	case "RCPT":
 		return s.addRecipient(inBrackets(line))
 	case "DATA":
-		if s.refusesAt(verb) {
+		if s.rejectsAt(verb) {
 			return s.reply(verb, s.limitReply)
 		}
 		return s.reply(verb, "354 go on") && (s.scripted(verb) != "" || s.readMessage())
@@ -244,7 +250,7 @@ func (s *fakeSession) hello() string {
 	return "250-fake\r\n250-" + strings.ReplaceAll(extensions, ",", "\r\n250-") + "\r\n250 HELP"
 }
 
-// logIn asks for user name and password if AUTH did not contain them.
+// logIn prompts for the username and password unless AUTH included them.
 func (s *fakeSession) logIn(line string) bool {
 	words := strings.Fields(line)[1:]
 	if words[0] == "LOGIN" {
@@ -263,13 +269,13 @@ func (s *fakeSession) logIn(line string) bool {
 	return s.reply("AUTH", "235 2.7.0 welcome")
 }
 
-func (s *fakeSession) refusesAt(step string) bool {
-	return s.limitStep == step && len(s.message.to) > s.recipientsMax
+func (s *fakeSession) rejectsAt(step string) bool {
+	return s.limitStep == step && len(s.message.to) > s.maxRecipients
 }
 
 func (s *fakeSession) addRecipient(to string) bool {
 	key := "RCPT " + to
-	if s.limitStep == "" && s.recipientsMax > 0 && len(s.message.to) >= s.recipientsMax {
+	if s.limitStep == "" && s.maxRecipients > 0 && len(s.message.to) >= s.maxRecipients {
 		return s.reply(key, cmp.Or(s.limitReply, "452 4.5.3 too many recipients"))
 	}
 	if r := s.scripted(key); r == "" || r[0] == '2' {
@@ -296,7 +302,7 @@ func (s *fakeSession) readMessage() bool {
 		}
 		data.WriteString(strings.TrimPrefix(line, "."))
 	}
-	if s.refusesAt("DOT") {
+	if s.rejectsAt("DOT") {
 		return s.reply("DOT", strings.Join(slices.Repeat([]string{s.limitReply}, len(s.message.to)), "\r\n"))
 	}
 	s.message.data = data.String()
@@ -324,13 +330,13 @@ type readSeekNopCloser struct{ io.ReadSeeker }
 
 func (readSeekNopCloser) Close() error { return nil }
 
-// newAttempt returns an attempt to deliver text to recipients at an address.
+// newAttempt returns an attempt to deliver text to the given recipients at addr.
 func newAttempt(addr string, to ...string) *deliver.Attempt {
 	a := &deliver.Attempt{
 		Job: deliver.Job{
 			ID: mail.NewID(1e12, 5, 0), ReversePath: "s@example.org",
 			Trace:   mail.Trace{Helo: "c.example.org", Address: "192.0.2.1", By: "m1.example.test", Protocol: "ESMTP"},
-			Content: mail.Content{Size: int64(len(text))}, Accepted: 1e12, Header: []byte("X-Mailraft-Resubmit: 9\r\n"), All: to,
+			Content: mail.Content{Size: int64(len(text))}, Accepted: 1e12, Header: []byte("X-Mailraft-Resubmit: 9\r\n"), EnvelopeRecipients: to,
 			Destination: deliver.Destination{Key: "db/DB1", Addr: addr},
 		},
 		Open:  func() (io.ReadSeekCloser, error) { return readSeekNopCloser{bytes.NewReader([]byte(text))}, nil },
@@ -354,9 +360,9 @@ func send(t *testing.T, tr *Transport, a *deliver.Attempt) []deliver.RecipientRe
 	return tr.Deliver(ctx, a)
 }
 
-// wantAnswers compares the codes of answers. "d" stands for Down, "u" for Uncertain, and 0 for
-// no answer.
-func wantAnswers(t *testing.T, answers []deliver.RecipientResult, want string) {
+// wantResults checks the results' reply codes. In want, the suffix "d" means
+// Down and "u" means Uncertain, while 0 means no reply.
+func wantResults(t *testing.T, answers []deliver.RecipientResult, want string) {
 	t.Helper()
 	var codes []string
 	for _, a := range answers {
@@ -380,7 +386,8 @@ func newTransport(t *testing.T) *Transport {
 	return tr
 }
 
-// pipeTransport connects to a server without a network, so that synctest can be used.
+// pipeTransport returns a transport that connects to f in memory, for use with
+// synctest.
 func pipeTransport(f *fakeServer) *Transport {
 	return &Transport{Host: "m1.example.test", Dial: func(context.Context, string, string) (net.Conn, error) {
 		client, server := net.Pipe()
@@ -413,7 +420,7 @@ func serverTLS(t *testing.T) *tls.Config {
 	return &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}}}
 }
 
-// trust returns settings under which only the certificate of server is valid.
+// trust returns next-hop settings that only trust server's certificate.
 func trust(server *tls.Config) func(string) directory.NextHop {
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificates[0].Certificate[0]})
 	return func(addr string) directory.NextHop { return directory.NextHop{Address: addr, CA: string(ca)} }

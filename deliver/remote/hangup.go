@@ -12,38 +12,46 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Dovecot's LMTP process can die while it looks up one broken account. The connection then ends at RCPT, just as if the whole
-// server had failed. If we took that for an outage, the circuit breaker would hold back the mail of all other users.
+// Dovecot's LMTP process can crash while looking up a broken account. The
+// connection drops at RCPT, just as it would if the whole server had failed.
+// Treating that as an outage would trip the circuit breaker and hold up
+// everyone else's mail.
 //
-// So we ask the server about a control recipient, on another connection. If the server replies, only the broken account is
-// deferred. If it hangs up again, it counts as down.
+// To tell the two apart, we try a different recipient, the control, on another
+// connection. If the server replies, we defer only the broken account. If it
+// hangs up again, we mark the server down.
 
-// controlTimeout limits the question about the control recipient.
+// controlTimeout limits the check of the control recipient.
 const controlTimeout = 10 * time.Second
 
-// isFaultOfRecipient reports whether a mailbox server has hung up at the last RCPT, but still answers for another recipient.
-// err is the error of that RCPT.
-func (d *delivery) isFaultOfRecipient(err error) bool {
+// isRecipientFailure reports whether err, the error from the last RCPT, means
+// that a mailbox server hung up on that recipient while still responding for
+// others.
+func (d *delivery) isRecipientFailure(err error) bool {
 	r, replied := serverReply(err)
-	isSilent := errors.Is(err, os.ErrDeadlineExceeded)
-	hasHungUp := (!replied || isClosing(r)) && !isSilent && !isOutOfStep(err)
-	return d.isMailbox() && hasHungUp && d.servesOthers(d.to[d.named[len(d.named)-1]])
+	timedOut := errors.Is(err, os.ErrDeadlineExceeded)
+	hasHungUp := (!replied || isClosing(r)) && !timedOut && !isOutOfSync(err)
+	return d.isMailbox() && hasHungUp && d.respondsForOthers(d.to[d.sent[len(d.sent)-1]])
 }
 
-// deferLastRecipient defers the recipient at which the server has hung up. It returns errNewConnection if other recipients are left.
+// deferLastRecipient defers the recipient that the server hung up on. It
+// returns errNewConnection if others are still pending.
 func (d *delivery) deferLastRecipient(err error) error {
 	r := mail.Replyf(451, "4.2.0", "%s closed the connection while processing this recipient: %v", d.name, err)
-	d.setAnswer(d.named[len(d.named)-1], deliver.RecipientResult{Reply: *r, Remote: d.name})
+	d.setResult(d.sent[len(d.sent)-1], deliver.RecipientResult{Reply: *r, Remote: d.name})
 
-	if slices.ContainsFunc(d.answers, func(a deliver.RecipientResult) bool { return a.Reply.Code == 0 }) {
+	if slices.ContainsFunc(d.results, func(a deliver.RecipientResult) bool { return a.Reply.Code == 0 }) {
 		return errNewConnection
 	}
 	return nil
 }
 
-// askControl reports whether a server replies to RCPT for another recipient than the suspect. It prefers the recipient
-// of the last delivery, because a server that dies at each real user may still refuse an unknown postmaster.
-func (t *Transport) askControl(ctx context.Context, addr, suspect string) bool {
+// checkControl reports whether the server at addr replies to RCPT for a
+// recipient other than suspect. It uses the last successful recipient if
+// possible, and postmaster otherwise. A real user is the better test, because a
+// server that crashes on every account may still be able to reject an unknown
+// postmaster.
+func (t *Transport) checkControl(ctx context.Context, addr, suspect string) bool {
 	control := "postmaster@" + suspect[strings.LastIndex(suspect, "@")+1:]
 	if last, isKnown := t.controls.Load(addr); isKnown && last != suspect {
 		control = last.(string)
@@ -51,13 +59,14 @@ func (t *Transport) askControl(ctx context.Context, addr, suspect string) bool {
 
 	ctx, cancel := context.WithTimeout(ctx, controlTimeout)
 	defer cancel()
-	r, err := t.Ask(ctx, addr, control)
+	r, err := t.VerifyRecipient(ctx, addr, control)
 	return err == nil && !isClosing(r)
 }
 
-// recordControl caches a recipient that a mailbox server has accepted in a delivery, if there is one.
+// recordControl saves one of d's successful recipients, if any, as the server's
+// control recipient.
 func (t *Transport) recordControl(d *delivery) {
-	if i := slices.IndexFunc(d.answers, func(a deliver.RecipientResult) bool { return a.Reply.Code/100 == 2 }); i >= 0 {
+	if i := slices.IndexFunc(d.results, func(a deliver.RecipientResult) bool { return a.Reply.Code/100 == 2 }); i >= 0 {
 		t.controls.Store(d.attempt.Destination.Addr, d.to[i])
 	}
 }

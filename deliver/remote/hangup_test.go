@@ -19,7 +19,7 @@ func TestServerIsDownOnlyIfItHangsUpOnOthersToo(t *testing.T) {
 			f := &fakeServer{lmtp: true, pipelining: pipelining}
 			tr, addr := newTransport(t), "lmtp://"+f.listen(t)
 			if row.delivered != "" {
-				wantAnswers(t, send(t, tr, newAttempt(addr, row.delivered)), "250")
+				wantResults(t, send(t, tr, newAttempt(addr, row.delivered)), "250")
 			}
 
 			s := script{}
@@ -27,7 +27,7 @@ func TestServerIsDownOnlyIfItHangsUpOnOthersToo(t *testing.T) {
 				s["RCPT "+to] = hangUp
 			}
 			f.setScript(s)
-			wantAnswers(t, send(t, tr, newAttempt(addr, a, b, c)), row.want)
+			wantResults(t, send(t, tr, newAttempt(addr, a, b, c)), row.want)
 		})
 	}
 }

@@ -9,45 +9,49 @@ import (
 	"mailraft/internal/mail"
 )
 
-// hosts limits the connections to the servers that MX records name, and remembers which of them
-// are down. Package deliver does that for each domain, but many domains may share one host.
-// Together they must open no more connections to it than to any other server. If the host is
-// down, only one delivery at a time tries it, and the other deliveries go to their next host.
+// hosts keeps a connection limit and a circuit breaker for each MX host.
+// Package deliver does the same per domain, but many domains can share a host,
+// and together they shouldn't open more connections to it than to any other
+// server. While a host is down, one delivery at a time probes it and the rest
+// move on to their next host.
 type hosts struct {
 	mu     sync.Mutex
-	byAddr map[string]*host // by address and port
+	byAddr map[string]*host // by IP address and port
 }
 
 type host struct {
 	open     int        // connections in use
-	failures int        // it counts the failures in a row
-	reply    mail.Reply // the last failure had this reply
-	limit    int        // lower limit of connections after the host has refused one; 0: none
-	until    time.Time  // end of the lower limit, or of the wait after a failure
+	failures int        // consecutive failures
+	reply    mail.Reply // from the most recent failure
+	limit    int        // reduced connection limit after the host turned a connection away, or 0
+	until    time.Time  // when the reduced limit or the backoff expires
 }
 
 const (
-	hostMax    = 20     // connections to one host, unless configured
-	hostsKnown = 10_000 // in memory
+	defaultMaxHostConns = 20     // default connection limit per host
+	maxTrackedHosts     = 10_000 // hosts to keep state for
 )
 
-// hostWaits are the waits between two attempts after the first failure, the second, and all
-// further ones.
-var hostWaits = [...]time.Duration{5 * time.Second, 15 * time.Second, time.Minute}
+// hostBackoff is the delay after each consecutive failure. The last value repeats.
+var hostBackoff = [...]time.Duration{5 * time.Second, 15 * time.Second, time.Minute}
 
-// hostState is the answer to a delivery that wants to use a host.
+// hostState is the result of hosts.acquire.
 type hostState int
 
 const (
 	hostReady hostState = iota
-	hostFull            // all connections are in use
-	hostDown            // it has failed, and may not be tried yet
+	hostFull            // at its connection limit
+	hostDown            // backing off after a failure
 )
 
-// enter reserves a connection to a host, if it returns hostReady. limit is the configured number of
-// connections, or 0 for hostMax. If the host is down, the reply is that of its last failure. last means
-// that the message expires if it is not delivered now: then the host is tried even if it is down.
-func (h *hosts) enter(addr string, limit int, last bool) (hostState, mail.Reply) {
+// acquire tries to reserve a connection to addr. If it returns hostReady, the
+// caller must call release. With hostDown, it also returns the reply from the
+// most recent failure.
+//
+// limit is the configured connection limit, or 0 for the default. last means
+// that this is the final attempt before the message expires, so the host is
+// tried even if it's down.
+func (h *hosts) acquire(addr string, limit int, last bool) (hostState, mail.Reply) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
@@ -56,7 +60,7 @@ func (h *hosts) enter(addr string, limit int, last bool) (hostState, mail.Reply)
 	}
 	server := h.byAddr[addr]
 	if server == nil {
-		h.forgetOne()
+		h.evictIfFull()
 		server = &host{}
 		h.byAddr[addr] = server
 	}
@@ -68,20 +72,23 @@ func (h *hosts) enter(addr string, limit int, last bool) (hostState, mail.Reply)
 	switch {
 	case server.failures > 0 && now.Before(server.until) && !last:
 		return hostDown, server.reply
-	case server.open >= cmp.Or(server.limit, limit, hostMax):
+	case server.open >= cmp.Or(server.limit, limit, defaultMaxHostConns):
 		return hostFull, server.reply
 	case server.failures > 0:
-		server.until = now.Add(server.wait()) // the other deliveries wait for the result of this one
+		server.until = now.Add(server.backoff()) // hold off other deliveries while this one probes
 	}
 
 	server.open++
 	return hostReady, mail.Reply{}
 }
 
-// leave returns a reserved connection. failure is nil if the host could be used. It returns
-// true if the host has refused a further connection while others are open. Then it is not
-// down, and the delivery counts as not tried.
-func (h *hosts) leave(addr string, failure *deliver.RecipientResult) (full bool) {
+// release frees a connection reserved by acquire. failure is nil if the host
+// was usable.
+//
+// It returns true if the host turned this connection away while others were
+// open. In that case we lower its limit instead of marking it down, and the
+// caller should treat the delivery as untried.
+func (h *hosts) release(addr string, failure *deliver.RecipientResult) (full bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	server := h.byAddr[addr]
@@ -91,22 +98,22 @@ func (h *hosts) leave(addr string, failure *deliver.RecipientResult) (full bool)
 		server.failures, server.reply = 0, mail.Reply{}
 	case failure.Busy && server.open > 0:
 		server.limit = server.open
-		server.until = time.Now().Add(hostWaits[len(hostWaits)-1])
+		server.until = time.Now().Add(hostBackoff[len(hostBackoff)-1])
 		return true
 	default:
 		server.failures++
 		server.reply = failure.Reply
-		server.until = time.Now().Add(server.wait())
+		server.until = time.Now().Add(server.backoff())
 	}
 	return false
 }
 
-// wait returns how long a host that has failed is left alone.
-func (h *host) wait() time.Duration { return hostWaits[min(h.failures, len(hostWaits))-1] }
+// backoff returns how long to wait before retrying h. h.failures must be positive.
+func (h *host) backoff() time.Duration { return hostBackoff[min(h.failures, len(hostBackoff))-1] }
 
-// forgetOne makes room for another host. The caller holds mu.
-func (h *hosts) forgetOne() {
-	if len(h.byAddr) < hostsKnown {
+// evictIfFull evicts an idle host if the table is full. h.mu must be held.
+func (h *hosts) evictIfFull() {
+	if len(h.byAddr) < maxTrackedHosts {
 		return
 	}
 	for addr, x := range h.byAddr {

@@ -10,12 +10,13 @@ import (
 	"mailraft/deliver"
 )
 
-// recipientLimits gets mail through to servers that fail when a transaction has many
-// recipients, for example by hanging up. It remembers a lower number of recipients for such a
-// server. Otherwise each further attempt would fail in the same way, until the message expires.
+// recipientLimits tracks temporary limits on recipients per transaction, for
+// servers that hang up or otherwise fail when given too many. Without a lower
+// limit, every retry would fail the same way until the message expired. It's
+// safe for concurrent use.
 type recipientLimits struct {
 	mu     sync.Mutex
-	byAddr map[string]recipientLimit // by the address of the server
+	byAddr map[string]recipientLimit // by server address
 }
 
 type recipientLimit struct {
@@ -24,13 +25,13 @@ type recipientLimit struct {
 }
 
 const (
-	rcptLimitTime      = 24 * time.Hour // after a server has limited the recipients, or miscounted them
-	lostReplyLimitTime = time.Hour      // after a connection was lost, for which there may be other reasons
-	limitsKnown        = 10_000         // most servers in memory; beyond that, a random one is forgotten
-	recipientsSafe     = 100            // in one transaction; every server must take so many (RFC 5321 §4.5.3.1.8)
+	rcptLimitTTL      = 24 * time.Hour // after the server hung up at RCPT or miscounted its replies
+	lostReplyLimitTTL = time.Hour      // after a disconnect past the RCPT stage, which may have other causes
+	maxTrackedLimits  = 10_000         // beyond this, random entries are evicted
+	safeRecipients    = 100            // every server must accept this many (RFC 5321 §4.5.3.1.8)
 )
 
-// get returns how many recipients a transaction may have.
+// get returns the recipient limit for addr, or math.MaxInt if there is none.
 func (l *recipientLimits) get(addr string) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -40,8 +41,9 @@ func (l *recipientLimits) get(addr string) int {
 	return math.MaxInt
 }
 
-// set limits the recipients of the next transactions for a time. A lower limit stays.
-func (l *recipientLimits) set(addr string, recipients int, life time.Duration) {
+// set limits addr to the given number of recipients for ttl, unless a lower
+// limit is already in effect.
+func (l *recipientLimits) set(addr string, recipients int, ttl time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	known, ok := l.byAddr[addr]
@@ -52,51 +54,59 @@ func (l *recipientLimits) set(addr string, recipients int, life time.Duration) {
 		l.byAddr = make(map[string]recipientLimit)
 	}
 	for other := range l.byAddr {
-		if len(l.byAddr) < limitsKnown {
+		if len(l.byAddr) < maxTrackedLimits {
 			break
 		}
 		delete(l.byAddr, other)
 	}
-	l.byAddr[addr] = recipientLimit{recipients: recipients, until: time.Now().Add(life)}
+	l.byAddr[addr] = recipientLimit{recipients: recipients, until: time.Now().Add(ttl)}
 }
 
-// transactWithFallback is like transact, but does not believe the refusals of a transaction that has more recipients
-// than every server must take. A server may state its limit with any code and text, and as late as after DATA or the
-// final dot. So these recipients get a smaller transaction at once, unless the refusal is about their address.
+// transactWithFallback calls transact, but distrusts rejections if the
+// transaction had more than safeRecipients. A server can signal its limit with
+// any code and text, even as late as DATA or the final dot. We immediately
+// retry those recipients in a smaller transaction, unless the rejection was
+// about their address.
 func (d *delivery) transactWithFallback() (reusable bool, err error) {
 	reusable, err = d.transact()
-	if len(d.named) <= recipientsSafe {
+	if len(d.sent) <= safeRecipients {
 		return reusable, err
 	}
-	for _, i := range d.named {
-		if a := d.answers[i]; !isRefusal(a.Reply) || isAboutAddress(a.Reply) || a.Uncertain {
+	for _, i := range d.sent {
+		if a := d.results[i]; !isRejection(a.Reply) || isAboutAddress(a.Reply) || a.Uncertain {
 			continue
 		}
-		d.setAnswer(i, deliver.RecipientResult{})
-		d.groupMax = recipientsSafe
-		if !d.denied { // the recipient is tried again, unless this member may send nothing more
+		d.setResult(i, deliver.RecipientResult{})
+		d.maxRecipients = safeRecipients
+		if !d.vetoed { // retry, unless Attempt.Final told us to stop
 			reusable, err = false, errNewConnection
 		}
 	}
 	return reusable, err
 }
 
-// sendFewer limits the next transactions with this server to a number of recipients, for the time life, if err shows
-// that the server has closed the connection. It does nothing if that number is zero, or if we have closed the connection.
-func (d *delivery) sendFewer(err error, recipients int, life time.Duration) {
+// limitRecipients sets this server's recipient limit for ttl if err shows that
+// it closed the connection. It does nothing if recipients is zero or we closed
+// the connection ourselves.
+func (d *delivery) limitRecipients(err error, recipients int, ttl time.Duration) {
 	r, replied := serverReply(err)
 	closedByServer := (!replied || isClosing(r)) && !errors.Is(err, net.ErrClosed)
 	if recipients > 0 && closedByServer {
-		d.limits.set(d.target.addr, recipients, life)
+		d.limits.set(d.target.addr, recipients, ttl)
 	}
 }
 
-// sendHalf is sendFewer for a connection that was lost after RCPT, when it is unknown how many recipients the server takes.
-func (d *delivery) sendHalf(err error) { d.sendFewer(err, len(d.named)/2, lostReplyLimitTime) }
+// halveRecipients calls limitRecipients with half the transaction's recipients.
+// It's used when the connection drops after the RCPT stage, which doesn't tell
+// us the server's actual limit.
+func (d *delivery) halveRecipients(err error) {
+	d.limitRecipients(err, len(d.sent)/2, lostReplyLimitTTL)
+}
 
-// sendSingly protects the next transactions from an LMTP server that has miscounted its replies. They have one
-// recipient each, because a single reply is always clear.
-func (d *delivery) sendSingly() {
-	d.limits.set(d.target.addr, 1, rcptLimitTime)
+// limitToOneRecipient works around an LMTP server that sends the wrong number
+// of replies. With one recipient per transaction and no pipelining, the reply
+// is unambiguous.
+func (d *delivery) limitToOneRecipient() {
+	d.limits.set(d.target.addr, 1, rcptLimitTTL)
 	d.suspendPipelining()
 }

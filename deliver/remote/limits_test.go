@@ -18,7 +18,7 @@ func makeRecipients(n int) (to []string) {
 
 func repeatCode(code string, n int) string { return strings.TrimSpace(strings.Repeat(code+" ", n)) }
 
-// wantRecipients checks the number of recipients of each message.
+// wantRecipients checks how many recipients each message had.
 func (f *fakeServer) wantRecipients(t *testing.T, want string) {
 	t.Helper()
 	var got []int
@@ -36,8 +36,8 @@ func TestTooManyRecipientsGetAnotherTransaction(t *testing.T) {
 		"550 5.5.3 no more", "550 Too many recipients", "552 no more", "554 5.7.1 too many recipients",
 	} {
 		withAndWithoutPipelining(t, reply, func(t *testing.T, pipelining bool) {
-			f := &fakeServer{recipientsMax: 5, limitReply: reply, pipelining: pipelining}
-			wantAnswers(t, send(t, newTransport(t), newAttempt("smtp://"+f.listen(t), makeRecipients(12)...)), repeatCode("250", 12))
+			f := &fakeServer{maxRecipients: 5, limitReply: reply, pipelining: pipelining}
+			wantResults(t, send(t, newTransport(t), newAttempt("smtp://"+f.listen(t), makeRecipients(12)...)), repeatCode("250", 12))
 			f.wantRecipients(t, "[5 5 2]")
 		})
 	}
@@ -47,24 +47,24 @@ func TestServerThatTakesOnlyHundredRecipientsGetsAllMail(t *testing.T) {
 	for _, step := range []string{"", "DATA", "DOT"} {
 		for _, reply := range []string{"452 4.5.3 no more", "452 4.3.1 no more", "550 no more", "554 5.5.0 no more"} {
 			withAndWithoutPipelining(t, step+" "+reply, func(t *testing.T, pipelining bool) {
-				f := &fakeServer{lmtp: true, recipientsMax: 100, limitStep: step, limitReply: reply, pipelining: pipelining}
+				f := &fakeServer{lmtp: true, maxRecipients: 100, limitStep: step, limitReply: reply, pipelining: pipelining}
 				answers := send(t, newTransport(t), newAttempt("lmtp://"+f.listen(t), makeRecipients(200)...))
-				wantAnswers(t, answers, repeatCode("250", 200))
+				wantResults(t, answers, repeatCode("250", 200))
 				f.wantRecipients(t, "[100 100]")
 			})
 		}
 	}
 }
 
-func TestRefusalOfLargeTransactionCountsIfSmallOnesGetItToo(t *testing.T) {
+func TestRejectionOfLargeTransactionCountsIfSmallOnesAreRejectedToo(t *testing.T) {
 	f := &fakeServer{lmtp: true, script: script{"DOT r150@x.test": "554 5.6.0 no", "DOT r199@x.test": "552 5.2.2 full"}}
 	answers := send(t, newTransport(t), newAttempt("lmtp://"+f.listen(t), makeRecipients(200)...))
-	wantAnswers(t, answers, repeatCode("250", 150)+" 554 "+repeatCode("250", 48)+" 552")
+	wantResults(t, answers, repeatCode("250", 150)+" 554 "+repeatCode("250", 48)+" 552")
 	f.wantRecipients(t, "[200 1]")
 }
 
-func TestNoSmallerTransactionAfterFinalStepWasDenied(t *testing.T) {
-	f := &fakeServer{lmtp: true, recipientsMax: 100, limitReply: "554 5.5.0 no more"}
+func TestNoSmallerTransactionAfterFinalStepIsVetoed(t *testing.T) {
+	f := &fakeServer{lmtp: true, maxRecipients: 100, limitReply: "554 5.5.0 no more"}
 	a := newAttempt("lmtp://"+f.listen(t), makeRecipients(200)...)
 	a.Final = func() error { return errLease }
 	if last := send(t, newTransport(t), a)[199]; last.Reply.Code != 0 {
@@ -75,32 +75,32 @@ func TestNoSmallerTransactionAfterFinalStepWasDenied(t *testing.T) {
 
 func TestConfiguredSettingsOfNextHop(t *testing.T) {
 	f := &fakeServer{extensions: "DSN"}
-	tr := transportWith(t, directory.NextHop{RecipientsMax: 2, MessagesMax: 1, Hello: "out.example", NoDSN: true, IPVersion: 4})
+	tr := transportWith(t, directory.NextHop{MaxRecipients: 2, MaxMessages: 1, Hello: "out.example", NoDSN: true, IPVersion: 4})
 	a := newAttempt("smtp://"+f.listen(t), makeRecipients(4)...)
 	a.EnvelopeID = "Q1"
-	wantAnswers(t, send(t, tr, a), repeatCode("250", 4))
+	wantResults(t, send(t, tr, a), repeatCode("250", 4))
 	f.wantRecipients(t, "[2 2]")
-	wantAnswers(t, send(t, tr, a), repeatCode("250", 4))
+	wantResults(t, send(t, tr, a), repeatCode("250", 4))
 	f.wantConnections(t, 4)
 	if got := f.commandsReceived()[:2]; got[0] != "EHLO out.example" || got[1] != "MAIL FROM:<s@example.org>" {
 		t.Errorf("commands %q", got)
 	}
 	tr = transportWith(t, directory.NextHop{IPVersion: 6})
-	wantAnswers(t, send(t, tr, newAttempt("smtp://"+f.listen(t), "a@x.test")), "451d")
+	wantResults(t, send(t, tr, newAttempt("smtp://"+f.listen(t), "a@x.test")), "451d")
 }
 
 func TestMessageGreylistedInEachTransaction(t *testing.T) {
 	f := &fakeServer{script: script{"DATA": "554 5.7.1 try again later"}}
-	tr := transportWith(t, directory.NextHop{RecipientsMax: 2})
-	wantAnswers(t, send(t, tr, newAttempt("smtp://"+f.listen(t), makeRecipients(4)...)), repeatCode("451", 4))
+	tr := transportWith(t, directory.NextHop{MaxRecipients: 2})
+	wantResults(t, send(t, tr, newAttempt("smtp://"+f.listen(t), makeRecipients(4)...)), repeatCode("451", 4))
 }
 
 func TestFewerRecipientsAfterServerClosesConnection(t *testing.T) {
 	for _, reply := range []string{"421 4.7.0 too many commands", hangUp} {
-		f := &fakeServer{recipientsMax: 5, limitReply: reply}
+		f := &fakeServer{maxRecipients: 5, limitReply: reply}
 		a, tr := newAttempt("smtp://"+f.listen(t), makeRecipients(12)...), newTransport(t)
-		wantAnswers(t, send(t, tr, a), repeatCode("250", 5)+" 451 "+repeatCode("250", 6))
-		wantAnswers(t, send(t, tr, a), repeatCode("250", 12))
+		wantResults(t, send(t, tr, a), repeatCode("250", 5)+" 451 "+repeatCode("250", 6))
+		wantResults(t, send(t, tr, a), repeatCode("250", 12))
 		f.wantRecipients(t, "[5 5 1 5 5 2]")
 	}
 }
@@ -108,9 +108,9 @@ func TestFewerRecipientsAfterServerClosesConnection(t *testing.T) {
 func TestFewerRecipientsAfterLostReply(t *testing.T) {
 	f := &fakeServer{script: script{"DOT": hangUp}}
 	a, tr := newAttempt("smtp://"+f.listen(t), makeRecipients(4)...), newTransport(t)
-	wantAnswers(t, send(t, tr, a), repeatCode("451u", 4))
+	wantResults(t, send(t, tr, a), repeatCode("451u", 4))
 	f.setScript(nil)
-	wantAnswers(t, send(t, tr, a), repeatCode("250", 4))
+	wantResults(t, send(t, tr, a), repeatCode("250", 4))
 	f.wantRecipients(t, "[4 2 2]")
 }
 
@@ -130,16 +130,17 @@ func TestFewerRecipientsAfterLostMessage(t *testing.T) {
 			}
 			f.setScript(nil)
 			a.Open = open
-			wantAnswers(t, send(t, tr, a), repeatCode("250", 4))
+			wantResults(t, send(t, tr, a), repeatCode("250", 4))
 			f.wantRecipients(t, "[2 2]")
 		})
 	}
 }
 
-// A server that wants to wait must not get the message again and again with fewer recipients.
-func TestTemporaryRefusalAfterDotCountsForAllRecipients(t *testing.T) {
+// A server that defers the message must not be sent it over and over with fewer
+// recipients.
+func TestDeferralAfterDotAppliesToAllRecipients(t *testing.T) {
 	for _, reply := range []string{"421 4.7.28 rate limited", "451 4.7.1 try again later"} {
-		f := &fakeServer{recipientsMax: 5, limitReply: "452 4.5.3 no more", script: script{"DOT": reply}}
+		f := &fakeServer{maxRecipients: 5, limitReply: "452 4.5.3 no more", script: script{"DOT": reply}}
 		a, tr := newAttempt("smtp://"+f.listen(t), makeRecipients(12)...), newTransport(t)
 		for _, answer := range send(t, tr, a) {
 			if !answer.Reply.Temporary() {
@@ -150,19 +151,20 @@ func TestTemporaryRefusalAfterDotCountsForAllRecipients(t *testing.T) {
 	}
 }
 
-// Recipients that the server has not seen yet must not be bounced.
-func TestRefusalOfDataCountsOnlyForItsRecipients(t *testing.T) {
-	f := &fakeServer{recipientsMax: 2, limitReply: "452 4.5.3 no more", script: script{"DATA": "554 5.7.1 refused"}}
-	wantAnswers(t, send(t, newTransport(t), newAttempt("smtp://"+f.listen(t), makeRecipients(4)...)), repeatCode("554", 4))
+// Recipients that the server hasn't seen yet must not bounce.
+func TestDataRejectionOnlyAppliesToItsRecipients(t *testing.T) {
+	f := &fakeServer{maxRecipients: 2, limitReply: "452 4.5.3 no more", script: script{"DATA": "554 5.7.1 refused"}}
+	wantResults(t, send(t, newTransport(t), newAttempt("smtp://"+f.listen(t), makeRecipients(4)...)), repeatCode("554", 4))
 	f.wantConnections(t, 2)
 }
 
-// The server sends a reply too many after the message, which makes the others unclear.
-func TestSingleRecipientsAfterUnclearLMTPReplies(t *testing.T) {
+// The server sends one reply too many after the message, which makes them all
+// ambiguous.
+func TestSingleRecipientsAfterAmbiguousLMTPReplies(t *testing.T) {
 	f := &fakeServer{lmtp: true, script: script{"RCPT r0@x.test": "550 5.1.1 no", "DOT r1@x.test": "250 ok\r\n550 no\r\n250 ok"}}
 	a, tr := newAttempt("lmtp://"+f.listen(t), makeRecipients(3)...), newTransport(t)
-	wantAnswers(t, send(t, tr, a), "550 451u 451u")
+	wantResults(t, send(t, tr, a), "550 451u 451u")
 	f.setScript(script{"RCPT r0@x.test": "550 5.1.1 no"})
-	wantAnswers(t, send(t, tr, a), "550 250 250")
+	wantResults(t, send(t, tr, a), "550 250 250")
 	f.wantRecipients(t, "[2 1 1]")
 }

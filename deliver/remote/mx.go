@@ -13,17 +13,18 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file delivers to another mail system that has several addresses: a domain whose mail servers
-// are named by MX records, or a next hop whose name has several addresses. Recipients that one address
-// defers are tried at the next one, because a server with a full disk or a broken filter greets as usual.
+// This file handles external destinations with several addresses: domains with
+// MX records, and next hops whose names resolve to multiple IPs. Recipients
+// deferred by one server are retried on the next, since a server with a full
+// disk or a broken filter still sends a normal greeting.
 
-// Limits for one delivery.
+// Limits per delivery attempt.
 const (
-	hostsTried    = 6 // addresses, because each of them can take minutes to fail
-	sessionsTried = 2 // servers that greet and then defer, as with smtp_mx_session_limit of Postfix
+	maxAddressesTried = 6 // each address can take minutes to fail
+	maxSessionsTried  = 2 // servers that greet us and then defer; like Postfix's smtp_mx_session_limit
 )
 
-// deliverMX delivers to the mail servers of a domain, in the order of preference (RFC 5321 §5.1).
+// deliverMX delivers to domain's mail servers in order of preference (RFC 5321 §5.1).
 func (t *Transport) deliverMX(ctx context.Context, d *delivery, domain string) {
 	targets, err := t.resolve(ctx, domain)
 	if err != nil {
@@ -31,22 +32,23 @@ func (t *Transport) deliverMX(ctx context.Context, d *delivery, domain string) {
 		if !ok {
 			r = mail.Replyf(451, "4.4.3", "%v", err)
 		}
-		d.answerRemaining(*r, r.Temporary())
+		d.failPending(*r, r.Temporary())
 		return
 	}
-	if !d.encodeAddresses(false) { // a +detail is restored only for configured servers
+	if !d.encodeAddresses(false) { // only configured servers get the +detail back
 		return
 	}
 	d.tryInTurn(ctx, targets, func(to target) { t.deliverToHost(ctx, d, to) })
 }
 
-// deliverToOtherAddresses tries the remaining addresses of a next hop after its first server has deferred recipients.
-// If no server was reached, the dialer has tried all addresses already.
+// deliverToOtherAddresses tries a next hop's remaining addresses if the first
+// server deferred any recipients. It does nothing if we couldn't connect at
+// all, since the dialer will have tried every address.
 func (t *Transport) deliverToOtherAddresses(ctx context.Context, d *delivery, to target) {
-	if t.LookUp == nil || !d.peer.IsValid() || !d.mayTryAnother(ctx) {
+	if t.LookupIP == nil || !d.peer.IsValid() || !d.mayTryAnother(ctx) {
 		return
 	}
-	addrs, _ := t.LookUp(ctx, strings.Replace(to.dialNetwork(), "tcp", "ip", 1), to.host) // after an error, the first answers stay
+	addrs, _ := t.LookupIP(ctx, strings.Replace(to.dialNetwork(), "tcp", "ip", 1), to.host) // on error, keep the results we have
 	var others []target
 	for _, a := range addrs {
 		if to.ip = a.Unmap(); to.ip != d.peer {
@@ -56,46 +58,51 @@ func (t *Transport) deliverToOtherAddresses(ctx context.Context, d *delivery, to
 	d.tryInTurn(ctx, others, func(to target) { t.deliverTo(ctx, d, to) })
 }
 
-// tryInTurn calls try with one server after the other, for the recipients that are still deferred.
+// tryInTurn calls try for each target until no recipients are retryable or we
+// reach a limit. Each recipient keeps its highest-ranked result (see
+// rankResult).
 func (d *delivery) tryInTurn(ctx context.Context, targets []target, try func(target)) {
-	for _, to := range targets[:min(len(targets), hostsTried)] {
+	for _, to := range targets[:min(len(targets), maxAddressesTried)] {
 		if !d.mayTryAnother(ctx) {
 			return
 		}
-		earlier := slices.Clone(d.answers)
-		for i, a := range d.answers {
-			if isOpen(a) {
-				d.answers[i] = deliver.RecipientResult{}
+		earlier := slices.Clone(d.results)
+		for i, a := range d.results {
+			if isRetryable(a) {
+				d.results[i] = deliver.RecipientResult{}
 			}
 		}
 		d.session, d.hasMore = nil, false
 		try(to)
 		for i, a := range earlier {
-			if !d.denied && weigh(a) > weigh(d.answers[i]) {
-				d.answers[i] = a
+			if !d.vetoed && rankResult(a) > rankResult(d.results[i]) {
+				d.results[i] = a
 			}
 		}
 	}
 }
 
-// mayTryAnother reports whether the delivery goes on at another address.
+// mayTryAnother reports whether the delivery should continue with another address.
 func (d *delivery) mayTryAnother(ctx context.Context) bool {
-	mustEnd := d.denied || ctx.Err() != nil || d.servers >= sessionsTried
-	return !mustEnd && slices.ContainsFunc(d.answers, isOpen)
+	mustEnd := d.vetoed || ctx.Err() != nil || d.servers >= maxSessionsTried
+	return !mustEnd && slices.ContainsFunc(d.results, isRetryable)
 }
 
-// isOpen reports whether another server may be tried for a recipient. After an uncertain answer, that could add a duplicate.
-func isOpen(a deliver.RecipientResult) bool {
+// isRetryable reports whether a recipient with result a may be tried on another
+// server. Uncertain results aren't retryable, because that could create a
+// duplicate.
+func isRetryable(a deliver.RecipientResult) bool {
 	return a.Reply.Code == 0 || a.Reply.Temporary() && !a.Uncertain
 }
 
-// weigh ranks the answers of different servers for one recipient. The highest one counts, so that one unreachable
-// server does not make the whole destination look down.
-func weigh(a deliver.RecipientResult) int {
+// rankResult ranks the results that different servers gave for a recipient. We
+// keep the highest, so that one unreachable server doesn't make the whole
+// destination look down.
+func rankResult(a deliver.RecipientResult) int {
 	switch {
-	case a.Reply.Code != 0 && !a.Down: // a server has replied about the message
+	case a.Reply.Code != 0 && !a.Down: // a server replied about this message
 		return 4
-	case a.Busy && !a.Down: // a working server was skipped, so the message must not expire
+	case a.Busy && !a.Down: // we skipped a working server, so the message must not expire
 		return 3
 	case a.Busy:
 		return 2
@@ -105,8 +112,8 @@ func weigh(a deliver.RecipientResult) int {
 	return 0
 }
 
-// resolve returns the addresses of a domain's mail servers in the order in which they are
-// tried.
+// resolve returns a target for each address of domain's mail servers, in the
+// order they should be tried.
 func (t *Transport) resolve(ctx context.Context, domain string) ([]target, error) {
 	if t.MX == nil {
 		return nil, mail.Replyf(451, "4.3.5", "this member cannot look up MX records")
@@ -120,8 +127,8 @@ func (t *Transport) resolve(ctx context.Context, domain string) ([]target, error
 	if t.Hop != nil {
 		hop = t.Hop(hop.Address)
 	}
-	version := hop.IPVersion                // 0 allows both
-	if version == 0 && len(t.Source) == 1 { // the other version would use an address that is not configured
+	version := hop.IPVersion                // 0 means either
+	if version == 0 && len(t.Source) == 1 { // we have no source address for the other IP version
 		version = 6
 		if t.Source[0].Is4() {
 			version = 4
@@ -145,29 +152,30 @@ func (t *Transport) resolve(ctx context.Context, domain string) ([]target, error
 	return targets, nil
 }
 
-// deliverToHost delivers to one host, unless it is down or has no free connection.
+// deliverToHost delivers to one MX host, unless it's down or at its connection limit.
 func (t *Transport) deliverToHost(ctx context.Context, d *delivery, to target) {
-	switch state, reply := t.hosts.enter(to.addr, t.HostMax, d.attempt.Last); state {
+	switch state, reply := t.hosts.acquire(to.addr, t.MaxHostConns, d.attempt.Last); state {
 	case hostFull:
 		d.markBusy()
 		return
 	case hostDown:
-		d.answerRemaining(reply, true)
+		d.failPending(reply, true)
 		return
 	}
 	t.deliverTo(ctx, d, to)
 	failure := d.hostFailure()
-	if ctx.Err() != nil || d.denied {
-		failure = nil // we ended the connection
+	if ctx.Err() != nil || d.vetoed {
+		failure = nil // we closed the connection, so don't blame the host
 	}
-	if full := t.hosts.leave(to.addr, failure); full {
+	if full := t.hosts.release(to.addr, failure); full {
 		d.markBusy()
 	}
 }
 
-// hostFailure returns an answer that shows that the host could not be used, or nil.
+// hostFailure returns a result showing that the host was down or busy, or nil
+// if there is none.
 func (d *delivery) hostFailure() *deliver.RecipientResult {
-	for _, a := range d.answers {
+	for _, a := range d.results {
 		if a.Down || a.Busy {
 			return &a
 		}
@@ -175,11 +183,12 @@ func (d *delivery) hostFailure() *deliver.RecipientResult {
 	return nil
 }
 
-// markBusy leaves the remaining recipients untried, because the host has no free connection.
+// markBusy marks the remaining recipients as untried because the host is at its
+// connection limit.
 func (d *delivery) markBusy() {
-	for i, a := range d.answers {
+	for i, a := range d.results {
 		if a.Reply.Code == 0 || a.Down {
-			d.answers[i] = deliver.RecipientResult{Busy: true}
+			d.results[i] = deliver.RecipientResult{Busy: true}
 		}
 	}
 }

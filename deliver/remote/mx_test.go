@@ -18,7 +18,7 @@ import (
 	"mailraft/internal/directory"
 )
 
-// newResolver returns a resolver that knows the given records.
+// newResolver returns a resolver backed by the given records.
 func newResolver(t *testing.T, lines ...string) *mx.Resolver {
 	t.Helper()
 	p, err := net.ListenPacket("udp", "127.0.0.1:0")
@@ -40,7 +40,7 @@ func newResolver(t *testing.T, lines ...string) *mx.Resolver {
 	go s.ActivateAndServe()
 	<-started
 	t.Cleanup(func() { _ = s.Shutdown() })
-	return &mx.Resolver{Servers: []string{p.LocalAddr().String()}, Self: func(name string, _ netip.Addr) bool { return name == "m1.example.test" }}
+	return &mx.Resolver{Servers: []string{p.LocalAddr().String()}, IsSelf: func(name string, _ netip.Addr) bool { return name == "m1.example.test" }}
 }
 
 var zone = []string{
@@ -51,8 +51,8 @@ var zone = []string{
 	"a.hosts.test. 60 IN A 127.0.0.2", "b.hosts.test. 60 IN A 127.0.0.3",
 }
 
-// listenAsHosts serves fakes at 127.0.0.2, 127.0.0.3 … on the same port. A nil one refuses
-// connections.
+// listenAsHosts serves the fakes on the same port at 127.0.0.2, 127.0.0.3 and
+// so on. A nil fake refuses connections.
 func listenAsHosts(t *testing.T, fakes ...*fakeServer) (port string) {
 	t.Helper()
 	for range 10 {
@@ -85,7 +85,8 @@ func listenAsHosts(t *testing.T, fakes ...*fakeServer) (port string) {
 	return ""
 }
 
-// mxTransport returns a transport that finds fakes as a.hosts.test and b.hosts.test.
+// mxTransport returns a transport that resolves a.hosts.test and b.hosts.test
+// to the fakes.
 func mxTransport(t *testing.T, fakes ...*fakeServer) *Transport {
 	tr := newTransport(t)
 	tr.MXPort = listenAsHosts(t, fakes...)
@@ -98,7 +99,7 @@ func TestDeliveryByMX(t *testing.T) {
 	tr := mxTransport(t, a, b)
 	for range 2 {
 		answers := send(t, tr, newAttempt("mx:two-hosts.test", "x@two-hosts.test"))
-		wantAnswers(t, answers, "250")
+		wantResults(t, answers, "250")
 		if got := answers[0].Remote; !strings.HasPrefix(got, "a.hosts.test[127.0.0.2]:") {
 			t.Errorf("delivered to %s", got)
 		}
@@ -110,13 +111,14 @@ func TestDeliveryByMX(t *testing.T) {
 func TestDomainWithoutMailServer(t *testing.T) {
 	tr := mxTransport(t)
 	for domain, want := range map[string]string{"null.test": "556", "own.test": "554", "unknown.test": "550"} {
-		wantAnswers(t, send(t, tr, newAttempt("mx:"+domain, "x@"+domain)), want)
+		wantResults(t, send(t, tr, newAttempt("mx:"+domain, "x@"+domain)), want)
 	}
 	tr.MX = nil
-	wantAnswers(t, send(t, tr, newAttempt("mx:one-host.test", "x@one-host.test")), "451d")
+	wantResults(t, send(t, tr, newAttempt("mx:one-host.test", "x@one-host.test")), "451d")
 }
 
-// The second host gets the recipients that the first one has deferred, unless the first one may have the message.
+// Recipients deferred by the first host are tried at the second, unless the
+// first may already have the message.
 func TestSecondHost(t *testing.T) {
 	const x, y = "x@two-hosts.test", "y@two-hosts.test"
 	for name, c := range map[string]struct {
@@ -152,7 +154,7 @@ func TestSecondHost(t *testing.T) {
 				a.Open = func() (io.ReadSeekCloser, error) { return &largeContent{left: 64 << 20}, nil }
 			}
 			answers := send(t, tr, a)
-			wantAnswers(t, answers, c.want)
+			wantResults(t, answers, c.want)
 			if got := answers[1].Remote; !strings.HasPrefix(got, c.by) {
 				t.Errorf("answer by %s, want %s", got, c.by)
 			}
@@ -168,29 +170,30 @@ func TestSecondHost(t *testing.T) {
 func TestHostThatIsDownIsSkippedForAllDomains(t *testing.T) {
 	a := &fakeServer{script: script{"connect": hangUp}}
 	tr := mxTransport(t, a, &fakeServer{})
-	wantAnswers(t, send(t, tr, newAttempt("mx:one-host.test", "x@one-host.test")), "451d")
+	wantResults(t, send(t, tr, newAttempt("mx:one-host.test", "x@one-host.test")), "451d")
 	a.wantConnections(t, 1)
-	wantAnswers(t, send(t, tr, newAttempt("mx:two-hosts.test", "x@two-hosts.test")), "250")
+	wantResults(t, send(t, tr, newAttempt("mx:two-hosts.test", "x@two-hosts.test")), "250")
 	a.wantConnections(t, 1)
 
 	last := newAttempt("mx:one-host.test", "x@one-host.test")
 	last.Last = true
-	wantAnswers(t, send(t, tr, last), "451d")
+	wantResults(t, send(t, tr, last), "451d")
 	a.wantConnections(t, 2) // before the message expires, the host is tried
 }
 
-// A provider may throttle one sender. That must not stop the mail of other senders, even if its second host is unreachable.
+// A provider may throttle one sender. That must not block other senders' mail,
+// even if the provider's second host is unreachable.
 func TestOnlyMailboxServerIsDownAfterFailedTransaction(t *testing.T) {
 	for _, step := range []string{"MAIL", "RCPT x@two-hosts.test", "DATA", "DOT"} {
 		const limited = "421 4.7.28 this sender is rate limited"
 		f := &fakeServer{script: script{step: limited, "RCPT postmaster@two-hosts.test": limited}}
 		tr := mxTransport(t, f, nil)
 		addr := "smtp://127.0.0.2:" + tr.MXPort
-		wantAnswers(t, send(t, tr, newAttempt(addr, "x@two-hosts.test")), "421d")
-		wantAnswers(t, send(t, tr, newRelayAttempt(addr, "x@two-hosts.test")), "421")
-		wantAnswers(t, send(t, tr, newAttempt("mx:two-hosts.test", "x@two-hosts.test")), "421")
+		wantResults(t, send(t, tr, newAttempt(addr, "x@two-hosts.test")), "421d")
+		wantResults(t, send(t, tr, newRelayAttempt(addr, "x@two-hosts.test")), "421")
+		wantResults(t, send(t, tr, newAttempt("mx:two-hosts.test", "x@two-hosts.test")), "421")
 		f.setScript(nil)
-		wantAnswers(t, send(t, tr, newAttempt("mx:two-hosts.test", "x@two-hosts.test")), "250")
+		wantResults(t, send(t, tr, newAttempt("mx:two-hosts.test", "x@two-hosts.test")), "250")
 	}
 }
 
@@ -200,7 +203,7 @@ func newRelayAttempt(addr string, to ...string) *deliver.Attempt {
 	return a
 }
 
-func TestFurtherAddressesOfNextHop(t *testing.T) {
+func TestNextHopFallbackAddresses(t *testing.T) {
 	greets421, defers := script{"connect": "421 4.3.2 later"}, script{"DOT": "451 4.3.0 later"}
 	for name, c := range map[string]struct {
 		scripts     [3]script
@@ -218,10 +221,10 @@ func TestFurtherAddressesOfNextHop(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			fakes := []*fakeServer{{script: c.scripts[0]}, {script: c.scripts[1]}, {script: c.scripts[2]}}
 			tr := mxTransport(t, fakes...)
-			tr.LookUp = func(context.Context, string, string) ([]netip.Addr, error) {
+			tr.LookupIP = func(context.Context, string, string) ([]netip.Addr, error) {
 				return []netip.Addr{netip.MustParseAddr("::ffff:127.0.0.2"), netip.MustParseAddr("127.0.0.3"), netip.MustParseAddr("127.0.0.4")}, nil
 			}
-			wantAnswers(t, send(t, tr, newRelayAttempt("smtp://127.0.0.2:"+tr.MXPort, "x@x.test")), c.want)
+			wantResults(t, send(t, tr, newRelayAttempt("smtp://127.0.0.2:"+tr.MXPort, "x@x.test")), c.want)
 			for i, f := range fakes {
 				f.wantConnections(t, c.connections[i])
 			}
@@ -236,7 +239,7 @@ func TestServerWithoutFreeConnectionIsBusy(t *testing.T) {
 		attempt.Destination.Database = "" // the server belongs to another mail system
 
 		answers := send(t, newTransport(t), attempt)
-		wantAnswers(t, answers, "451d")
+		wantResults(t, answers, "451d")
 		if answers[0].Busy != busy {
 			t.Errorf("greeting %q: busy %t, want %t", greeting, answers[0].Busy, busy)
 		}
@@ -246,14 +249,14 @@ func TestServerWithoutFreeConnectionIsBusy(t *testing.T) {
 func TestMailboxServerThatHangsUpWithoutGreetingIsBusy(t *testing.T) {
 	f := &fakeServer{script: script{"connect": hangUp}}
 	answers := send(t, newTransport(t), newAttempt("lmtp://"+f.listen(t), "a@x.test"))
-	wantAnswers(t, answers, "451d")
+	wantResults(t, answers, "451d")
 	if !answers[0].Busy {
 		t.Error("the answer is not marked as busy")
 	}
 }
 
-// deliverDuring sends a second message while the first one is being delivered to
-// one-host.test, and returns the answers for the second.
+// deliverDuring runs second in the middle of a delivery to one-host.test, and
+// returns second's results.
 func deliverDuring(t *testing.T, tr *Transport, second *deliver.Attempt) (answers []deliver.RecipientResult) {
 	t.Helper()
 	first := newAttempt("mx:one-host.test", "x@one-host.test")
@@ -261,13 +264,13 @@ func deliverDuring(t *testing.T, tr *Transport, second *deliver.Attempt) (answer
 		answers = send(t, tr, second)
 		return nil
 	}
-	wantAnswers(t, send(t, tr, first), "250")
+	wantResults(t, send(t, tr, first), "250")
 	return answers
 }
 
 func wantNotTried(t *testing.T, answers []deliver.RecipientResult) {
 	t.Helper()
-	wantAnswers(t, answers, "0")
+	wantResults(t, answers, "0")
 	if !answers[0].Busy {
 		t.Error("the answer is not marked as busy")
 	}
@@ -275,28 +278,29 @@ func wantNotTried(t *testing.T, answers []deliver.RecipientResult) {
 
 func TestConnectionLimitOfHostIsSharedByDomains(t *testing.T) {
 	tr := mxTransport(t, &fakeServer{}, nil)
-	tr.HostMax = 1
+	tr.MaxHostConns = 1
 	wantNotTried(t, deliverDuring(t, tr, newAttempt("mx:one-host.test", "y@one-host.test")))
-	wantAnswers(t, send(t, tr, newAttempt("mx:one-host.test", "y@one-host.test")), "250")
+	wantResults(t, send(t, tr, newAttempt("mx:one-host.test", "y@one-host.test")), "250")
 }
 
-// The first host has no free connection, and the second one is down. The message must not
-// expire, because the first host was not tried.
+// The first host is at its connection limit and the second is down. The message
+// must not expire, because the first host hasn't been tried.
 func TestMessageDoesNotExpireWhileAHostIsFull(t *testing.T) {
 	tr := mxTransport(t, &fakeServer{}, nil)
-	tr.HostMax = 1
+	tr.MaxHostConns = 1
 	last := newAttempt("mx:two-hosts.test", "y@two-hosts.test")
 	last.Last = true
 	wantNotTried(t, deliverDuring(t, tr, last))
 }
 
-// A host that refuses the only connection was tried, so the message may expire.
+// If a host refuses our only connection, that counts as an attempt, so the
+// message can expire.
 func TestMessageExpiresIfHostRefusesConnection(t *testing.T) {
 	tr := mxTransport(t, &fakeServer{script: script{"connect": "421 4.3.2 later"}}, nil)
 	a := newAttempt("mx:one-host.test", "x@one-host.test")
 	a.Last = true
 	for range 3 {
-		wantAnswers(t, send(t, tr, a), "451d")
+		wantResults(t, send(t, tr, a), "451d")
 	}
 }
 
@@ -304,7 +308,7 @@ const hostAddr = "192.0.2.1:25"
 
 func wantState(t *testing.T, h *hosts, last bool, want hostState) {
 	t.Helper()
-	if got, _ := h.enter(hostAddr, 2, last); got != want {
+	if got, _ := h.acquire(hostAddr, 2, last); got != want {
 		t.Errorf("state %d, want %d", got, want)
 	}
 }
@@ -315,11 +319,11 @@ func TestHostLimitIsLowerAfterRefusedConnection(t *testing.T) {
 		wantState(t, &h, false, hostReady)
 		wantState(t, &h, false, hostReady)
 		wantState(t, &h, false, hostFull)
-		if full := h.leave(hostAddr, &deliver.RecipientResult{Busy: true}); !full {
+		if full := h.release(hostAddr, &deliver.RecipientResult{Busy: true}); !full {
 			t.Error("a refused connection counts as a failure while another one is open")
 		}
 		wantState(t, &h, false, hostFull)
-		h.leave(hostAddr, nil)
+		h.release(hostAddr, nil)
 		time.Sleep(2 * time.Minute)
 		wantState(t, &h, false, hostReady)
 		wantState(t, &h, false, hostReady)
@@ -331,14 +335,14 @@ func TestOneDeliveryTriesHostThatWasDown(t *testing.T) {
 		var h hosts
 		down := &deliver.RecipientResult{Down: true}
 		wantState(t, &h, false, hostReady)
-		h.leave(hostAddr, down)
+		h.release(hostAddr, down)
 		wantState(t, &h, false, hostDown)
 		wantState(t, &h, true, hostReady) // the last attempt of a message
-		h.leave(hostAddr, down)
+		h.release(hostAddr, down)
 		time.Sleep(time.Minute)
 		wantState(t, &h, false, hostReady)
 		wantState(t, &h, false, hostDown) // until the result of the other delivery
-		h.leave(hostAddr, nil)
+		h.release(hostAddr, nil)
 		wantState(t, &h, false, hostReady)
 	})
 }

@@ -9,22 +9,25 @@ import (
 	"time"
 )
 
-// If each command waits for its reply, a message costs four round trips, and one more for each recipient. So a server
-// that offers PIPELINING (RFC 2920) gets all commands up to DATA as one group.
+// Waiting for each reply costs four round trips per message, plus one per
+// recipient. If the server offers PIPELINING (RFC 2920), we instead send all
+// the commands through DATA as one group.
 //
-// Only the position then tells which reply is for which command, and one reply too many would give a refusal to the
-// wrong recipient. So no reply of a group counts before the last one has proved the count. That is 354, which only DATA
-// can get, or else the 221 to QUIT. After any other result, the delivery starts again on a new connection, with one
-// command at a time. That cannot duplicate mail, because the message was not sent yet.
+// Replies can then only be matched by position, so a single extra reply could
+// bounce the wrong recipient. We therefore don't act on any of them until the
+// last one confirms the count. That's either 354, which only DATA can produce,
+// or failing that, the 221 reply to QUIT. On any other outcome, we start over
+// on a new connection without pipelining. This can't cause a duplicate, because
+// the message hasn't been sent yet.
 
 const (
-	noPipelining     = 0         // the entry in Transport.groupLimits for a server that gets no groups
-	noPipeliningTime = time.Hour // after a server has miscounted
+	noPipelining    = 0         // value in Transport.pipelineLimits that suspends pipelining
+	noPipeliningTTL = time.Hour // how long the suspension lasts
 )
 
 var errMiscount = errors.New("replies do not match the pipelined commands")
 
-// commands are the commands of a transaction that precede the message.
+// commands holds the commands that precede the message in a transaction.
 type commands struct {
 	reset, mail, data *command
 	rcpts             []*command
@@ -34,7 +37,7 @@ func (d *delivery) newCommands(recipients []int) commands {
 	c := commands{
 		reset: resetCommand(),
 		mail:  d.mailCommand(d.from, d.utf8),
-		data:  &command{line: "DATA", positive: "354", timeout: dataTimeout},
+		data:  &command{line: "DATA", wantCode: "354", timeout: dataTimeout},
 	}
 	c.mail.line += d.mailParameters()
 	for _, i := range recipients {
@@ -45,8 +48,8 @@ func (d *delivery) newCommands(recipients []int) commands {
 	return c
 }
 
-// run returns the result of a command, which is nil if the reply is positive. It sends the command unless that was done
-// in a group.
+// run returns nil if c succeeds. If c was pipelined, run returns the stored
+// result instead of sending it again.
 func (d *delivery) run(c *command) error {
 	if d.pipelined {
 		return c.result
@@ -55,10 +58,11 @@ func (d *delivery) run(c *command) error {
 	return err
 }
 
-// tryPipelining sends the commands as a group, if the server can take that. It returns false if the group has failed.
-// The caller must then close the connection.
+// tryPipelining sends c as a group and sets d.pipelined, if the server supports
+// it. It returns false if pipelining was attempted and failed, in which case
+// the caller must close the connection.
 func (d *delivery) tryPipelining(c commands) (ok bool) {
-	d.pipelined = d.offers("PIPELINING") && !d.stepwise && d.groupLimits.get(d.target.addr) != noPipelining
+	d.pipelined = d.offers("PIPELINING") && !d.pipelineFailed && d.pipelineLimits.get(d.target.addr) != noPipelining
 	if !d.pipelined {
 		return true
 	}
@@ -72,33 +76,35 @@ func (d *delivery) tryPipelining(c commands) (ok bool) {
 		err = d.conn.confirmCount()
 		hasRecipient := slices.ContainsFunc(c.rcpts, func(rcpt *command) bool { return rcpt.result == nil })
 		if err == nil && hasRecipient {
-			err = c.data.result // the server may have refused DATA only because it came early
+			err = c.data.result // the server may have rejected DATA just because it was pipelined
 		}
 	}
 	if err == nil {
 		return true
 	}
 
-	// Send one command at a time from now on. If pipelining may be the cause, suspend it for other deliveries too.
-	d.stepwise = true
+	// Stop pipelining for this delivery. If it may have caused the failure,
+	// suspend it for other deliveries too.
+	d.pipelineFailed = true
 	_, replied := serverReply(err)
-	miscounted := isOutOfStep(err) || errors.Is(err, errMiscount) || errors.Is(err, os.ErrDeadlineExceeded)
+	miscounted := isOutOfSync(err) || errors.Is(err, errMiscount) || errors.Is(err, os.ErrDeadlineExceeded)
 	hungUp := !replied && !errors.Is(err, net.ErrClosed)
-	if miscounted || hungUp && !d.reused { // a server may end an old connection for other reasons
+	if miscounted || hungUp && !d.reused { // a reused connection may be closed for unrelated reasons
 		d.suspendPipelining()
 	}
 	return false
 }
 
 func (d *delivery) suspendPipelining() {
-	d.groupLimits.set(d.target.addr, noPipelining, noPipeliningTime)
+	d.pipelineLimits.set(d.target.addr, noPipelining, noPipeliningTTL)
 }
 
-// sendGroup sends commands together, and stores their results. It returns an error unless each command has got a
-// positive reply or a refusal. After an error, the caller must close the connection, which ends the write.
+// sendGroup pipelines the commands and stores each one's result. It returns an
+// error unless every command got either a success or a rejection. After an
+// error, the caller must close the connection to stop the writer goroutine.
 //
-// It reads while it writes. Otherwise both sides would wait for ever if a group is larger than the TCP window
-// (RFC 2920 §3.1).
+// It reads and writes concurrently to avoid a deadlock when the group is larger
+// than the TCP window (RFC 2920 §3.1).
 func (c *conn) sendGroup(group []*command) error {
 	text, err := c.prepare(group...)
 	if err != nil {
@@ -111,26 +117,27 @@ func (c *conn) sendGroup(group []*command) error {
 		written <- err
 	}()
 
-	anyRefused := false
+	anyRejected := false
 	for _, cmd := range group {
 		r, err := c.readReply(cmd)
-		if err != nil && (!isRefusal(r) || isClosing(r)) {
+		if err != nil && (!isRejection(r) || isClosing(r)) {
 			return err
 		}
-		if r.Code == 503 && !anyRefused { // "bad sequence of commands", although the sequence was right
+		if r.Code == 503 && !anyRejected { // "bad sequence of commands", but our sequence was valid
 			return errMiscount
 		}
 		cmd.result = err
-		anyRefused = anyRefused || err != nil
+		anyRejected = anyRejected || err != nil
 	}
 
-	_ = c.SetWriteDeadline(time.Now().Add(earlyReplyTimeout)) // in case the server has replied without reading
-	return errors.Join(<-written, c.checkUnasked())
+	_ = c.SetWriteDeadline(time.Now().Add(earlyReplyTimeout)) // in case the server replied without reading
+	return errors.Join(<-written, c.checkUnsolicited())
 }
 
-// confirmCount sends QUIT. It returns nil if the next reply is the one to QUIT, so that no other reply was pending.
+// confirmCount sends QUIT and checks that the next reply is 221, which proves
+// that no other replies were pending.
 func (c *conn) confirmCount() error {
-	_, err := c.exchange(&command{line: "QUIT", positive: "221", timeout: quitTimeout})
+	_, err := c.exchange(&command{line: "QUIT", wantCode: "221", timeout: quitTimeout})
 	if r, replied := serverReply(err); replied && !isClosing(r) {
 		return errMiscount
 	}

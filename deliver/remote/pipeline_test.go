@@ -18,7 +18,7 @@ func withAndWithoutPipelining(t *testing.T, name string, test func(t *testing.T,
 	t.Run(name+"/pipelining", func(t *testing.T) { test(t, true) })
 }
 
-// tripCounter counts round trips, which are writes that follow a reply.
+// tripCounter counts round trips, that is, writes that follow a reply.
 type tripCounter struct {
 	net.Conn
 	trips   *atomic.Int32
@@ -40,8 +40,9 @@ func (c *tripCounter) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// countTrips returns a transport to a server without a network, and a function that delivers a message there and
-// returns the round trips. The connection has no buffer, so each group is larger than its window.
+// countTrips returns an in-memory transport to f, and a function that delivers
+// a message and returns the number of round trips. The connection is
+// unbuffered, so every command group exceeds its window.
 func countTrips(t *testing.T, f *fakeServer) (tr *Transport, deliver func(to ...string) int) {
 	tr = pipeTransport(f)
 	dial, trips := tr.Dial, new(atomic.Int32)
@@ -53,7 +54,7 @@ func countTrips(t *testing.T, f *fakeServer) (tr *Transport, deliver func(to ...
 	return tr, func(to ...string) int {
 		t.Helper()
 		trips.Store(0)
-		wantAnswers(t, tr.Deliver(t.Context(), newAttempt(f.pipeAddress(), to...)), repeatCode("250", len(to)))
+		wantResults(t, tr.Deliver(t.Context(), newAttempt(f.pipeAddress(), to...)), repeatCode("250", len(to)))
 		return int(trips.Load())
 	}
 }
@@ -90,9 +91,11 @@ func TestNoPipeliningUnlessOffered(t *testing.T) {
 	})
 }
 
-// hastyServer is an SMTP server that offers PIPELINING. It answers single commands correctly, and knows only the
-// recipients a and c. To a group of commands it sends the given replies, and hangs up if these end with hangUp.
-func hastyServer(c net.Conn, groupReplies string, stored *atomic.Int32) {
+// brokenPipeliningServer is an SMTP server that advertises PIPELINING. It
+// handles individual commands correctly, accepting only recipients a and c. To
+// a command group it sends groupReplies, and disconnects if they end with
+// hangUp.
+func brokenPipeliningServer(c net.Conn, groupReplies string, stored *atomic.Int32) {
 	defer c.Close()
 	in := bufio.NewReader(c)
 	fmt.Fprint(c, "220 ready\r\n")
@@ -131,8 +134,9 @@ func hastyServer(c net.Conn, groupReplies string, stored *atomic.Int32) {
 	}
 }
 
-// The group is MAIL, three RCPT and DATA. The right replies would be 250,250,550,250,354.
-func TestRepliesThatDoNotFitTheGroupDoNotCount(t *testing.T) {
+// The group consists of MAIL, three RCPTs and DATA, so the correct replies
+// would be 250,250,550,250,354.
+func TestMismatchedPipelinedRepliesAreIgnored(t *testing.T) {
 	for name, row := range map[string]struct {
 		replies   string
 		suspended bool // the server gets no further groups
@@ -155,18 +159,18 @@ func TestRepliesThatDoNotFitTheGroupDoNotCount(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var stored, connections atomic.Int32
-				tr := &Transport{Host: "m1.example.test", MessagesMax: 1}
+				tr := &Transport{Host: "m1.example.test", MaxMessages: 1}
 				tr.Dial = func(context.Context, string, string) (net.Conn, error) {
 					client, server := net.Pipe()
 					connections.Add(1)
-					go hastyServer(server, row.replies, &stored)
+					go brokenPipeliningServer(server, row.replies, &stored)
 					return pipe{client}, nil
 				}
 				getsGroup := func() bool {
 					stored.Store(0)
 					connections.Store(0)
 					answers := tr.Deliver(t.Context(), newAttempt("smtp://mx.example", "a@x.test", "b@x.test", "c@x.test"))
-					wantAnswers(t, answers, "250 550 250")
+					wantResults(t, answers, "250 550 250")
 					if stored.Load() != 1 {
 						t.Errorf("the server has stored %d messages", stored.Load())
 					}
@@ -175,7 +179,7 @@ func TestRepliesThatDoNotFitTheGroupDoNotCount(t *testing.T) {
 				if !getsGroup() {
 					t.Error("the first message was not tried in a group")
 				}
-				time.Sleep(noPipeliningTime - time.Minute)
+				time.Sleep(noPipeliningTTL - time.Minute)
 				if got := getsGroup(); got == row.suspended {
 					t.Errorf("the server gets another group within the hour: %t", got)
 				}
@@ -189,44 +193,45 @@ func TestRepliesThatDoNotFitTheGroupDoNotCount(t *testing.T) {
 	}
 }
 
-// A second question would count against us at servers that watch for unknown recipients.
-func TestRefusalOfAllRecipientsCountsAfterOneGroup(t *testing.T) {
+// Trying the recipients a second time would count against us at servers that
+// track unknown recipients.
+func TestRejectionOfAllRecipientsCountsAfterOneGroup(t *testing.T) {
 	for _, data := range []string{"554 5.5.1 no valid recipients", "503 5.5.1 RCPT first", "354 go on"} {
 		f := &fakeServer{pipelining: true, script: script{"RCPT a@x.test": "550 5.1.1 no", "RCPT b@x.test": "450 4.2.0 later"}}
 		if data[0] != '3' {
 			f.script["DATA"] = data
 		}
 		addr, tr := "smtp://"+f.listen(t), newTransport(t)
-		wantAnswers(t, send(t, tr, newAttempt(addr, "a@x.test", "b@x.test")), "550 450")
+		wantResults(t, send(t, tr, newAttempt(addr, "a@x.test", "b@x.test")), "550 450")
 		f.wantConnections(t, 1)
 		f.setScript(nil)
-		wantAnswers(t, send(t, tr, newAttempt(addr, "c@x.test")), "250")
+		wantResults(t, send(t, tr, newAttempt(addr, "c@x.test")), "250")
 		f.wantRecipients(t, "[1]")
 	}
 }
 
-// After 354, the server would take the commands for the next message as text.
+// After a 354, the server would treat the next message's commands as message data.
 func TestConnectionIsNotKeptAfterAnAbandonedGroup(t *testing.T) {
 	f := &fakeServer{pipelining: true, script: script{"RCPT b@x.test": "530 5.7.0 log in"}}
 	tr := newTransport(t)
-	wantAnswers(t, send(t, tr, newAttempt("smtp://"+f.listen(t), "a@x.test", "b@x.test")), "451d 451d")
+	wantResults(t, send(t, tr, newAttempt("smtp://"+f.listen(t), "a@x.test", "b@x.test")), "451d 451d")
 	f.wantMessages(t, 0)
 	if len(tr.idle) > 0 {
 		t.Error("the connection is kept")
 	}
 }
 
-// The reply for b looks like a limit of recipients, but the server goes on.
+// The reply for b looks like a recipient limit, but the server goes on to accept c.
 func TestRecipientsAfterALimitInAGroup(t *testing.T) {
 	f := &fakeServer{lmtp: true, pipelining: true, script: script{"RCPT b@x.test": "452 full", "RCPT d@x.test": "550 5.1.1 no"}}
 	a := newAttempt("lmtp://"+f.listen(t), "a@x.test", "b@x.test", "c@x.test", "d@x.test")
-	wantAnswers(t, send(t, newTransport(t), a), "250 452 250 550")
+	wantResults(t, send(t, newTransport(t), a), "250 452 250 550")
 	f.wantRecipients(t, "[2]")
 }
 
-func TestLaterGroupsKeepToTheLimitOfTheServer(t *testing.T) {
-	f := &fakeServer{pipelining: true, recipientsMax: 2}
-	wantAnswers(t, send(t, newTransport(t), newAttempt("smtp://"+f.listen(t), makeRecipients(10)...)), repeatCode("250", 10))
+func TestLaterGroupsRespectServerLimit(t *testing.T) {
+	f := &fakeServer{pipelining: true, maxRecipients: 2}
+	wantResults(t, send(t, newTransport(t), newAttempt("smtp://"+f.listen(t), makeRecipients(10)...)), repeatCode("250", 10))
 	if n := strings.Count(strings.Join(f.commandsReceived(), "\n"), "RCPT"); n != 18 {
 		t.Errorf("%d RCPT commands, want 10 in the first group and 8 in the others", n)
 	}
@@ -236,7 +241,7 @@ func TestNoPipeliningAfterMiscountedLMTPReplies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeServer{lmtp: true, pipelining: true, script: script{"DOT b@x.test": hangUp}}
 		tr, deliver := countTrips(t, f)
-		wantAnswers(t, tr.Deliver(t.Context(), newAttempt(f.pipeAddress(), "a@x.test", "b@x.test")), "250 451u")
+		wantResults(t, tr.Deliver(t.Context(), newAttempt(f.pipeAddress(), "a@x.test", "b@x.test")), "250 451u")
 		if trips := deliver("a@x.test"); trips != 5 {
 			t.Errorf("%d round trips, want one for each of five commands", trips)
 		}
@@ -245,7 +250,7 @@ func TestNoPipeliningAfterMiscountedLMTPReplies(t *testing.T) {
 
 func TestCommandWithLineBreakIsNotSent(t *testing.T) {
 	f := &fakeServer{}
-	if _, err := newTransport(t).Ask(t.Context(), "smtp://"+f.listen(t), "a@x.test>\r\nRCPT TO:<b@x.test"); err == nil {
+	if _, err := newTransport(t).VerifyRecipient(t.Context(), "smtp://"+f.listen(t), "a@x.test>\r\nRCPT TO:<b@x.test"); err == nil {
 		t.Errorf("the server got %q", f.commandsReceived())
 	}
 }

@@ -6,13 +6,15 @@ import (
 	"time"
 )
 
-// This file keeps connections open between messages, so that the next message to the same
-// server (the target) needs no new greeting, TLS handshake and login. A timer ends a session
-// that stays idle. Only the caller that succeeds in stopping this timer may use the session.
+// This file pools idle sessions by target, so that the next message can skip
+// the greeting, TLS handshake and login. Each idle session has a timer that
+// closes it. To avoid racing with that timer, a caller may only use a session
+// if it succeeds in stopping the timer.
 
-const messagesMax = 100 // on one connection, unless configured
+const defaultMaxMessages = 100 // per connection
 
-// takeIdle returns the idle session that was used last, or nil if there is none.
+// takeIdle removes and returns the most recently used idle session for a
+// target, or nil if there is none. The caller must call wake before using it.
 func (t *Transport) takeIdle(to target) *session {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -26,8 +28,8 @@ func (t *Transport) takeIdle(to target) *session {
 	return nil
 }
 
-// setIdle stores the idle sessions of a target. It deletes empty lists, because MX records
-// lead to any number of targets. The caller holds mu.
+// setIdle replaces a target's idle list. Empty lists are deleted, since MX
+// records can produce any number of targets. t.mu must be held.
 func (t *Transport) setIdle(to target, list []*session) {
 	if len(list) == 0 {
 		delete(t.idle, to)
@@ -36,22 +38,23 @@ func (t *Transport) setIdle(to target, list []*session) {
 	t.idle[to] = list
 }
 
-// isUsedUp reports whether a session has had as many messages as allowed.
-func (t *Transport) isUsedUp(s *session) bool {
-	return s.transactions >= cmp.Or(s.target.hop.MessagesMax, t.MessagesMax, messagesMax)
+// atMessageLimit reports whether s has reached its limit on messages per connection.
+func (t *Transport) atMessageLimit(s *session) bool {
+	return s.transactions >= cmp.Or(s.target.hop.MaxMessages, t.MaxMessages, defaultMaxMessages)
 }
 
-// keepSession keeps a session for the next message, or ends it if it has had enough of them.
-func (t *Transport) keepSession(s *session) {
+// putIdle returns s to the pool, or quits it if it has reached its message
+// limit or t is closed.
+func (t *Transport) putIdle(s *session) {
 	t.mu.Lock()
-	keep := !t.closed && !t.isUsedUp(s)
+	keep := !t.closed && !t.atMessageLimit(s)
 	if keep {
 		if t.idle == nil {
 			t.idle = make(map[target][]*session)
 		}
 		t.idle[s.target] = append(t.idle[s.target], s)
 		s.stopListening = s.conn.listen()
-		s.idleTimer = time.AfterFunc(idleTimeout, func() { t.endIdle(s) })
+		s.idleTimer = time.AfterFunc(idleTimeout, func() { t.expireIdle(s) })
 	}
 	t.mu.Unlock()
 	if !keep {
@@ -59,8 +62,8 @@ func (t *Transport) keepSession(s *session) {
 	}
 }
 
-// endIdle ends a session that was idle for too long.
-func (t *Transport) endIdle(s *session) {
+// expireIdle closes s when its idle timer fires.
+func (t *Transport) expireIdle(s *session) {
 	t.mu.Lock()
 	t.setIdle(s.target, slices.DeleteFunc(t.idle[s.target], func(x *session) bool { return x == s }))
 	t.mu.Unlock()
@@ -69,7 +72,8 @@ func (t *Transport) endIdle(s *session) {
 	}
 }
 
-// Close ends the idle sessions. A running delivery ends its session itself.
+// Close closes all idle sessions. Deliveries in progress aren't interrupted,
+// and will close their own sessions when they finish.
 func (t *Transport) Close() {
 	t.mu.Lock()
 	idle := t.idle

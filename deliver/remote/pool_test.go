@@ -15,16 +15,16 @@ func TestConnectionIsReused(t *testing.T) {
 	f := &fakeServer{lmtp: true, script: script{"RCPT no@x.test": "550 5.1.1 unknown"}}
 	addr := "lmtp://" + f.listen(t)
 	tr := newTransport(t)
-	for n := range messagesMax {
+	for n := range defaultMaxMessages {
 		to, want := "a@x.test", "250"
 		if n%7 == 3 {
 			to, want = "no@x.test", "550"
 		}
-		wantAnswers(t, send(t, tr, newAttempt(addr, to)), want)
+		wantResults(t, send(t, tr, newAttempt(addr, to)), want)
 	}
 	f.wantConnections(t, 1)
 	send(t, tr, newAttempt(addr, "a@x.test"))
-	f.wantConnections(t, 2) // after messagesMax messages
+	f.wantConnections(t, 2) // after defaultMaxMessages messages
 }
 
 func TestIdleListIsRemovedWithLastSession(t *testing.T) {
@@ -41,12 +41,12 @@ func TestIdleListIsRemovedWithLastSession(t *testing.T) {
 	}
 }
 
-func TestIdleSessionEndsAfterTimeout(t *testing.T) {
+func TestIdleSessionIsClosedAfterTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeServer{}
 		tr := pipeTransport(f)
 		defer tr.Close()
-		wantAnswers(t, tr.Deliver(context.Background(), newAttempt("smtp://mx.example", "a@x.test")), "250")
+		wantResults(t, tr.Deliver(context.Background(), newAttempt("smtp://mx.example", "a@x.test")), "250")
 		time.Sleep(idleTimeout + time.Second)
 		synctest.Wait()
 		if !slices.Contains(f.commandsReceived(), "QUIT") {
@@ -58,21 +58,23 @@ func TestIdleSessionEndsAfterTimeout(t *testing.T) {
 	})
 }
 
-// The server may close an idle connection. Only the result of the new connection counts.
+// The server may close an idle connection, in which case only the result from
+// the new connection counts.
 func TestClosedIdleConnectionIsReplaced(t *testing.T) {
 	for reply, want := range map[string]string{hangUp: "451d", "421 4.4.2 idle too long": "421d"} {
 		f := &fakeServer{}
 		addr, tr := "smtp://"+f.listen(t), newTransport(t)
-		wantAnswers(t, send(t, tr, newAttempt(addr, "a@x.test")), "250")
+		wantResults(t, send(t, tr, newAttempt(addr, "a@x.test")), "250")
 		f.setScript(script{"MAIL": reply})
-		wantAnswers(t, send(t, tr, newAttempt(addr, "a@x.test")), want)
+		wantResults(t, send(t, tr, newAttempt(addr, "a@x.test")), want)
 		f.wantConnections(t, 2)
 	}
 }
 
-// A refusal on a connection that had a message before may be due to that message. It is
-// final only if a new connection gives it too, or if it is about the recipient.
-func TestRefusalOnReusedConnection(t *testing.T) {
+// A rejection on a reused connection may have been caused by an earlier
+// message. It's only final if it's about the recipient or also happens on a new
+// connection.
+func TestRejectionOnReusedConnection(t *testing.T) {
 	for name, c := range map[string]struct {
 		script      script
 		want        string
@@ -99,24 +101,24 @@ func TestRefusalOnReusedConnection(t *testing.T) {
 			send(t, tr, newAttempt(addr, "a@x.test"))
 			send(t, tr, newAttempt(addr, "a@x.test"))
 			f.setScript(c.script)
-			wantAnswers(t, send(t, tr, newAttempt(addr, "a@x.test")), c.want)
+			wantResults(t, send(t, tr, newAttempt(addr, "a@x.test")), c.want)
 			f.wantConnections(t, c.connections)
 		})
 	}
 }
 
-func TestRefusedRecipientIsNotRepeatedOnNewConnection(t *testing.T) {
+func TestRejectedRecipientIsNotRetriedOnNewConnection(t *testing.T) {
 	f := &fakeServer{script: script{"RCPT b@x.test": "550 5.1.1 no such user", "again DATA": "503 5.5.1 no"}}
 	addr, tr := "smtp://"+f.listen(t), newTransport(t)
 	send(t, tr, newAttempt(addr, "a@x.test"))
-	wantAnswers(t, send(t, tr, newAttempt(addr, "a@x.test", "b@x.test")), "250 550")
+	wantResults(t, send(t, tr, newAttempt(addr, "a@x.test", "b@x.test")), "250 550")
 	if n := strings.Count(strings.Join(f.commandsReceived(), "\n"), "RCPT TO:<b@x.test>"); n != 1 {
 		t.Errorf("%d RCPT commands for the refused recipient", n)
 	}
 }
 
-// After these replies, the server may refuse all further messages on the connection.
-func TestConnectionIsNotKeptAfterRefusal(t *testing.T) {
+// After these replies, the server may reject all further messages on the connection.
+func TestConnectionIsNotKeptAfterRejection(t *testing.T) {
 	for _, s := range []script{{"MAIL": "550 5.7.1 no"}, {"DATA": "452 4.4.5 too many messages per session"}} {
 		f := &fakeServer{script: s}
 		addr, tr := "smtp://"+f.listen(t), newTransport(t)
@@ -127,16 +129,17 @@ func TestConnectionIsNotKeptAfterRefusal(t *testing.T) {
 	}
 }
 
-// The server accepts one recipient for each message, and one message on each connection.
+// The server allows one recipient per message and one message per connection.
 func TestRemainingRecipientsGetNewConnection(t *testing.T) {
-	f := &fakeServer{recipientsMax: 1, script: script{"again MAIL": "550 5.7.1 too many messages"}}
-	wantAnswers(t, send(t, newTransport(t), newAttempt("smtp://"+f.listen(t), "a@x.test", "b@x.test")), "250 250")
+	f := &fakeServer{maxRecipients: 1, script: script{"again MAIL": "550 5.7.1 too many messages"}}
+	wantResults(t, send(t, newTransport(t), newAttempt("smtp://"+f.listen(t), "a@x.test", "b@x.test")), "250 250")
 	f.wantMessages(t, 2)
 	f.wantConnections(t, 2)
 }
 
-// A reply that came before a command must not be taken for the reply to it.
-func TestConnectionIsReplacedAfterUnaskedReply(t *testing.T) {
+// A reply that arrives before a command is sent must not be mistaken for that
+// command's reply.
+func TestConnectionIsReplacedAfterUnsolicitedReply(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f, server := &fakeServer{lmtp: true}, net.Conn(nil)
 		tr := &Transport{Host: "m1.example.test", Dial: func(context.Context, string, string) (net.Conn, error) {
@@ -148,7 +151,7 @@ func TestConnectionIsReplacedAfterUnaskedReply(t *testing.T) {
 		defer tr.Close()
 		send(t, tr, newAttempt("lmtp://mx.example", "a@x.test"))
 		fmt.Fprint(server, "250 2.0.0 late\r\n")
-		wantAnswers(t, send(t, tr, newAttempt("lmtp://mx.example", "b@x.test")), "250")
+		wantResults(t, send(t, tr, newAttempt("lmtp://mx.example", "b@x.test")), "250")
 		f.wantConnections(t, 2)
 	})
 }

@@ -8,13 +8,17 @@ import (
 	"mailraft/internal/directory"
 )
 
-// Probe checks whether a server could take mail now, without sending any, so that health checks
-// notice a dead server even while no mail flows. It implements deliver.Prober.
+// Probe implements deliver.Prober. It checks that the server at addr is ready
+// for mail without sending any, so that health checks can detect a dead server
+// even when there's no traffic.
 //
-// Probe opens a connection, waits for the greeting, and sends LHLO (RFC 2033 §4.1) or EHLO
-// (RFC 5321 §4.1.1.1). It tries TLS only if that is required, because otherwise mail is delivered
-// without it, too. Servers log each connection. So for probeLife, further probes only send NOOP on
-// this connection, unless that fails or a delivery has trouble (see distrustProbe).
+// Probe connects, waits for the greeting, and sends LHLO (RFC 2033 §4.1) or
+// EHLO (RFC 5321 §4.1.1.1). It only uses STARTTLS if TLS is required, since
+// deliveries would otherwise fall back to plaintext anyway.
+//
+// Servers log every connection, so for the next minute, probes just send NOOP
+// on the same one. They reconnect sooner if NOOP fails or a delivery runs into
+// trouble.
 func (t *Transport) Probe(ctx context.Context, addr string) error {
 	to, err := t.target(addr)
 	if err != nil {
@@ -22,8 +26,8 @@ func (t *Transport) Probe(ctx context.Context, addr string) error {
 	}
 	to.isProbe = true
 	s := t.takeIdle(to)
-	if s == nil || !s.wake() || !s.confirm(ctx) {
-		s, err = t.connect(ctx, to, to.hop.Policy() >= directory.TLSRequired && !to.hop.Implicit())
+	if s == nil || !s.wake() || !s.recheck(ctx) {
+		s, err = t.connect(ctx, to, to.hop.Policy() >= directory.TLSRequired && !to.hop.ImplicitTLS())
 	}
 	if err != nil {
 		if ctx.Err() != nil {
@@ -31,18 +35,19 @@ func (t *Transport) Probe(ctx context.Context, addr string) error {
 		}
 		return fmt.Errorf("probe %s: %w", addr, err)
 	}
-	t.keepSession(s)
+	t.putIdle(s)
 	return nil
 }
 
-// confirm reports whether the session of an earlier probe still proves that its server works. Otherwise it closes the session.
-func (s *session) confirm(ctx context.Context) bool {
-	if time.Since(s.opened) >= probeLife {
-		go s.quit() // a slow reply must not use up the time of the probe
+// recheck reports whether s, left over from an earlier probe, is still fresh
+// and responds to NOOP. If not, it closes s.
+func (s *session) recheck(ctx context.Context) bool {
+	if time.Since(s.opened) >= probeSessionTTL {
+		go s.quit() // don't let a slow reply use up the probe's time
 		return false
 	}
-	stop := s.closeWith(ctx)
-	_, err := s.conn.exchange(&command{line: "NOOP", positive: "250", timeout: greetingTimeout})
+	stop := s.closeOnCancel(ctx)
+	_, err := s.conn.exchange(&command{line: "NOOP", wantCode: "250", timeout: greetingTimeout})
 	if !stop() || err != nil {
 		s.conn.Close()
 		return false
@@ -50,9 +55,10 @@ func (s *session) confirm(ctx context.Context) bool {
 	return true
 }
 
-// distrustProbe makes the next probe of a server open a new connection. A server may serve its old connections while it
-// refuses new ones. There can be several idle sessions, because probes may overlap.
-func (t *Transport) distrustProbe(to target) {
+// expireProbeSessions forces the server's next probe onto a new connection,
+// because a server can keep serving existing connections while refusing new
+// ones. Probes can overlap, so there may be several idle sessions.
+func (t *Transport) expireProbeSessions(to target) {
 	to.isProbe = true
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -73,7 +73,7 @@ func TestProbeWithoutServer(t *testing.T) {
 	}
 }
 
-func TestProbeEndsWithContext(t *testing.T) {
+func TestProbeStopsWhenContextIsDone(t *testing.T) {
 	for silentAfter, ok := range map[string]bool{"connect": false, "EHLO": false} {
 		synctest.Test(t, func(t *testing.T) {
 			tr := pipeTransport(&fakeServer{script: script{silentAfter: staySilent}})
@@ -91,7 +91,7 @@ func TestProbeEndsWithContext(t *testing.T) {
 	}
 }
 
-// Dovecot logs two lines for each connection.
+// Probes avoid reconnecting because Dovecot logs two lines per connection.
 func TestProbesOpenOneConnectionAMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeServer{lmtp: true}
@@ -107,7 +107,7 @@ func TestProbesOpenOneConnectionAMinute(t *testing.T) {
 	})
 }
 
-func TestNextProbeNoticesFailure(t *testing.T) {
+func TestNextProbeDetectsFailure(t *testing.T) {
 	const addr, refusal = "lmtp://mbx.example", "421 4.3.2 later"
 	for name, c := range map[string]struct {
 		script   script

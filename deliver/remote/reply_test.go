@@ -6,7 +6,7 @@ import (
 	"mailraft/internal/directory"
 )
 
-func TestPermanentRefusalsThatAreNotMeant(t *testing.T) {
+func TestSoftenRejection(t *testing.T) {
 	configured := target{addr: "relay.test:25", hop: directory.NextHop{Address: "smtp://relay.test"}}
 	stranger := target{addr: "192.0.2.1:25", hop: directory.NextHop{Address: "mx:x.test"}}
 	for text, want := range map[string]struct{ configured, stranger int }{
@@ -25,16 +25,16 @@ func TestPermanentRefusalsThatAreNotMeant(t *testing.T) {
 		"5.7.133 only authenticated senders may write to this group of users": {550, 550},
 	} {
 		r := parseReply(550, text)
-		if got := correctRefusal(r, configured); got.Code != want.configured {
+		if got := softenRejection(r, configured); got.Code != want.configured {
 			t.Errorf("%s: got %s, want %d", text, got.String(), want.configured)
 		}
-		if got := correctRefusal(r, stranger); got.Code != want.stranger {
+		if got := softenRejection(r, stranger); got.Code != want.stranger {
 			t.Errorf("%s, from a stranger: got %s, want %d", text, got.String(), want.stranger)
 		}
 	}
 }
 
-func TestReplyLosesItsControlCharacters(t *testing.T) {
+func TestReplyIsStrippedOfControlCharacters(t *testing.T) {
 	for _, text := range []string{"saved\x1b[2K", "2.0.0 saved\x1b[2K"} {
 		if got := parseReply(250, text).Text; got != "saved [2K" {
 			t.Errorf("%q becomes %q", text, got)

@@ -18,33 +18,35 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file opens and ends connections to servers: greeting, EHLO, TLS, login and QUIT. If a
-// connection is less secure than the settings for its address (target.hop) require, it is not
-// used, and the error is temporary, so that the mail waits.
+// This file sets up and tears down sessions: greeting, EHLO, TLS, login and
+// QUIT. If a connection can't meet the security settings for its address
+// (target.hop), we don't use it, and return a temporary error so that the mail
+// stays queued.
 
-// session is a connection that is ready for MAIL: the server has answered EHLO, and the
-// connection is encrypted and logged in as the settings for the address require.
+// session is a connection that's ready for MAIL. It has completed EHLO, along
+// with any TLS and authentication that the target requires.
 type session struct {
 	conn         *conn
-	extensions   map[string][]string // from the reply to EHLO: keywords with their parameters, in upper case
+	extensions   map[string][]string // EHLO keywords and their parameters, in uppercase
 	target       target
-	name         string // of the server, for replies and logs
-	ownName      string // in EHLO
+	name         string // server name, for replies and logs
+	helloName    string // our name in EHLO
 	opened       time.Time
 	encrypted    bool
-	tls          string // protection of the connection, see mail.Outcome.TLS
-	transactions int    // this many have begun so far
-	refusals     int    // of recipients that Ask has named
+	tls          string // TLS description; see mail.Outcome.TLS
+	transactions int    // number started so far
+	rejections   int    // recipients rejected in VerifyRecipient
 
-	// Set while the session is idle:
+	// Set while the session is in the pool.
 	idleTimer     *time.Timer
-	stopListening func(grace time.Duration) bool // reports whether the server has sent something or hung up
+	stopListening func(grace time.Duration) bool // see conn.listen
 }
 
-// errStartTLS marks an error that a connection without TLS would not have.
+// errStartTLS marks a failure that falling back to plaintext would avoid.
 var errStartTLS = errors.New("STARTTLS failed")
 
-// greetingError is the failure of a server that has accepted the connection.
+// greetingError wraps a setup error that occurred after the server at peer
+// accepted the connection.
 type greetingError struct {
 	error
 	peer netip.Addr
@@ -52,22 +54,23 @@ type greetingError struct {
 
 func (e greetingError) Unwrap() error { return e.error }
 
-// peerOf returns the IP address of a connected server, or the zero value for a Unix socket.
+// peerOf returns c's remote IP address, or the zero value for a Unix socket.
 func peerOf(c net.Conn) netip.Addr {
 	tcp, _ := c.RemoteAddr().(*net.TCPAddr)
 	return tcp.AddrPort().Addr().Unmap()
 }
 
-// openSession connects to a server and prepares the session. If encryption is opportunistic
-// (RFC 7435) and the server's TLS does not work, it uses a connection without TLS.
+// openSession connects to a server and logs in if the target has a credential.
+// With opportunistic TLS (RFC 7435), it reconnects in plaintext if STARTTLS
+// fails.
 func (t *Transport) openSession(ctx context.Context, to target) (*session, error) {
 	policy := to.hop.Policy()
-	// STARTTLS is tried unless TLS is off, or the connection has TLS from its first byte (implicit TLS).
-	s, err := t.connect(ctx, to, policy >= directory.TLSMay && !to.hop.Implicit())
+	// Try STARTTLS unless TLS is disabled or implicit.
+	s, err := t.connect(ctx, to, policy >= directory.TLSMay && !to.hop.ImplicitTLS())
 	if errors.Is(err, errStartTLS) && policy == directory.TLSMay {
 		reason := err
 		if s, err = t.connect(ctx, to, false); err == nil {
-			s.tls = describeClear(reason.Error())
+			s.tls = describePlaintext(reason.Error())
 		}
 	}
 	if err != nil || to.hop.Credential == "" {
@@ -80,8 +83,8 @@ func (t *Transport) openSession(ctx context.Context, to target) (*session, error
 	return s, nil
 }
 
-// connect opens a connection, sends EHLO, and encrypts the connection with STARTTLS if
-// startTLS is set.
+// connect dials the server, reads the greeting and sends EHLO. If startTLS is
+// set, it then negotiates STARTTLS.
 func (t *Transport) connect(ctx context.Context, to target, startTLS bool) (_ *session, err error) {
 	dialCtx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
@@ -99,23 +102,23 @@ func (t *Transport) connect(ctx context.Context, to target, startTLS bool) (_ *s
 	}()
 
 	s := &session{
-		conn:    &conn{Conn: raw},
-		target:  to,
-		name:    to.serverName(raw),
-		ownName: cmp.Or(to.hop.Hello, t.Host),
-		opened:  time.Now(),
-		tls:     describeClear("off"),
+		conn:      &conn{Conn: raw},
+		target:    to,
+		name:      to.serverName(raw),
+		helloName: cmp.Or(to.hop.Hello, t.Host),
+		opened:    time.Now(),
+		tls:       describePlaintext("off"),
 	}
-	if to.hop.Implicit() {
+	if to.hop.ImplicitTLS() {
 		config, err := to.tlsConfig()
 		if err != nil {
 			return nil, err
 		}
 		if err := s.handshake(config); err != nil {
-			return nil, newInsecureReply(to, err)
+			return nil, tlsPolicyError(to, err)
 		}
 	}
-	if _, err := s.conn.readReply(&command{positive: "220", timeout: greetingTimeout}); err != nil {
+	if _, err := s.conn.readReply(&command{wantCode: "220", timeout: greetingTimeout}); err != nil {
 		return nil, err
 	}
 	if err := s.hello(); err != nil {
@@ -129,12 +132,13 @@ func (t *Transport) connect(ctx context.Context, to target, startTLS bool) (_ *s
 	return s, nil
 }
 
-// hello sends EHLO or LHLO, and records the extensions of the server. If the server refuses EHLO for good, hello
-// tries HELO (RFC 5321 §3.2). If the server then hangs up, the error contains the refusal.
+// hello sends EHLO or LHLO and records the server's extensions. If EHLO is
+// permanently rejected, it falls back to HELO (RFC 5321 §3.2). If the server
+// hangs up at that point, the error quotes the EHLO rejection.
 func (s *session) hello() error {
-	hello := &command{line: "EHLO " + s.ownName, positive: "250", timeout: greetingTimeout}
+	hello := &command{line: "EHLO " + s.helloName, wantCode: "250", timeout: greetingTimeout}
 	if s.target.lmtp {
-		hello.line = "LHLO " + s.ownName
+		hello.line = "LHLO " + s.helloName
 	}
 	if err := s.conn.send(hello); err != nil {
 		return err
@@ -142,11 +146,11 @@ func (s *session) hello() error {
 
 	s.extensions = map[string][]string{}
 	_, lines, err := s.conn.readLines(hello)
-	if refusal, _ := serverReply(err); refusal.Permanent() && !s.target.lmtp {
-		hello.line = "HELO " + s.ownName
+	if rejection, _ := serverReply(err); rejection.Permanent() && !s.target.lmtp {
+		hello.line = "HELO " + s.helloName
 		_, err = s.conn.exchange(hello)
 		if _, replied := serverReply(err); err != nil && !replied {
-			return fmt.Errorf("%w after the reply to EHLO: %s", err, refusal.String())
+			return fmt.Errorf("%w after the reply to EHLO: %s", err, rejection.String())
 		}
 		return err
 	}
@@ -154,7 +158,7 @@ func (s *session) hello() error {
 		return err
 	}
 
-	for _, line := range lines[1:] { // the first line has the name of the server
+	for _, line := range lines[1:] { // the first line is the server's name
 		if words := strings.Fields(strings.ToUpper(line)); len(words) > 0 {
 			s.extensions[words[0]] = words[1:]
 		}
@@ -167,15 +171,16 @@ func (s *session) offers(extension string) bool {
 	return offered
 }
 
-// startTLS encrypts the connection and sends EHLO again (RFC 3207). If the server does not
-// offer it, startTLS returns an error only if TLS is required.
+// startTLS upgrades the connection to TLS (RFC 3207) according to the target's
+// policy. A server that doesn't offer STARTTLS is an error only if TLS is
+// required.
 func (s *session) startTLS() error {
 	required := s.target.hop.Policy() >= directory.TLSRequired
 	if !s.offers("STARTTLS") {
 		if required {
 			return mail.Replyf(451, "4.7.4", "%s does not offer STARTTLS, but the settings for its address require TLS", s.name)
 		}
-		s.tls = describeClear("not offered")
+		s.tls = describePlaintext("not offered")
 		return nil
 	}
 
@@ -186,7 +191,7 @@ func (s *session) startTLS() error {
 
 	err = s.encrypt(config)
 	if err != nil && required {
-		return newInsecureReply(s.target, err)
+		return tlsPolicyError(s.target, err)
 	}
 	if err != nil {
 		return fmt.Errorf("%w: %w", errStartTLS, err)
@@ -194,8 +199,9 @@ func (s *session) startTLS() error {
 	return nil
 }
 
-// encrypt sends STARTTLS, starts TLS, and sends EHLO again. It returns an error if text follows
-// the reply to STARTTLS, because that may come from an attacker.
+// encrypt sends STARTTLS, performs the handshake and repeats EHLO. It fails if
+// any plaintext follows the STARTTLS reply, since an attacker could have
+// injected it.
 func (s *session) encrypt(config *tls.Config) error {
 	r, err := s.runDialogue("STARTTLS")
 	if err != nil {
@@ -204,7 +210,7 @@ func (s *session) encrypt(config *tls.Config) error {
 	if r.Code != 220 {
 		return errors.New(r.String())
 	}
-	if err := s.conn.checkUnasked(); err != nil {
+	if err := s.conn.checkUnsolicited(); err != nil {
 		return err
 	}
 	if err := s.handshake(config); err != nil {
@@ -213,9 +219,10 @@ func (s *session) encrypt(config *tls.Config) error {
 	return s.hello()
 }
 
-// logIn authenticates by PLAIN, or by LOGIN if the server offers only that (RFC 4954). With a token, it
-// uses XOAUTH2. It does so only over TLS. All errors are temporary, because the administrator can correct
-// their cause, and mail must not be returned for a wrong password.
+// logIn authenticates (RFC 4954) using XOAUTH2 for a token, and otherwise PLAIN
+// or, failing that, LOGIN. It requires TLS. All errors are temporary, because a
+// problem such as a wrong password is for the administrator to fix and
+// shouldn't bounce mail.
 func (t *Transport) logIn(ctx context.Context, s *session) error {
 	name := s.target.hop.Credential
 	if !s.encrypted {
@@ -228,22 +235,22 @@ func (t *Transport) logIn(ctx context.Context, s *session) error {
 	if err != nil {
 		return mail.Replyf(451, "4.3.5", "cannot log in to %s: this member has no credential %q for it: %v", s.name, name, err)
 	}
-	stop := s.closeWith(ctx)
+	stop := s.closeOnCancel(ctx)
 	defer stop()
 
 	var lines []string
-	var encoded string // the part of the lines that contains the password
+	var encoded string // base64 text containing the password
 	encode := base64.StdEncoding.EncodeToString
 	switch {
 	case c.IsToken && !slices.Contains(s.extensions["AUTH"], "XOAUTH2"):
 		return mail.Replyf(451, "4.7.0", "cannot log in to %s with a token: it does not offer AUTH XOAUTH2", s.name)
-	case c.IsToken: // a server may explain its refusal in a 334 reply, which gets an empty line
+	case c.IsToken: // the empty line acknowledges a 334 error challenge
 		encoded = encode([]byte("user=" + c.User + "\x01auth=Bearer " + c.Password + "\x01\x01"))
 		lines = []string{"AUTH XOAUTH2 " + encoded, ""}
-	case slices.Contains(s.extensions["AUTH"], "PLAIN"): // RFC 4616 §2, as initial response
+	case slices.Contains(s.extensions["AUTH"], "PLAIN"): // sent as an initial response (RFC 4616 §2)
 		encoded = encode([]byte("\x00" + c.User + "\x00" + c.Password))
 		lines = []string{"AUTH PLAIN " + encoded}
-	case slices.Contains(s.extensions["AUTH"], "LOGIN"): // the prompts differ between servers, but not their order
+	case slices.Contains(s.extensions["AUTH"], "LOGIN"): // the prompts vary between servers, but their order doesn't
 		encoded = encode([]byte(c.Password))
 		lines = []string{"AUTH LOGIN", encode([]byte(c.User)), encoded}
 	default:
@@ -253,18 +260,19 @@ func (t *Transport) logIn(ctx context.Context, s *session) error {
 	return s.sendLogin(lines, mail.Secrets{encoded, c.Password})
 }
 
-// sendLogin sends the lines of a login. It keeps the secrets out of its error, and out of all later replies.
+// sendLogin runs the AUTH exchange. It keeps secrets out of any error that it
+// returns, and has them redacted from all later replies.
 func (s *session) sendLogin(lines []string, secrets mail.Secrets) error {
 	r, err := s.runDialogue(lines...)
 	if err != nil {
-		if secrets.AreQuotedIn(err.Error()) {
+		if secrets.AppearIn(err.Error()) {
 			return errors.New("log in: invalid reply " + mail.WithheldReply)
 		}
 		return fmt.Errorf("log in: %w", err)
 	}
 
 	if r.Code != 235 {
-		if secrets.AreQuotedIn(r.Text) {
+		if secrets.AppearIn(r.Text) {
 			r.Text = mail.WithheldReply
 		}
 		return mail.Replyf(451, "4.7.8", "%s rejected credential %q: %s", s.name, s.target.hop.Credential, r.String())
@@ -274,8 +282,8 @@ func (s *session) sendLogin(lines []string, secrets mail.Secrets) error {
 	return nil
 }
 
-// runDialogue sends a command and returns the reply, whatever its code is. Each further line answers a 334 reply to
-// the line before.
+// runDialogue sends lines[0] as a command, and each further line in response to
+// a 334 challenge. It returns the last reply, whatever its code.
 func (s *session) runDialogue(lines ...string) (r mail.Reply, err error) {
 	for _, line := range lines {
 		r, err = s.conn.exchange(&command{line: line, timeout: greetingTimeout})
@@ -286,20 +294,20 @@ func (s *session) runDialogue(lines ...string) (r mail.Reply, err error) {
 	return r, err
 }
 
-// resetCommand ends the previous transaction (RFC 5321 §4.1.1.5), because some servers refuse the
-// next MAIL otherwise.
+// resetCommand returns an RSET command (RFC 5321 §4.1.1.5). We send one between
+// transactions because some servers reject the next MAIL otherwise.
 func resetCommand() *command {
-	return &command{line: "RSET", positive: "250", timeout: greetingTimeout}
+	return &command{line: "RSET", wantCode: "250", timeout: greetingTimeout}
 }
 
-// reset sends RSET. It returns false if the server does not confirm it.
+// reset sends RSET and reports whether it succeeded.
 func (s *session) reset() bool {
 	_, err := s.conn.exchange(resetCommand())
 	return err == nil
 }
 
-// wake ends the idle time of a session. If the server has hung up or has sent something
-// meanwhile, wake closes the session and returns false.
+// wake prepares an idle session for use. If the server hung up or sent anything
+// while it was idle, wake closes it and returns false.
 func (s *session) wake() bool {
 	if s.stopListening(0) {
 		s.conn.Close()
@@ -308,14 +316,15 @@ func (s *session) wake() bool {
 	return true
 }
 
-// quit ends a session politely. It returns the replies that came before the one to QUIT,
-// which alone has the code 221, and whether that one came in time. Call it only between
-// transactions: while a message is sent, the server would take QUIT for text.
+// quit sends QUIT and closes the connection. It returns any replies that
+// preceded the 221, and whether the 221 arrived in time. Only call it between
+// transactions. In the middle of a message, the server would treat QUIT as
+// content.
 func (s *session) quit() (surplus []mail.Reply, complete bool) {
 	defer s.conn.Close()
 	end := time.Now().Add(quitTimeout)
 	_ = s.conn.SetDeadline(end)
-	_, _ = io.WriteString(s.conn.Conn, "QUIT\r\n") // conn.send refuses while there are unread replies
+	_, _ = io.WriteString(s.conn.Conn, "QUIT\r\n") // bypass conn.send, which fails if there are unread replies
 	for {
 		r, err := s.conn.readReply(&command{timeout: time.Until(end)})
 		if err != nil || r.Code == 221 {
@@ -325,7 +334,8 @@ func (s *session) quit() (surplus []mail.Reply, complete bool) {
 	}
 }
 
-// closeWith closes the connection when ctx ends, which interrupts a command. Its result is that of context.AfterFunc.
-func (s *session) closeWith(ctx context.Context) func() bool {
+// closeOnCancel closes the connection when ctx is done, interrupting any
+// command in progress. It returns the stop function from context.AfterFunc.
+func (s *session) closeOnCancel(ctx context.Context) func() bool {
 	return context.AfterFunc(ctx, func() { s.conn.Close() })
 }

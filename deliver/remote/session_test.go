@@ -62,7 +62,7 @@ func TestTLSPolicies(t *testing.T) {
 		for _, scheme := range []string{"smtp", "lmtp"} {
 			t.Run(scheme+"/"+c.name, func(t *testing.T) {
 				f := &fakeServer{tls: c.offer, script: c.script, lmtp: scheme == "lmtp"}
-				wantAnswers(t, send(t, transportWith(t, c.hop), newAttempt(scheme+"://"+f.listen(t), "a@x.test")), c.want)
+				wantResults(t, send(t, transportWith(t, c.hop), newAttempt(scheme+"://"+f.listen(t), "a@x.test")), c.want)
 				if c.want != "250" {
 					f.wantMessages(t, 0)
 				} else if got := f.messages()[0].encrypted; got != c.encrypted {
@@ -73,7 +73,7 @@ func TestTLSPolicies(t *testing.T) {
 	}
 }
 
-func TestAnswerDescribesTLS(t *testing.T) {
+func TestResultDescribesTLS(t *testing.T) {
 	for name, c := range map[string]struct {
 		hop    directory.NextHop
 		offer  *tls.Config
@@ -107,13 +107,13 @@ func TestHostNameAfterSTARTTLS(t *testing.T) {
 	}
 }
 
-func TestTLSFromFirstByte(t *testing.T) {
+func TestImplicitTLS(t *testing.T) {
 	config := serverTLS(t)
 	for want, trusted := range map[string]*tls.Config{"250": config, "451d": serverTLS(t)} {
 		f := &fakeServer{lmtp: true}
 		tr := newTransport(t)
 		tr.Hop = trust(trusted)
-		wantAnswers(t, send(t, tr, newAttempt("lmtps://"+f.listenTLS(t, config), "a@x.test")), want)
+		wantResults(t, send(t, tr, newAttempt("lmtps://"+f.listenTLS(t, config), "a@x.test")), want)
 	}
 }
 
@@ -175,7 +175,7 @@ func TestLogin(t *testing.T) {
 				return Credential{User: "isp-user", Password: "s3cret"}, c.credentialErr
 			}
 			answers := send(t, tr, newAttempt("smtp://"+server, "a@x.test"))
-			wantAnswers(t, answers, c.want)
+			wantResults(t, answers, c.want)
 			if got := strings.Join(f.logins, ","); got != c.login {
 				t.Errorf("login %q, want %q", got, c.login)
 			}
@@ -225,11 +225,11 @@ func TestCredentialIsPrintedWithoutPassword(t *testing.T) {
 	}
 }
 
-// The administrator can correct the settings, so the mail waits.
-func TestMailWaitsIfServerRequiresLogin(t *testing.T) {
+// The mail is deferred because the administrator can fix the settings.
+func TestMailIsDeferredIfServerRequiresLogin(t *testing.T) {
 	for _, step := range []string{"MAIL", "RCPT a@x.test", "DATA"} {
 		f := &fakeServer{script: script{step: "530 5.7.0 authentication required"}}
-		wantAnswers(t, send(t, newTransport(t), newAttempt("smtp://"+f.listen(t), "a@x.test")), "451d")
+		wantResults(t, send(t, newTransport(t), newAttempt("smtp://"+f.listen(t), "a@x.test")), "451d")
 	}
 }
 
@@ -242,7 +242,7 @@ func TestUnixSocket(t *testing.T) {
 	f := &fakeServer{lmtp: true}
 	f.serve(t, l)
 	answers := send(t, newTransport(t), newAttempt("lmtp://"+path, "a@x.test"))
-	wantAnswers(t, answers, "250")
+	wantResults(t, answers, "250")
 	if answers[0].Remote != path {
 		t.Errorf("server %q, want %q", answers[0].Remote, path)
 	}
@@ -332,8 +332,9 @@ func TestRepliesDoNotRevealTheCredential(t *testing.T) {
 	}
 }
 
-// A sender could guess the password letter by letter if a notice showed which parts of an address were hidden.
-func TestPartOfThePasswordIsNotHiddenAfterTheLogin(t *testing.T) {
+// If a DSN showed which parts of an address were redacted, a sender could guess
+// the password one character at a time.
+func TestPartialPasswordIsNotRedactedAfterLogin(t *testing.T) {
 	const refusal = "550 5.1.1 <correct-horse@x.test> is unknown"
 	f := &fakeServer{tls: serverTLS(t), extensions: "AUTH PLAIN", script: script{"RCPT correct-horse@x.test": refusal}}
 	tr := transportWith(t, directory.NextHop{Credential: "isp", TLS: directory.TLSRequired})

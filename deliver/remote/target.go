@@ -13,37 +13,38 @@ import (
 	"mailraft/internal/directory"
 )
 
-// target is a server to connect to, with the settings that the operator has made for its
-// address. It comes from MX records, or is parsed from a configured address: lmtp://host:port,
-// lmtp:///path/of/socket, smtp://host:port, or lmtps or smtps for TLS from the first byte.
+// target is a server to connect to, along with the operator's settings for it.
+// It comes either from MX records or from a configured address such as
+// smtp://host:port, lmtp://host:port or lmtp:///path/to/socket. The smtps and
+// lmtps schemes use implicit TLS.
 //
-// Idle sessions are kept by target. Because the settings are part of it, no session is used
-// after they have changed.
+// target is also the connection pool's key. Since it includes the settings, a
+// session is never reused after they change.
 type target struct {
 	network string     // "tcp" or "unix"
-	addr    string     // as for net.Dial
-	host    string     // name in the certificate and in replies
-	ip      netip.Addr // the address of host to connect to; zero: the first that answers
+	addr    string     // host:port or socket path
+	host    string     // name used for certificate verification and in replies
+	ip      netip.Addr // specific address to dial; if zero, the dialer chooses
 	lmtp    bool
-	isProbe bool              // keeps the sessions of probes apart, because they have no login, and may lack TLS
-	hop     directory.NextHop // the settings: TLS, login and limits
+	isProbe bool              // pools probe sessions separately, since they skip login and maybe TLS
+	hop     directory.NextHop // TLS, login and limit settings
 }
 
-// Schemes are the schemes of the addresses to which this package delivers.
+// Schemes lists the address schemes that Transport supports.
 var Schemes = []string{"lmtp", "lmtps", "smtp", "smtps", directory.MX}
 
 var defaultPorts = map[string]string{"lmtp": "24", "lmtps": "24", "smtp": "25", "smtps": "465"}
 
-var errTarget = errors.New("invalid mail server address; use lmtp://host:port or smtp://host:port")
+var errInvalidTarget = errors.New("invalid mail server address; use lmtp://host:port or smtp://host:port")
 
 func parseTarget(addr string) (target, error) {
 	u, err := url.Parse(addr)
 	if err != nil {
-		return target{}, fmt.Errorf("%q: %w", addr, errTarget)
+		return target{}, fmt.Errorf("%q: %w", addr, errInvalidTarget)
 	}
 	port, known := defaultPorts[u.Scheme]
 	if !known || u.User != nil || u.RawQuery != "" || u.Fragment != "" {
-		return target{}, fmt.Errorf("%q: %w", addr, errTarget)
+		return target{}, fmt.Errorf("%q: %w", addr, errInvalidTarget)
 	}
 
 	t := target{
@@ -57,14 +58,14 @@ func parseTarget(addr string) (target, error) {
 		t.network = "unix"
 		t.addr, t.host = u.Path, u.Path
 	case u.Hostname() == "" || u.Path != "" && u.Path != "/":
-		return target{}, fmt.Errorf("%q: %w", addr, errTarget)
+		return target{}, fmt.Errorf("%q: %w", addr, errInvalidTarget)
 	default:
 		t.addr = net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), port))
 	}
 	return t, nil
 }
 
-// target parses an address and adds its current settings.
+// target parses addr and looks up its current settings.
 func (t *Transport) target(addr string) (target, error) {
 	to, err := parseTarget(addr)
 	if err == nil && t.Hop != nil {
@@ -73,10 +74,11 @@ func (t *Transport) target(addr string) (target, error) {
 	return to, err
 }
 
-// isStranger reports whether the server was found by MX records, and not configured.
-func (t target) isStranger() bool { return strings.HasPrefix(t.hop.Address, directory.MX+":") }
+// isMX reports whether the server was found through MX records rather than configured.
+func (t target) isMX() bool { return strings.HasPrefix(t.hop.Address, directory.MX+":") }
 
-// dialNetwork returns the network for net.Dial, with the version of IP if the settings name one.
+// dialNetwork returns the network for net.Dial, restricted to one IP version if
+// the settings specify it.
 func (t target) dialNetwork() string {
 	if t.network == "tcp" && t.hop.IPVersion != 0 {
 		return "tcp" + strconv.Itoa(t.hop.IPVersion)
@@ -93,7 +95,7 @@ func (t target) dialAddress() string {
 	return net.JoinHostPort(t.ip.String(), port)
 }
 
-// serverName returns the name of a connected server for replies and logs:
+// serverName returns the server's name for replies and logs, normally as
 // host[address]:port.
 func (t target) serverName(c net.Conn) string {
 	ip, port, err := net.SplitHostPort(c.RemoteAddr().String())

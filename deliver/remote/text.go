@@ -7,8 +7,9 @@ import (
 	"sync"
 )
 
-// The text of a message needs small changes on its way to a server. The writer of net/textproto makes them byte by
-// byte, and with a system call for each 4 KiB. This file makes them by lines, and writes in blocks.
+// This file implements dot-stuffing and line ending conversion. textproto's
+// DotWriter does the same, but works a byte at a time and makes a system call
+// every 4 KiB. We process whole lines and write larger blocks.
 
 const blockSize = 64 << 10
 
@@ -16,17 +17,17 @@ var textBuffers = sync.Pool{New: func() any {
 	return bufio.NewReadWriter(bufio.NewReaderSize(nil, blockSize), bufio.NewWriterSize(nil, blockSize))
 }}
 
-// writeText writes a message without the final dot. It ends each line with CRLF, and doubles a dot at the beginning of
-// a line (RFC 5321 §4.5.2).
+// writeText copies message to the server, ending each line with CRLF and
+// doubling any leading dot (RFC 5321 §4.5.2). It doesn't write the final dot.
 func writeText(to io.Writer, message io.Reader) error {
 	b := textBuffers.Get().(*bufio.ReadWriter)
 	defer textBuffers.Put(b)
 	b.Reader.Reset(message)
 	b.Writer.Reset(to)
 
-	previous := byte('\n') // the last byte that was written
+	previous := byte('\n') // last byte written
 	for {
-		part, err := b.ReadSlice('\n') // a line, or a block of a longer line
+		part, err := b.ReadSlice('\n') // a line, or one block of a very long line
 		isEnd := err == io.EOF
 		if err != nil && !isEnd && err != bufio.ErrBufferFull {
 			return err
@@ -37,7 +38,7 @@ func writeText(to io.Writer, message io.Reader) error {
 
 		text, endsLine := bytes.CutSuffix(part, []byte("\n"))
 		if previous == '\n' && bytes.HasPrefix(text, []byte(".")) {
-			_ = b.WriteByte('.') // after an error, each further Write and Flush returns it
+			_ = b.WriteByte('.') // errors are sticky, so the next Write or Flush reports them
 		}
 		if _, err := b.Write(text); err != nil {
 			return err

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// blockCounter counts the calls of Write.
+// blockCounter counts calls to Write.
 type blockCounter struct {
 	text   strings.Builder
 	writes int

@@ -27,7 +27,7 @@ func TestSilentServer(t *testing.T) {
 				tr := pipeTransport(&fakeServer{script: script{step: staySilent}})
 				defer tr.Close()
 				begin := time.Now()
-				wantAnswers(t, tr.Deliver(context.Background(), newAttempt("smtp://mx.example:24", "a@x.test")), c.want)
+				wantResults(t, tr.Deliver(context.Background(), newAttempt("smtp://mx.example:24", "a@x.test")), c.want)
 				if took := time.Since(begin); took != c.within {
 					t.Errorf("after %v, want %v", took, c.within)
 				}
@@ -58,7 +58,7 @@ func TestServerStopsReadingMessage(t *testing.T) {
 			return readSeekNopCloser{bytes.NewReader(bytes.Repeat([]byte("x\r\n"), 1<<20))}, nil
 		}
 		begin := time.Now()
-		wantAnswers(t, tr.Deliver(context.Background(), a), "451")
+		wantResults(t, tr.Deliver(context.Background(), a), "451")
 		if took := time.Since(begin); took != writeTimeout {
 			t.Errorf("after %v, want %v", took, writeTimeout)
 		}
@@ -67,14 +67,14 @@ func TestServerStopsReadingMessage(t *testing.T) {
 	})
 }
 
-func TestDeliveryEndsWithContext(t *testing.T) {
+func TestDeliveryStopsWhenContextIsDone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tr := pipeTransport(&fakeServer{script: script{"MAIL": staySilent}})
 		defer tr.Close()
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
 		begin := time.Now()
-		wantAnswers(t, tr.Deliver(ctx, newAttempt("smtp://mx.example", "a@x.test")), "451d")
+		wantResults(t, tr.Deliver(ctx, newAttempt("smtp://mx.example", "a@x.test")), "451d")
 		if took := time.Since(begin); took != time.Second {
 			t.Errorf("after %v", took)
 		}

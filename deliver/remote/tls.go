@@ -11,12 +11,12 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file encrypts connections to servers as the policy for their address requires, and
-// describes the result, so that an operator can see how each delivery was protected.
+// This file applies a target's TLS policy and describes the outcome, so that
+// operators can see how each delivery was protected.
 
-// tlsConfig returns the TLS settings for a target. The certificate is verified only if the
-// policy says so. With a lower policy, a failed verification would only lead to a connection
-// without encryption.
+// tlsConfig returns the TLS configuration for t. We only verify the certificate
+// if the policy requires it. With a weaker policy such as opportunistic TLS, a
+// failed verification would just make us fall back to plaintext.
 func (t target) tlsConfig() (*tls.Config, error) {
 	c := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: cmp.Or(t.hop.TLSName, t.host)}
 	if t.hop.CA != "" {
@@ -29,13 +29,14 @@ func (t target) tlsConfig() (*tls.Config, error) {
 	return c, nil
 }
 
-// newInsecureReply returns the temporary reply for a connection that is less secure than the policy
-// requires.
-func newInsecureReply(to target, err error) error {
+// tlsPolicyError returns a temporary reply for a connection that couldn't
+// satisfy the TLS policy.
+func tlsPolicyError(to target, err error) error {
 	return mail.Replyf(451, "4.7.5", "cannot connect to %s with tls=%s: %v", to.addr, to.hop.Policy(), err)
 }
 
-// handshake starts TLS on the connection of the session.
+// handshake performs the TLS handshake and replaces s.conn with the encrypted
+// connection.
 func (s *session) handshake(config *tls.Config) error {
 	c := tls.Client(s.conn.Conn, config)
 	_ = c.SetDeadline(time.Now().Add(greetingTimeout))
@@ -50,10 +51,11 @@ func (s *session) handshake(config *tls.Config) error {
 	return nil
 }
 
-// clearReasonMax limits the reason why a connection is not encrypted, because it is replicated.
-const clearReasonMax = 120
+// maxPlaintextReason keeps the reason in describePlaintext short, since it's
+// replicated.
+const maxPlaintextReason = 120
 
-// describeClear describes a connection that is not encrypted.
-func describeClear(reason string) string {
-	return "no TLS: " + mail.CleanText(reason, clearReasonMax)
+// describePlaintext returns the session.tls value for an unencrypted connection.
+func describePlaintext(reason string) string {
+	return "no TLS: " + mail.CleanText(reason, maxPlaintextReason)
 }

@@ -18,96 +18,107 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Transport delivers by LMTP and SMTP. It finds the server for an address, takes an idle
-// connection or opens a new one, and runs transactions until each recipient has an answer. It
-// implements deliver.Transport and deliver.Prober. Set the fields before the first delivery.
+// Transport delivers mail over LMTP and SMTP. For each attempt, it resolves the
+// destination to a server, reuses or opens a connection, and runs transactions
+// until every recipient has a result. It implements deliver.Transport and
+// deliver.Prober.
+//
+// A Transport is safe for concurrent use, but its fields must be set before
+// first use.
 type Transport struct {
-	Host        string       // name in EHLO and LHLO
-	Source      []netip.Addr // local addresses of connections: at most one IPv4 and one IPv6
-	MessagesMax int          // one connection carries at most this many messages; zero means 100
-	MX          *mx.Resolver // nil: mail cannot be delivered by MX records
-	MXPort      string       // port of the hosts in MX records; empty: 25
-	HostMax     int          // each of these hosts gets at most this many connections; zero means 20
+	Host         string       // our name in EHLO and LHLO
+	Source       []netip.Addr // local addresses to connect from; at most one IPv4 and one IPv6
+	MaxMessages  int          // messages per connection; zero means 100
+	MX           *mx.Resolver // if nil, mail routed by MX records is deferred
+	MXPort       string       // port for MX hosts; empty means 25
+	MaxHostConns int          // connections per MX host; zero means 20
 
-	// Dial opens a connection. If it is nil, connections are opened from Source.
+	// Dial opens a connection. If nil, we use a net.Dialer bound to Source.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
-	// LookUp returns the addresses of a next hop, like net.Resolver.LookupNetIP. If it is nil, only the first that answers is used.
-	LookUp func(ctx context.Context, network, host string) ([]netip.Addr, error)
-	// Hop returns the settings for an address. If it is nil, the defaults apply.
+	// LookupIP resolves a next hop's hostname, like net.Resolver.LookupNetIP.
+	// If nil, we only try the first address that accepts a connection.
+	LookupIP func(ctx context.Context, network, host string) ([]netip.Addr, error)
+	// Hop returns the settings for an address. If nil, the defaults apply.
 	Hop func(addr string) directory.NextHop
-	// Credential is called at each login, with the host:port that would get the password. If it is nil, there are no credentials.
+	// Credential returns the named credential. It's called on every login, with
+	// the host:port that the password would be sent to. If nil, no credentials
+	// are available.
 	Credential func(name, addr string) (Credential, error)
 
-	mu          sync.Mutex
-	idle        map[target][]*session // the one used last is at the end
-	closed      bool
-	hosts       hosts
-	limits      recipientLimits // it knows how many recipients each server takes in a transaction
-	groupLimits recipientLimits // has noPipelining for the servers that must get one command at a time
-	controls    sync.Map        // the last accepted recipient, by the address of a mailbox server; see hangup.go
+	mu             sync.Mutex
+	idle           map[target][]*session // most recently used last
+	closed         bool
+	hosts          hosts
+	limits         recipientLimits // recipients per transaction, by server
+	pipelineLimits recipientLimits // noPipelining for servers where pipelining is suspended
+	controls       sync.Map        // mailbox server address to last successful recipient; see hangup.go
 }
 
-// Credential is a login at a server.
+// Credential is a username and password for SMTP or LMTP authentication.
 type Credential struct {
 	User, Password string
 	IsToken        bool // Password is an OAuth bearer token
 }
 
-// String omits the password, so that it does not get into logs.
+// String omits the password to keep it out of logs.
 func (c Credential) String() string { return "credential for " + c.User }
 
-// GoString omits the password.
+// GoString is like String, so that %#v omits the password too.
 func (c Credential) GoString() string { return c.String() }
 
-// Deliver implements deliver.Transport.
+// Deliver implements deliver.Transport. It returns one result per recipient, in
+// order, and gives up after an hour.
 func (t *Transport) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	ctx, cancel := context.WithTimeout(ctx, deliveryTimeout)
 	defer cancel()
 
 	d := &delivery{
-		attempt:     a,
-		header:      a.AddedHeader(),
-		answers:     make([]deliver.RecipientResult, len(a.Recipients)),
-		utf8:        a.UTF8,
-		limits:      &t.limits,
-		groupLimits: &t.groupLimits,
+		attempt:        a,
+		header:         a.AddedHeader(),
+		results:        make([]deliver.RecipientResult, len(a.Recipients)),
+		utf8:           a.UTF8,
+		limits:         &t.limits,
+		pipelineLimits: &t.pipelineLimits,
 	}
-	d.servesOthers = func(suspect string) bool { return t.askControl(ctx, a.Destination.Addr, suspect) }
+	d.respondsForOthers = func(suspect string) bool { return t.checkControl(ctx, a.Destination.Addr, suspect) }
 
 	if domain, ok := strings.CutPrefix(a.Destination.Addr, directory.MX+":"); ok {
 		t.deliverMX(ctx, d, domain)
-		return d.answers
+		return d.results
 	}
 
 	to, err := t.target(a.Destination.Addr)
 	if err != nil {
-		d.answerRemaining(*mail.Replyf(451, "4.3.5", "%v", err), false)
-		return d.answers
+		d.failPending(*mail.Replyf(451, "4.3.5", "%v", err), false)
+		return d.results
 	}
 	if !d.encodeAddresses(to.hop.KeepDetail) {
-		return d.answers
+		return d.results
 	}
 
 	t.deliverTo(ctx, d, to)
-	if slices.ContainsFunc(d.answers, func(a deliver.RecipientResult) bool { return a.Down || a.Uncertain || a.BlamesServer() }) {
-		t.distrustProbe(to)
+	if slices.ContainsFunc(d.results, func(a deliver.RecipientResult) bool { return a.Down || a.Uncertain || a.BlamesServer() }) {
+		t.expireProbeSessions(to)
 	}
 	if d.isMailbox() {
 		t.recordControl(d)
 	} else {
 		t.deliverToOtherAddresses(ctx, d, to)
 	}
-	return d.answers
+	return d.results
 }
 
-// errNewConnection means that the recipients without an answer need a new connection. To
-// prevent an endless loop, a delivery returns it only if this was not the first transaction
-// on the connection, if other recipients have got an answer, once to give up pipelining, or once to
-// give up large transactions.
+// errNewConnection means that the pending recipients should be retried on a new
+// connection. To guarantee that the retry loop ends, it may only be returned:
+//
+//   - if this wasn't the connection's first transaction,
+//   - if some other recipient got a result,
+//   - once to turn off pipelining, or
+//   - once to switch to smaller transactions.
 var errNewConnection = errors.New("the connection cannot be used for another message")
 
-// deliverTo delivers to one server. It tries an idle connection first, and opens new ones
-// for the recipients that it could not serve there.
+// deliverTo delivers to one server. It starts with an idle session if there is
+// one, and opens new ones as needed for the remaining recipients.
 func (t *Transport) deliverTo(ctx context.Context, d *delivery, to target) {
 	defer func() {
 		if d.session != nil {
@@ -121,40 +132,40 @@ func (t *Transport) deliverTo(ctx context.Context, d *delivery, to target) {
 	}
 
 	for ctx.Err() == nil {
-		slow := time.AfterFunc(slowGreeting, func() { t.distrustProbe(to) })
+		slow := time.AfterFunc(slowGreeting, func() { t.expireProbeSessions(to) })
 		s, err := t.openSession(ctx, to)
 		slow.Stop()
 		if err != nil {
-			d.answerUnreachable(to, err)
+			d.failUnreachable(to, err)
 			return
 		}
 		if !errors.Is(t.useSession(ctx, d, s), errNewConnection) {
 			return
 		}
 	}
-	d.answerRemaining(*mail.Replyf(451, "4.4.2", "no time left for a new connection to %s", to.addr), true)
+	d.failPending(*mail.Replyf(451, "4.4.2", "no time left for a new connection to %s", to.addr), true)
 }
 
-// useSession runs transactions on a session until every recipient has an answer. Then it
-// keeps the session for the next message, or closes it. It returns errNewConnection if some
+// useSession runs transactions on s until every recipient has a result, then
+// returns s to the pool or closes it. It returns errNewConnection if some
 // recipients need a new connection.
 func (t *Transport) useSession(ctx context.Context, d *delivery, s *session) error {
-	stop := s.closeWith(ctx)
+	stop := s.closeOnCancel(ctx)
 	defer stop()
 	d.session, d.peer = s, peerOf(s.conn)
 	reusable, err := d.transactWithFallback()
 	for reusable && d.hasMore {
-		if t.isUsedUp(s) {
+		if t.atMessageLimit(s) {
 			s.quit()
 			return errNewConnection
 		}
 		reusable, err = d.transactWithFallback()
 	}
 	if !reusable || !stop() {
-		s.conn.Close() // without QUIT, because a message may be incomplete
+		s.conn.Close() // skip QUIT, since we may be partway through a message
 		return err
 	}
-	t.keepSession(s)
+	t.putIdle(s)
 	return err
 }
 
@@ -166,7 +177,8 @@ func (t *Transport) dial(ctx context.Context, network, addr string) (net.Conn, e
 	return d.DialContext(ctx, network, addr)
 }
 
-// bindSource binds a socket to the source address of its IP version, if there is one.
+// bindSource is a net.Dialer.Control function that binds the socket to the
+// source address for its IP version, if one is configured.
 func (t *Transport) bindSource(network, _ string, c syscall.RawConn) error {
 	for _, a := range t.Source {
 		var local syscall.Sockaddr

@@ -5,53 +5,55 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Members and API clients identify themselves with certificates from the
-// cluster's own certificate authority (CA). These commands keep the CA and the valid certificates in the
-// replicated state. A pin is the hash of the public key of a CA.
+// Members and API clients authenticate with certificates issued by the
+// cluster's own certificate authority (CA). These commands track the CA and the
+// valid certificates in the replicated state. A CA is identified by its pin,
+// the hash of its public key.
 
-// CAChange replaces the CA of the boundary in three steps, so that members always
-// trust each other's certificates:
+// CAChange performs one step of a CA rotation. There are three steps, so that
+// members never stop trusting each other's certificates:
 //
-// - rotate: members trust the new CA as well, but do not use it yet;
-// - use: the new CA signs certificates, and members renew theirs;
-// - finish: members no longer trust the old CA.
+//   - rotate: members trust the new CA, but don't use it yet.
+//   - use: the new CA starts signing, and members renew their certificates.
+//   - finish: members stop trusting the old CA.
 //
-// Pin names the new CA. So a repeated command does not count for a later replacement.
+// Pin identifies the new CA, so a duplicate command can't affect a later
+// rotation.
 type CAChange struct {
-	Op          ops.Op `cbor:"1,keyasint"` // rotate, use, finish
+	Op          ops.Op `cbor:"1,keyasint"` // rotate, use or finish
 	Pin         string `cbor:"2,keyasint"`
-	CA          []byte `cbor:"3,keyasint,omitempty"` // rotate: certificate of the new CA, DER
+	CA          []byte `cbor:"3,keyasint,omitempty"` // rotate: the new CA's DER certificate
 	CAKey       []byte `cbor:"4,keyasint,omitempty"` // rotate: its key, sealed by package pki
-	PreviousPin string `cbor:"5,keyasint,omitempty"` // rotate: pin of the present CA
-	Now         bool   `cbor:"6,keyasint,omitempty"` // do not wait for members that have not completed the previous step
+	PreviousPin string `cbor:"5,keyasint,omitempty"` // rotate: the current CA's pin
+	Now         bool   `cbor:"6,keyasint,omitempty"` // don't wait for members to complete the previous step
 	By          string `cbor:"7,keyasint,omitempty"`
 	Reason      string `cbor:"8,keyasint,omitempty"`
-	// Secrets has, for rotate, the secret that opens CAKey. It is encrypted for each member, and listed by Member.Key.
+	// Secrets is used by rotate. It holds the secret that unseals CAKey,
+	// encrypted separately for each member and keyed by Member.Key.
 	Secrets map[string][]byte `cbor:"9,keyasint,omitempty"`
 }
 
-// MemberCert records that a member has renewed its certificate, and which CA it
-// trusts.
+// MemberCert records a member's renewed certificate and the CA it trusts.
 type MemberCert struct {
 	Member mail.MemberID `cbor:"1,keyasint"`
 	Serial string        `cbor:"2,keyasint"`
-	// SigningCA is the pin of the CA that signed the certificate. TrustedCA is the pin of
-	// the newest CA that the member trusts and has stored. Empty: not reported.
+	// SigningCA is the pin of the CA that signed the certificate. TrustedCA is
+	// the pin of the newest CA that the member trusts and has stored. An empty
+	// value leaves the recorded pin unchanged.
 	SigningCA string `cbor:"3,keyasint,omitempty"`
 	TrustedCA string `cbor:"4,keyasint,omitempty"`
 }
 
-// PeerChange adds a client of the API, records its certificate, or
-// removes it.
+// PeerChange enrolls an API client, renews its certificate or removes it.
 type PeerChange struct {
-	Op             ops.Op   `cbor:"1,keyasint"` // join, renew, remove
+	Op             ops.Op   `cbor:"1,keyasint"` // join, renew or remove
 	Name           string   `cbor:"2,keyasint"`
-	Serial         string   `cbor:"3,keyasint,omitempty"` // for join and renew, the new certificate has this number
-	PreviousSerial string   `cbor:"4,keyasint,omitempty"` // for renew, the client has presented this certificate
-	Token          [32]byte `cbor:"6,keyasint,omitempty"` // for join, the client's token has this hash
+	Serial         string   `cbor:"3,keyasint,omitempty"` // join, renew: the new certificate's serial number
+	PreviousSerial string   `cbor:"4,keyasint,omitempty"` // renew: serial number of the certificate it presented
+	Token          [32]byte `cbor:"6,keyasint,omitempty"` // join: hash of the client's token
 	By             string   `cbor:"7,keyasint,omitempty"`
 	Reason         string   `cbor:"8,keyasint,omitempty"`
 	SigningCA      string   `cbor:"10,keyasint,omitempty"` // join: pin of the CA that signed the certificate
-	Key            string   `cbor:"12,keyasint,omitempty"` // join: public key of the certificate
-	Stolen         bool     `cbor:"13,keyasint,omitempty"` // remove: a thief has its key
+	Key            string   `cbor:"12,keyasint,omitempty"` // join: the certificate's public key
+	Compromised    bool     `cbor:"13,keyasint,omitempty"` // remove: an attacker has the client's key
 }

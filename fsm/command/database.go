@@ -6,90 +6,101 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// These commands manage the databases and their copies, and activate another copy. Package failover applies them.
+// These commands manage mailbox databases and their copies, including
+// activation. Package failover handles them.
 
 // DatabaseChange changes a mailbox database or its copies.
 type DatabaseChange struct {
-	// Op is put, remove, report, catch-up, switchover, shutdown, boot, suspend-activation or resume-activation. Put adds the database
-	// unless it exists, adds or replaces the given copies, and leaves the others alone. It is the only way to change the settings
-	// of a database.
+	// Op is put, remove, report, catch-up, switchover, shutdown, boot,
+	// suspend-activation or resume-activation.
+	//
+	// Put creates the database if necessary, and adds or replaces the listed
+	// copies without affecting the others. It's the only operation that changes
+	// a database's settings.
 	Op     ops.Op        `cbor:"1,keyasint"`
 	Name   string        `cbor:"2,keyasint"`
-	Copies []tables.Copy `cbor:"3,keyasint,omitempty"` // suspend-activation and resume-activation: the whole database if empty
-	By     string        `cbor:"4,keyasint,omitempty"` // By and Reason are kept by suspend-activation
+	Copies []tables.Copy `cbor:"3,keyasint,omitempty"` // suspend-activation, resume-activation: empty means the whole database
+	By     string        `cbor:"4,keyasint,omitempty"` // suspend-activation stores By and Reason
 	Reason string        `cbor:"5,keyasint,omitempty"`
 
-	// These fields are for ops.Put. A setting that is nil stays as it is.
+	// Fields for ops.Put. A nil setting is left unchanged.
 	Verify       *bool    `cbor:"6,keyasint,omitempty"`
 	TestMailbox  *string  `cbor:"11,keyasint,omitempty"`
 	RemoveCopies []string `cbor:"12,keyasint,omitempty"`
 
-	Vacate bool `cbor:"16,keyasint,omitempty"` // suspend-activation: the server is cleared for maintenance
+	Vacate bool `cbor:"16,keyasint,omitempty"` // suspend-activation: the server is being vacated for maintenance
 
-	// These fields are for ops.Report, with which the replication of the mailboxes reports a run. Copies has
-	// the copies that the run has filled, with the time at which it began as DataThrough.
-	From       string                 `cbor:"13,keyasint,omitempty"` // the source; empty: the active copy
-	Failures   int                    `cbor:"14,keyasint,omitempty"` // number of mailboxes that could not be replicated
-	Failed     []tables.FailedMailbox `cbor:"15,keyasint,omitempty"` // the first ones of these mailboxes
+	// Fields for ops.Report, which describes a mailbox replication run. Copies
+	// lists the copies that the run updated, each with the run's start time as
+	// its DataThrough.
+	From       string                 `cbor:"13,keyasint,omitempty"` // source copy; empty means the active one
+	Failures   int                    `cbor:"14,keyasint,omitempty"` // number of mailboxes that failed to replicate
+	Failed     []tables.FailedMailbox `cbor:"15,keyasint,omitempty"` // the first few of those mailboxes
 	Run        tables.RunState        `cbor:"20,keyasint,omitempty"`
 	Quarantine *tables.Quarantine     `cbor:"25,keyasint,omitempty"`
-	// A copy without an entry keeps its last one.
+	// Unreplicated describes mailboxes that exist on only one copy. A copy that
+	// isn't listed keeps its previous value.
 	Unreplicated []tables.Unreplicated `cbor:"26,keyasint,omitempty"`
-	// With Exceptions, DataThrough holds only for the mailboxes of Healthy. That set is left out if it is stored already.
+	// If Exceptions is set, DataThrough applies only to the mailboxes in
+	// Healthy. Healthy is omitted if the set matching HealthyDigest is already
+	// stored.
 	Exceptions    *tables.Exceptions `cbor:"22,keyasint,omitempty"`
 	Healthy       tables.NameSet     `cbor:"23,keyasint,omitempty"`
 	HealthyDigest uint64             `cbor:"24,keyasint,omitempty"`
-	// Compared is set only if the run answers a switchover.
+	// Compared is only set if the run was made for a switchover.
 	Compared *tables.Compared `cbor:"27,keyasint,omitempty"`
 
-	// ops.CatchUp and ops.Switchover: how long the planned activation waits for the replication; zero gives the activation up,
-	// and Reason then says why
+	// Wait is how long ops.CatchUp or ops.Switchover waits for replication.
+	// Zero cancels the planned activation, and Reason says why.
 	Wait mail.Duration `cbor:"21,keyasint,omitempty"`
 }
 
-// Activate makes another copy of a database the active one. The same entry creates a resubmit request, which sends
-// the delivered mail that this copy lacks again. Activations are numbered.
+// Activate makes a different copy of a database the active one, under a new
+// activation number. The same entry creates a resubmit request for any
+// delivered mail that the copy may be missing.
 type Activate struct {
 	Database    string    `cbor:"1,keyasint"`
 	Copy        string    `cbor:"2,keyasint"`
-	DataThrough mail.Time `cbor:"3,keyasint,omitempty"` // the copy is complete up to this time; zero: the recorded time counts
-	// From and Activation are the active copy and its number that the proposer has
-	// read. The command is refused if they have changed.
+	DataThrough mail.Time `cbor:"3,keyasint,omitempty"` // the copy is in sync as of this time; zero uses the recorded time
+	// From and Activation are the active copy and activation number that the
+	// proposer saw. The command is rejected if either has changed.
 	From       string `cbor:"4,keyasint"`
 	Activation uint64 `cbor:"5,keyasint"`
-	Auto       bool   `cbor:"6,keyasint,omitempty"` // an automatic failover, decided by the leader
-	Term       uint64 `cbor:"7,keyasint,omitempty"` // Auto: term of the leader that decided it
+	Auto       bool   `cbor:"6,keyasint,omitempty"` // an automatic failover, initiated by the leader
+	Term       uint64 `cbor:"7,keyasint,omitempty"` // with Auto, that leader's term
 	Reason     string `cbor:"8,keyasint,omitempty"`
 	By         string `cbor:"9,keyasint,omitempty"`
-	Vacate     bool   `cbor:"10,keyasint,omitempty"` // the server of From is vacated for maintenance
+	Vacate     bool   `cbor:"10,keyasint,omitempty"` // From's server is being vacated for maintenance
 
-	// IsHandover is set if the server of From only reboots, so that the designated copy stays the same.
+	// IsHandover means that From's server is only rebooting, so the designated
+	// copy doesn't change.
 	IsHandover bool `cbor:"11,keyasint,omitempty"`
 }
 
-// Health records which database copies a majority of the members finds healthy. The
-// leader proposes it when the result for a copy changes, and at least once a minute
-// for each healthy copy.
+// Health records which database copies a majority of members consider healthy.
+// The leader proposes it whenever a copy's health changes, and at least once a
+// minute for each healthy copy.
 type Health struct {
-	Term   uint64       `cbor:"1,keyasint"` // term of the leader that counted
+	Term   uint64       `cbor:"1,keyasint"` // term of the leader that tallied the results
 	Copies []CopyHealth `cbor:"2,keyasint,omitempty"`
 }
 
-// CopyHealth is the result for one copy.
+// CopyHealth is the health of one database copy.
 type CopyHealth struct {
 	Database string `cbor:"1,keyasint"`
 	Copy     string `cbor:"2,keyasint"`
 	Addr     string `cbor:"3,keyasint"` // address that was probed
 	Healthy  bool   `cbor:"4,keyasint,omitempty"`
-	Text     string `cbor:"5,keyasint,omitempty"` // the last error
+	Text     string `cbor:"5,keyasint,omitempty"` // most recent error
 
-	StoresNothing bool `cbor:"6,keyasint,omitempty"` // it answers, but does not store a test message
+	Unwritable bool `cbor:"6,keyasint,omitempty"` // the server responds, but failed to store a test message
 }
 
-// ServerReport records what the server of a copy has found about its own programs. Each server sends it every few seconds.
+// ServerReport records a mailbox server's checks of its own services. Each
+// server sends one every few seconds.
 type ServerReport struct {
 	Database string              `cbor:"1,keyasint"`
 	Copy     string              `cbor:"2,keyasint"`
-	Member   mail.MemberID       `cbor:"3,keyasint"` // the member on the server's host
+	Member   mail.MemberID       `cbor:"3,keyasint"` // the member running on that server
 	Report   tables.ServerReport `cbor:"4,keyasint"`
 }

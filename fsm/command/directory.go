@@ -6,50 +6,53 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// These commands change what the cluster knows about addresses: the directory, which says where the mail
-// for an address goes, the settings for passing mail to other servers (next hops), and the answers of
-// mailbox servers about recipients.
+// These commands change what the cluster knows about addresses: the directory,
+// which determines where mail goes, the settings for relaying to other servers
+// (next hops), and the cache of recipients verified with mailbox servers.
 
-// Directory adds, replaces and removes objects of the directory, all or none.
+// Directory atomically adds, replaces and removes directory objects.
 type Directory struct {
 	Domains   []directory.Domain  `cbor:"1,keyasint,omitempty"`
 	Mailboxes []directory.Mailbox `cbor:"2,keyasint,omitempty"`
-	Groups    []directory.Group   `cbor:"3,keyasint,omitempty"` // their versions are assigned when the command is applied
+	Groups    []directory.Group   `cbor:"3,keyasint,omitempty"` // versions are assigned when the command is applied
 	Remove    []ObjectName        `cbor:"4,keyasint,omitempty"`
-	Force     bool                `cbor:"5,keyasint,omitempty"` // also remove objects that are in use
-	// GroupsAsOf protects the proposer's search of all groups for removed addresses: the change is refused if
-	// a group was written since. It is Boundary.LastGroupVersion at the time of the search, plus one. Zero
-	// turns the check off.
+	Force     bool                `cbor:"5,keyasint,omitempty"` // remove objects even if they're in use
+	// GroupsAsOf is an optimistic concurrency check for a proposer that has
+	// searched the groups for removed addresses. It's Boundary.LastGroupVersion
+	// at the time of the search, plus one. The command is rejected if any group
+	// has been written since. Zero disables the check.
 	GroupsAsOf uint64 `cbor:"6,keyasint,omitempty"`
-	// Refused records imports that need the consent of an administrator. An element without a text records
-	// that the import was successful.
-	Refused []tables.ImportRefusal `cbor:"7,keyasint,omitempty"`
+	// RejectedImports records imports that need an administrator's
+	// confirmation. An element with no text clears the record after a
+	// successful import.
+	RejectedImports []tables.RejectedImport `cbor:"7,keyasint,omitempty"`
 }
 
-// ObjectName names an object to remove.
+// ObjectName identifies a directory object.
 type ObjectName struct {
-	Kind ops.Object `cbor:"1,keyasint"` // domain, mailbox, group
+	Kind ops.Object `cbor:"1,keyasint"` // domain, mailbox or group
 	Name string     `cbor:"2,keyasint"`
 }
 
-// NextHops adds, replaces and removes settings of next hops, all or none.
+// NextHops atomically adds, replaces and removes next hop settings.
 type NextHops struct {
 	Put    []directory.NextHop `cbor:"1,keyasint,omitempty"`
-	Remove []string            `cbor:"2,keyasint,omitempty"` // addresses
-	Force  bool                `cbor:"3,keyasint,omitempty"` // also remove settings that queued mail needs
+	Remove []string            `cbor:"2,keyasint,omitempty"` // next hop addresses
+	Force  bool                `cbor:"3,keyasint,omitempty"` // remove settings even if queued mail needs them
 }
 
-// RecipientAnswers records what mailbox servers have answered about recipients that the directory does
-// not list. Refusals count only for recipients that were accepted before.
+// RecipientAnswers caches mailbox servers' replies for recipients that aren't
+// in the directory. Rejections are only recorded for recipients that were
+// previously accepted.
 type RecipientAnswers struct {
 	Answers []RecipientAnswer `cbor:"1,keyasint,omitempty"`
-	Forget  []string          `cbor:"2,keyasint,omitempty"` // addresses whose answers an operator discards
+	Flush   []string          `cbor:"2,keyasint,omitempty"` // addresses to flush from the cache
 	By      string            `cbor:"3,keyasint,omitempty"`
 	Reason  string            `cbor:"4,keyasint,omitempty"`
 }
 
-// RecipientAnswer is the answer about one recipient.
+// RecipientAnswer is a mailbox server's reply for one recipient.
 type RecipientAnswer struct {
-	Address string `cbor:"1,keyasint"`
-	Refusal string `cbor:"2,keyasint,omitempty"` // reply of the server; empty: the recipient exists
+	Address   string `cbor:"1,keyasint"`
+	Rejection string `cbor:"2,keyasint,omitempty"` // the server's reply; empty if the recipient exists
 }

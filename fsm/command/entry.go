@@ -11,90 +11,93 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file defines the bytes of a log entry: kind, version, the leader's time, and the command in CBOR.
-// The time is in the entry because all members must reach the same result, whatever their clocks say.
+// This file defines the binary format of a log entry: the kind, the version,
+// the leader's timestamp, and the CBOR-encoded command. The timestamp is part
+// of the entry so that all members get the same result regardless of their
+// clocks.
 
-// Kind is the first byte of a log entry. It determines the type of the body. Logs on
-// disk contain these numbers, so never change or reuse one. To add a kind, follow the
-// list in CONTRIBUTING.md.
+// Kind is the first byte of a log entry, and determines the type of its body.
+// These numbers are stored on disk, so never change or reuse one. To add a
+// kind, follow the steps in CONTRIBUTING.md.
 type Kind uint8
 
-// The kinds, with the struct that each one has as its body.
-//
-// The owner of a message is its present primary server.
+// Entry kinds. Each comment starts with the type of the entry's body. A
+// message's owner is its current primary server.
 const (
-	KindTermStart     Kind = 1  // TermStart: a leader begins its term
-	KindTick          Kind = 2  // Tick: time passes, and members report how much content they have
+	KindTermStart     Kind = 1  // TermStart: start a leader's term
+	KindTick          Kind = 2  // Tick: advance the time and record how much content members have
 	KindAccept        Kind = 3  // Accept: accept a message
-	KindWithdraw      Kind = 4  // Withdraw: never accept this submission
-	KindReport        Kind = 5  // Report: record the outcomes of deliveries
-	KindDiscard       Kind = 6  // Discard: a shadow server confirms that messages are finished
-	KindExpire        Kind = 7  // Limit: remove messages whose hold time is over
-	KindMemberAdd     Kind = 8  // MemberAdd: a member joins
-	KindMemberDown    Kind = 9  // MemberChange: a member is down, so its messages need other members
-	KindMemberUp      Kind = 10 // MemberChange: a member is in service again
-	KindTakeover      Kind = 11 // MemberChange: reassign some messages of a member
-	KindProtect       Kind = 12 // Limit: repair some messages that lack a shadow server, an owner or holders
+	KindWithdraw      Kind = 4  // Withdraw: prevent a submission from ever being accepted
+	KindReport        Kind = 5  // Report: record delivery outcomes
+	KindDiscard       Kind = 6  // Discard: a shadow server acknowledges finished messages
+	KindExpire        Kind = 7  // Limit: delete messages that are past their hold time
+	KindMemberAdd     Kind = 8  // MemberAdd: add a member
+	KindMemberDown    Kind = 9  // MemberChange: mark a member as down so its messages can be reassigned
+	KindMemberUp      Kind = 10 // MemberChange: return a member to service
+	KindTakeover      Kind = 11 // MemberChange: reassign a batch of a member's messages
+	KindProtect       Kind = 12 // Limit: repair messages that are missing an owner, a shadow server or holders
 	KindExpand        Kind = 13 // Expand: expand the next part of a large group
-	KindConfigure     Kind = 14 // Configure: set parameters of the boundary
+	KindConfigure     Kind = 14 // Configure: set cluster parameters
 	KindDirectory     Kind = 15 // Directory: change domains, mailboxes and groups
 	KindDatabase      Kind = 16 // DatabaseChange: change a mailbox database or its copies
-	KindToken         Kind = 17 // TokenAdd: create an invitation to join
-	KindQueue         Kind = 18 // QueueChange: suspend or resume a destination
-	KindMessage       Kind = 19 // MessageChange: an operator changes messages
+	KindToken         Kind = 17 // TokenAdd: create or revoke a join token
+	KindQueue         Kind = 18 // QueueChange: suspend or resume delivery to a destination
+	KindMessage       Kind = 19 // MessageChange: apply an administrator's action to queued messages
 	KindMark          Kind = 20 // Mark: hash the state at this entry
-	KindFound         Kind = 21 // Found: create the boundary
-	KindMemberRemove  Kind = 24 // MemberRemove: remove a member for good
+	KindFound         Kind = 21 // Found: create the cluster
+	KindMemberRemove  Kind = 24 // MemberRemove: permanently remove a member
 	KindDrain         Kind = 25 // Drain: start or stop draining a member
-	KindHandOver      Kind = 26 // HandOver: a draining member gives messages to others
-	KindMemberSet     Kind = 27 // MemberSet: change the address of a member
-	KindMemberCert    Kind = 28 // MemberCert: a member has renewed its certificate
-	KindRecover       Kind = 29 // Recover: continue with one member after the majority was lost
-	KindContentLost   Kind = 30 // ContentLost: content is lost, or was found again
-	KindCA            Kind = 31 // CAChange: the next step of replacing the CA
-	KindActivate      Kind = 32 // Activate: make another copy of a database the active one
+	KindHandOver      Kind = 26 // HandOver: transfer a running member's messages to others
+	KindMemberSet     Kind = 27 // MemberSet: change a member's address or settings
+	KindMemberCert    Kind = 28 // MemberCert: record a member's renewed certificate
+	KindRecover       Kind = 29 // Recover: continue with one member after losing a majority
+	KindContentLost   Kind = 30 // ContentLost: mark content as lost or found
+	KindCA            Kind = 31 // CAChange: perform the next step of a CA rotation
+	KindActivate      Kind = 32 // Activate: activate a different database copy
 	KindHealth        Kind = 33 // Health: record which database copies are healthy
 	KindRequestAdd    Kind = 34 // RequestAdd: create a resubmit request
-	KindAdvance       Kind = 35 // Advance: do the next piece of work of a resubmit request
+	KindAdvance       Kind = 35 // Advance: process the next batch of a resubmit request
 	KindRequestChange Kind = 36 // RequestChange: suspend, resume or cancel a resubmit request
-	KindDelays        Kind = 37 // Delays: notify senders that their mail is delayed
-	KindNextHop       Kind = 38 // NextHops: change how mail is passed to next hops
-	KindRefound       Kind = 39 // Refound: create another boundary from a backup
-	KindPeer          Kind = 40 // PeerChange: an API client joins, renews its certificate, or is removed
-	KindUseFormat     Kind = 41 // UseFormat: allow entries of a newer format
-	KindSalvage       Kind = 42 // Salvage: list undelivered messages of a data directory that is out of use
-	KindRollback      Kind = 43 // Rollback: mail may be missing, because a majority continued with older disks
-	KindReroute       Kind = 44 // Reroute: queued messages follow a change of the directory
-	KindRecipients    Kind = 45 // RecipientAnswers: record which recipients mailbox servers know
+	KindDelays        Kind = 37 // Delays: send delay warnings
+	KindNextHop       Kind = 38 // NextHops: change next hop settings
+	KindRefound       Kind = 39 // Refound: create a new cluster from a backup
+	KindPeer          Kind = 40 // PeerChange: enroll, renew or remove an API client
+	KindUseFormat     Kind = 41 // UseFormat: allow entries in a newer format
+	KindSalvage       Kind = 42 // Salvage: list the undelivered messages in an old data directory
+	KindRollback      Kind = 43 // Rollback: report or confirm that members have resumed from older disks
+	KindReroute       Kind = 44 // Reroute: reroute queued messages after a directory change
+	KindRecipients    Kind = 45 // RecipientAnswers: cache which recipients mailbox servers accept
 	KindMailCounts    Kind = 46 // MailCounts: record how much mail a member has handled
-	KindPurge         Kind = 47 // Purge: an operator deletes messages from the Safety Net
-	KindServer        Kind = 48 // ServerReport: record what a server has found about its programs
+	KindPurge         Kind = 47 // Purge: delete messages from the Safety Net early
+	KindServer        Kind = 48 // ServerReport: record a server's checks of its own services
 )
 
-// KindSkippable marks kinds that a member may skip if it does not know them. Any
-// other unknown kind stops the process.
+// KindSkippable is a flag bit for kinds that a member can safely skip if it
+// doesn't recognize them. Any other unknown kind halts the member.
 const KindSkippable Kind = 0x80
 
-// The second byte of a log entry is its version.
+// Entry versions, stored in the second byte.
 const (
 	Version         byte = 1
-	versionRecorded byte = 2 // there is a Record between the header and the body
+	versionRecorded byte = 2 // a Record precedes the body
 )
 
-// Limits of an entry.
+// Entry sizes and limits.
 const (
-	HeaderSize       = 10      // bytes: kind, version, and the time as 8 bytes
-	EntrySizeMax     = 1 << 20 // bytes, with the header
-	RecipientsPerRow = 1000    // envelope recipients of a message, and group members that one entry can add
+	HeaderSize       = 10      // bytes: kind, version and an 8-byte timestamp
+	MaxEntrySize     = 1 << 20 // bytes, including the header
+	RecipientsPerRow = 1000    // envelope recipients per message, and group members added per entry
 )
 
-// ErrEntry reports an entry whose kind or version is unknown to this member, or
-// which has no complete header. Applying such an entry stops the process, because
-// the state would differ from that of the members that know it.
-var ErrEntry = errors.New("unknown or malformed log entry")
+// ErrInvalidEntry indicates an entry with an unknown kind or version, or a
+// truncated header. A member halts rather than apply such an entry, since it
+// would diverge from members that understand it.
+var ErrInvalidEntry = errors.New("unknown or malformed log entry")
 
-// Encode returns the log entry for a command. The leader adds the time with Stamp. The body is the
-// struct of the kind, or a Recorded with this struct.
+// Encode returns the log entry for a command. body is the kind's struct,
+// optionally wrapped in a Recorded. The timestamp is left for the leader to
+// fill in with SetTimestamp. If the command is too large, the error wraps
+// ErrInvalidEntry.
 func Encode(kind Kind, body any) ([]byte, error) {
 	if r, ok := body.(Recorded); ok {
 		return r.encode(kind)
@@ -103,34 +106,36 @@ func Encode(kind Kind, body any) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("encode %d entry: %w", kind, err)
 	}
-	if len(b)+HeaderSize > plainSizeMax {
-		return nil, fmt.Errorf("encode %d entry: %d bytes: %w", kind, len(b), ErrEntry)
+	if len(b)+HeaderSize > maxPlainSize {
+		return nil, fmt.Errorf("encode %d entry: %d bytes: %w", kind, len(b), ErrInvalidEntry)
 	}
 	e := make([]byte, HeaderSize, HeaderSize+len(b))
 	e[0], e[1] = byte(kind), Version
 	return append(e, b...), nil
 }
 
-// Stamp writes the time of the state machine into an entry. The leader calls it just
-// before it appends the entry to the log.
-func Stamp(e []byte, t mail.Time) { binary.BigEndian.PutUint64(e[2:HeaderSize], uint64(t)) }
+// SetTimestamp writes the state machine time t into the encoded entry e. The
+// leader calls it just before appending the entry to the log.
+func SetTimestamp(e []byte, t mail.Time) { binary.BigEndian.PutUint64(e[2:HeaderSize], uint64(t)) }
 
-// Header returns the parts of an entry, except for its Record. It does not decode the body. The
-// error is ErrEntry.
-func Header(e []byte) (kind Kind, at mail.Time, body []byte, err error) {
+// ParseHeader splits an entry into its kind, timestamp and encoded body,
+// skipping any Record. It returns ErrInvalidEntry if the header is malformed or
+// has an unknown version.
+func ParseHeader(e []byte) (kind Kind, at mail.Time, body []byte, err error) {
 	if len(e) < HeaderSize || e[0] == 0 {
-		return 0, 0, nil, ErrEntry
+		return 0, 0, nil, ErrInvalidEntry
 	}
 	if e[1] != Version && e[1] != versionRecorded {
-		return 0, 0, nil, ErrEntry
+		return 0, 0, nil, ErrInvalidEntry
 	}
 	_, body, err = splitRecord(e)
 	return Kind(e[0]), mail.Time(binary.BigEndian.Uint64(e[2:HeaderSize])), body, err
 }
 
-// KindOf returns the kind of a log entry, or zero if the entry is malformed or no command.
+// KindOf returns a log entry's kind, or zero if the entry is malformed or isn't
+// a command.
 func KindOf(l *raft.Log) Kind {
-	kind, _, _, err := Header(l.Data)
+	kind, _, _, err := ParseHeader(l.Data)
 	if l.Type != raft.LogCommand || err != nil {
 		return 0
 	}

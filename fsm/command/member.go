@@ -5,87 +5,93 @@ import (
 	"mailraft/internal/mail"
 )
 
-// These commands follow a member through its life: it joins with a token, goes down and comes up, may be
-// drained, which moves all its mail to other members, and is removed.
+// These commands cover a member's lifecycle: joining with a token, going down
+// and coming back up, being drained of its mail, and being removed.
 
-// TokenAdd creates an invitation to join. The state contains only the hash of the
-// token.
+// TokenAdd creates or revokes a join token. The state stores only the token's hash.
 type TokenAdd struct {
 	Hash [32]byte    `cbor:"1,keyasint"`
 	Role tables.Role `cbor:"2,keyasint"`
-	// The token is valid until Until, and for Uses hosts.
+	// The token expires at Until, and can be used by up to Uses hosts.
 	Until mail.Time `cbor:"3,keyasint"`
 	Uses  int       `cbor:"4,keyasint"`
-	// Replace is the name of a member that has lost its disk and joins again.
+	// Replace names a member that lost its disk and is rejoining.
 	Replace string `cbor:"5,keyasint,omitempty"`
-	By      string `cbor:"6,keyasint,omitempty"` // operator who has created it
-	Reason  string `cbor:"7,keyasint,omitempty"` // only for the events of the boundary
+	By      string `cbor:"6,keyasint,omitempty"` // the administrator who created it
+	Reason  string `cbor:"7,keyasint,omitempty"` // only used in the audit log
 	Revoke  bool   `cbor:"8,keyasint,omitempty"` // delete the token with this hash instead
-	// Shard and Witness are those of the new member. With Replace, they are taken from the replaced member instead.
+	// Shard and Witness apply to the new member. If Replace is set, they're
+	// inherited from the replaced member instead.
 	Shard   tables.Shard `cbor:"9,keyasint,omitempty"`
 	Witness bool         `cbor:"10,keyasint,omitempty"`
 }
 
-// MemberAdd adds a member that has presented a token. The member is down until
-// MemberUp.
+// MemberAdd adds a member that has presented a join token. The member is
+// considered down until MemberUp.
 type MemberAdd struct {
 	Member tables.Member `cbor:"1,keyasint"`
-	Token  [32]byte      `cbor:"2,keyasint"` // the member's token has this hash
+	Token  [32]byte      `cbor:"2,keyasint"` // hash of the token
 }
 
-// MemberChange is the body of MemberDown, MemberUp and Takeover. Takeover gives some messages of a failed
-// or drained member to other members.
+// MemberChange is the body of MemberDown, MemberUp and Takeover. Takeover
+// reassigns a batch of a failed or drained member's messages to other members.
 type MemberChange struct {
 	Member mail.MemberID `cbor:"1,keyasint"`
-	Rows   int           `cbor:"2,keyasint,omitempty"` // Takeover looks at no more than this many messages
-	// Addr is the cluster address, for MemberUp. If it is empty, SMTP, Host and Site are ignored, too.
+	Rows   int           `cbor:"2,keyasint,omitempty"` // Takeover: maximum number of messages to examine
+	// Addr is the cluster address set by MemberUp. If it's empty, SMTP, Host
+	// and Site are also ignored.
 	Addr string `cbor:"3,keyasint,omitempty"`
-	SMTP string `cbor:"4,keyasint,omitempty"` // MemberUp sets the address for SMTP clients
-	Host string `cbor:"5,keyasint,omitempty"` // MemberUp sets the host name in mail
-	Site string `cbor:"6,keyasint,omitempty"` // MemberUp sets it
-	Term uint64 `cbor:"7,keyasint,omitempty"` // for MemberDown, the leader of this term has decided it
+	SMTP string `cbor:"4,keyasint,omitempty"` // MemberUp: address for SMTP clients
+	Host string `cbor:"5,keyasint,omitempty"` // MemberUp: hostname used in mail
+	Site string `cbor:"6,keyasint,omitempty"` // MemberUp: the member's site
+	Term uint64 `cbor:"7,keyasint,omitempty"` // MemberDown: term of the leader that made the decision
 }
 
-// MemberSet changes the cluster address of a member, which is then also changed in
-// Raft's configuration. A member proposes it to report changes in its configuration
-// file.
+// MemberSet changes a member's cluster address or settings. A new address is
+// then copied to the Raft configuration. Members also propose it to report
+// changes in their configuration files.
 type MemberSet struct {
 	Member   mail.MemberID          `cbor:"1,keyasint"`
-	Addr     string                 `cbor:"2,keyasint"` // empty: keep the address
+	Addr     string                 `cbor:"2,keyasint"` // empty keeps the current address
 	By       string                 `cbor:"3,keyasint,omitempty"`
 	Reason   string                 `cbor:"4,keyasint,omitempty"`
-	Settings *tables.MemberSettings `cbor:"5,keyasint,omitempty"` // properties that the member reports
+	Settings *tables.MemberSettings `cbor:"5,keyasint,omitempty"` // reported by the member; nil keeps the current settings
 }
 
 // Drain starts or stops draining a member.
 type Drain struct {
 	Member mail.MemberID `cbor:"1,keyasint"`
-	Stop   bool          `cbor:"2,keyasint,omitempty"` // the drain ends, and the member is in service again
+	Stop   bool          `cbor:"2,keyasint,omitempty"` // stop draining and return the member to service
 	By     string        `cbor:"3,keyasint,omitempty"`
 	Reason string        `cbor:"4,keyasint,omitempty"`
 }
 
-// HandOver gives messages of a running member to other members. Only the owner of
-// the messages proposes it, and it does not deliver them meanwhile.
+// HandOver transfers messages from a running member to other members. Only the
+// messages' owner proposes it, and it doesn't deliver them while the command is
+// pending.
 type HandOver struct {
 	Member mail.MemberID `cbor:"1,keyasint"`
 	IDs    []mail.ID     `cbor:"2,keyasint,omitempty"`
-	// Number is the value of Member.HandOverNumber that the draining member has read. Each HandOver increases that
-	// counter, and is refused if Number is outdated. If the member does not learn the result of a HandOver, the
-	// command may still be applied later. So the member may deliver those messages again only after it has seen a
-	// later HandOver applied, which makes the earlier one invalid.
+	// Number is the Member.HandOverNumber that the proposer saw. Each HandOver
+	// increments that counter, and is rejected if Number is stale.
+	//
+	// If the proposer never learns a HandOver's result, the command might still
+	// be applied later. It can only resume delivering those messages after
+	// seeing a later HandOver applied, which invalidates the earlier one.
 	Number uint64 `cbor:"3,keyasint,omitempty"`
-	// To lists the members that may get the messages. Only a draining member may leave it empty, to allow all.
+	// To lists the members that may receive the messages. Empty means any
+	// member, which is only allowed during a drain.
 	To []mail.MemberID `cbor:"4,keyasint,omitempty"`
-	// Queue is set if the owner cannot reach this destination. Then only its recipients become due.
+	// Queue is set if the owner can't reach that destination. Only the
+	// recipients in that queue are then retried immediately.
 	Queue mail.QueueKey `cbor:"5,keyasint,omitempty"`
 }
 
-// MemberRemove removes a member from the boundary. It is drained first, unless Now is set.
+// MemberRemove removes a member from the cluster, draining it first unless Now is set.
 type MemberRemove struct {
-	Member mail.MemberID `cbor:"1,keyasint"`
-	Now    bool          `cbor:"2,keyasint,omitempty"`
-	By     string        `cbor:"3,keyasint,omitempty"`
-	Reason string        `cbor:"4,keyasint,omitempty"`
-	Stolen bool          `cbor:"5,keyasint,omitempty"` // with Now: a thief has its disk
+	Member      mail.MemberID `cbor:"1,keyasint"`
+	Now         bool          `cbor:"2,keyasint,omitempty"`
+	By          string        `cbor:"3,keyasint,omitempty"`
+	Reason      string        `cbor:"4,keyasint,omitempty"`
+	Compromised bool          `cbor:"5,keyasint,omitempty"` // with Now: an attacker has the member's disk
 }

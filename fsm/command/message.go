@@ -6,42 +6,45 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// These commands follow a message from its acceptance to the outcomes of its deliveries, and let operators change
-// queued mail. Package queue applies them. Content is not in the commands: members store it before.
+// These commands track a message from acceptance to final delivery, and let
+// administrators modify queued mail. Package queue handles them. They never
+// include message content, which members store beforehand.
 
-// Accept accepts a message. It is queued on its primary server, which delivers it, and
-// on its shadow server, which also stores it.
+// Accept accepts a message, queueing it on its primary server for delivery and
+// on its shadow server as a backup.
 type Accept struct {
 	Submission mail.Submission `cbor:"1,keyasint"`
-	// Salvages is set for a message from a data directory that is out of use. It is accepted
-	// only once. See Salvage.
+	// Salvages identifies the original of a message rescued from an old data
+	// directory, so that it's only accepted once. See Salvage.
 	Salvages *StrandedID `cbor:"2,keyasint,omitempty"`
 }
 
-// StrandedID identifies a message on an old disk whose log has diverged from that of the cluster, for
-// example because the cluster was recovered without this disk. Two such histories may have messages with
-// the same queue id, so the term is part of the identity.
+// StrandedID identifies a message on an old disk whose log has diverged from
+// the cluster's, for example because the cluster was recovered without it.
+// Diverged histories can reuse a queue ID, so the term is needed too.
 type StrandedID struct {
-	Term tables.Term `cbor:"1,keyasint"` // in which it was accepted
+	Term tables.Term `cbor:"1,keyasint"` // term in which it was accepted
 	ID   mail.ID     `cbor:"2,keyasint"`
 }
 
-// StrandedMax limits the messages in one Salvage command.
-const StrandedMax = 2000
+// MaxStranded is the maximum number of messages in a Salvage command.
+const MaxStranded = 2000
 
-// Salvage lists the undelivered messages of a data directory that is out of use, which were
-// accepted in one term, from log index From to End. All other messages in this range are
-// finished. So they are not sent from an older disk that does not know this.
+// Salvage lists the undelivered messages in an old data directory that were
+// accepted in one term, between log indexes From and End. Every other message
+// in that range is finished, and won't be salvaged from an even older disk that
+// still has it queued.
 type Salvage struct {
 	Term     tables.Term       `cbor:"1,keyasint"`
 	From     uint64            `cbor:"2,keyasint"`
 	End      uint64            `cbor:"3,keyasint"`
-	Messages []tables.Stranded `cbor:"4,keyasint,omitempty"` // they are sorted by log index
+	Messages []tables.Stranded `cbor:"4,keyasint,omitempty"` // sorted by log index
 }
 
-// Withdraw makes sure that a submission is never accepted later, because the client
-// got a temporary error (4xx). Only the member that sent this reply proposes it. If
-// the submission was accepted before, the answer has the queue id.
+// Withdraw prevents a submission from being accepted after its client has been
+// given a temporary error (4xx), since the client will retry. Only the member
+// that sent that reply proposes it. If the submission was already accepted,
+// it's too late to withdraw, and the result contains its queue ID.
 type Withdraw struct {
 	Content mail.ContentID `cbor:"1,keyasint"`
 }
@@ -51,37 +54,39 @@ type Expand struct {
 	ID mail.ID `cbor:"1,keyasint"`
 }
 
-// Report has the outcomes of a member's deliveries.
+// Report records the outcomes of a member's delivery attempts.
 type Report struct {
 	Member  mail.MemberID        `cbor:"1,keyasint"`
 	Reports []mail.AttemptResult `cbor:"2,keyasint"`
 }
 
-// Discard confirms that a shadow server knows that these messages are finished, so it
-// no longer has to be ready to deliver them.
+// Discard is a shadow server's acknowledgment that the listed messages are
+// finished, so it no longer needs to be ready to deliver them.
 type Discard struct {
 	Member mail.MemberID `cbor:"1,keyasint"`
 	IDs    []mail.ID     `cbor:"2,keyasint"`
 }
 
 // Delays lists messages that have been queued for longer than
-// delay-notification-timeout. Their senders are notified once for each recipient,
-// unless they have declined that (RFC 3461 §5.2.5).
+// delay-notification-timeout. Their senders get one delay warning per
+// recipient, unless they opted out (RFC 3461 §5.2.5).
 type Delays struct {
 	IDs []mail.ID `cbor:"1,keyasint"`
 }
 
-// Reroute lists messages with pending recipients for which the directory has another
-// destination than before.
+// Reroute lists messages with pending recipients whose destination in the
+// directory has changed.
 type Reroute struct {
 	IDs []mail.ID `cbor:"1,keyasint"`
 }
 
-// ContentLost marks messages as lost, because no member has their content. Either an
-// operator decides this, or a member that found the content nowhere. The messages stay
-// queued, but members stop waiting for this content before they report that they have all content.
+// ContentLost marks messages whose content no member has. It's proposed by an
+// administrator, or by a member that couldn't find the content anywhere. The
+// messages stay queued, but members can report that they've caught up without
+// waiting for this content.
 //
-// If FoundOn is set, the command does the opposite: that member has found the content.
+// If FoundOn is set, the command does the opposite, recording that the content
+// turned up on that member.
 type ContentLost struct {
 	IDs     []mail.ID     `cbor:"1,keyasint"`
 	FoundOn mail.MemberID `cbor:"2,keyasint,omitempty"`
@@ -89,40 +94,40 @@ type ContentLost struct {
 	Reason  string        `cbor:"4,keyasint,omitempty"`
 }
 
-// ContentLostMax limits the messages in one ContentLost command.
-const ContentLostMax = 1000
+// MaxContentLost is the maximum number of messages in a ContentLost command.
+const MaxContentLost = 1000
 
-// Limit is the body of two commands that do a piece of their work at a time, so that other entries are not delayed.
-// Expire removes old delivered mail. Protect repairs queued messages that have too few holders, or lack a primary or
-// shadow server.
+// Limit is the body of Expire and Protect, which work in batches to avoid
+// delaying other entries. Expire deletes old delivered mail. Protect repairs
+// queued messages that have too few holders or are missing a primary or shadow
+// server.
 type Limit struct {
-	Rows int `cbor:"1,keyasint"` // the command looks at no more than this many messages
+	Rows int `cbor:"1,keyasint"` // maximum number of messages to examine
 }
 
-// QueueChange suspends or resumes delivery to one destination, or to all.
+// QueueChange suspends or resumes delivery to one or all destinations.
 type QueueChange struct {
-	Key     mail.QueueKey `cbor:"1,keyasint"` // mail.EveryQueue stands for all destinations
+	Key     mail.QueueKey `cbor:"1,keyasint"` // mail.EveryQueue means all destinations
 	Suspend bool          `cbor:"2,keyasint,omitempty"`
 	Reason  string        `cbor:"3,keyasint,omitempty"`
 	By      string        `cbor:"4,keyasint,omitempty"`
 }
 
-// MessageChange is an operator's change to queued messages.
+// MessageChange applies an administrator's action to queued messages.
 type MessageChange struct {
-	Op     ops.Op    `cbor:"1,keyasint"` // retry, delete, suspend, resume, bounce, redirect
+	Op     ops.Op    `cbor:"1,keyasint"` // retry, delete, suspend, resume, bounce or redirect
 	IDs    []mail.ID `cbor:"2,keyasint"`
 	Reason string    `cbor:"3,keyasint,omitempty"`
 	By     string    `cbor:"4,keyasint,omitempty"`
-	// Redirect needs one of these: the database that the mailboxes are in now, or
-	// another address.
+	// A redirect requires either Database, where the mailboxes are now, or To,
+	// a different address.
 	Database string `cbor:"5,keyasint,omitempty"`
 	To       string `cbor:"6,keyasint,omitempty"`
-	// Queue limits retry to the recipients that wait for this destination. Empty: all
-	// recipients.
+	// Queue limits a retry to recipients queued for this destination. Empty
+	// means all recipients.
 	Queue mail.QueueKey `cbor:"7,keyasint,omitempty"`
-	// Text is for the sender of a bounced message.
+	// Text is the explanation sent to the sender in a bounce.
 	Text string `cbor:"8,keyasint,omitempty"`
-	// Recipients limits redirect to the recipients with these addresses. Empty: all
-	// recipients.
+	// Recipients limits a redirect to these addresses. Empty means all recipients.
 	Recipients []string `cbor:"9,keyasint,omitempty"`
 }

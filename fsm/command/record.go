@@ -8,41 +8,42 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// Recorded is a command of an administrator together with a record for the audit trail: who has changed
-// what, and why. Both are in the same log entry, so no crash can separate them. If the command is refused,
-// nothing is recorded.
+// Recorded wraps an administrator's command with an audit record of who changed
+// what, and why. They share a log entry, so a crash can't separate them.
+// Nothing is recorded if the command is rejected.
 //
-// Such an entry has four parts: the usual header with the version versionRecorded, the length of the record, the
-// record, and the body of the command. A plain entry has only the header and the body.
+// A plain entry is just a header and a body. A recorded entry has the version
+// versionRecorded in its header, and inserts the record's length and the record
+// before the body.
 type Recorded struct {
-	Command any    `cbor:"-"` // the struct of the kind
-	Record  Record `cbor:"-"` // encode writes the two fields separately
+	Command any    `cbor:"-"` // the kind's struct
+	Record  Record `cbor:"-"` // encoded separately from Command
 }
 
-// Record describes the changes of one command, with the administrator and the reason.
+// Record is the audit record for one command: what it changes, who issued it and why.
 type Record struct {
-	Nonce   uint64                 `cbor:"1,keyasint"` // random and not zero, so that a repeated entry is recorded once
+	Nonce   uint64                 `cbor:"1,keyasint"` // random and nonzero; prevents a retry from being recorded twice
 	By      string                 `cbor:"2,keyasint,omitempty"`
 	Reason  string                 `cbor:"3,keyasint,omitempty"`
 	Changes []tables.BoundaryEvent `cbor:"4,keyasint,omitempty"`
-	Omitted int                    `cbor:"5,keyasint,omitempty"` // changed objects that are not in Changes
+	Omitted int                    `cbor:"5,keyasint,omitempty"` // number of changed objects left out of Changes
 }
 
 const (
-	recordLength    = 4                       // bytes that contain the length of the record
-	recordedSizeMax = EntrySizeMax - 1<<10    // bytes; a larger entry cannot be forwarded to the leader
-	plainSizeMax    = recordedSizeMax - 2<<10 // bytes of an entry without its record; the rest is enough for a short one
+	recordLengthSize = 4                       // bytes in the record's length prefix
+	maxRecordedSize  = MaxEntrySize - 1<<10    // a larger entry couldn't be forwarded to the leader
+	maxPlainSize     = maxRecordedSize - 2<<10 // limit without the record; leaves space for a shortened one
 )
 
-// encode returns the log entry. If it would be too large, the record only has the first object, with
-// shortened values, and the number of the others.
+// encode returns the log entry for r, shortening the record if the entry would
+// otherwise be too large.
 func (r Recorded) encode(kind Kind) ([]byte, error) {
 	plain, err := Encode(kind, r.Command)
 	if err != nil {
 		return nil, err
 	}
 	record, err := tables.Enc.Marshal(r.Record)
-	if err == nil && len(plain)+recordLength+len(record) > recordedSizeMax {
+	if err == nil && len(plain)+recordLengthSize+len(record) > maxRecordedSize {
 		record, err = tables.Enc.Marshal(r.Record.shorten())
 	}
 	if err != nil {
@@ -54,19 +55,21 @@ func (r Recorded) encode(kind Kind) ([]byte, error) {
 	return e, nil
 }
 
-// shorten returns a record with the first object only.
+// shorten returns a copy of r with its strings truncated and only its first
+// change. The other changes are counted in Omitted.
 func (r Record) shorten() Record {
 	if len(r.Changes) > 0 {
 		c := r.Changes[0]
-		c.Name, c.From, c.To = tables.Short(c.Name), tables.Short(c.From), tables.Short(c.To)
+		c.Name, c.From, c.To = tables.Sanitize(c.Name), tables.Sanitize(c.From), tables.Sanitize(c.To)
 		r.Omitted += len(r.Changes) - 1
 		r.Changes = []tables.BoundaryEvent{c}
 	}
-	r.By, r.Reason = tables.Short(r.By), tables.Short(r.Reason)
+	r.By, r.Reason = tables.Sanitize(r.By), tables.Sanitize(r.Reason)
 	return r
 }
 
-// DecodeRecord returns the record of an entry, or nil if it has none.
+// DecodeRecord returns an entry's audit record, or nil if it doesn't have one.
+// e must have a complete header.
 func DecodeRecord(e []byte) (*Record, error) {
 	b, _, err := splitRecord(e)
 	if err != nil || b == nil {
@@ -79,19 +82,19 @@ func DecodeRecord(e []byte) (*Record, error) {
 	return &r, nil
 }
 
-// splitRecord returns the encoded record and the body of an entry with a complete header. The record is nil if the
-// entry has none.
+// splitRecord returns an entry's encoded record and body. record is nil for a
+// plain entry. e must have a complete header.
 func splitRecord(e []byte) (record, body []byte, err error) {
 	if e[1] != versionRecorded {
 		return nil, e[HeaderSize:], nil
 	}
 	rest := e[HeaderSize:]
-	if len(rest) < recordLength {
-		return nil, nil, ErrEntry
+	if len(rest) < recordLengthSize {
+		return nil, nil, ErrInvalidEntry
 	}
-	end := recordLength + uint64(binary.BigEndian.Uint32(rest))
+	end := recordLengthSize + uint64(binary.BigEndian.Uint32(rest))
 	if uint64(len(rest)) < end {
-		return nil, nil, ErrEntry
+		return nil, nil, ErrInvalidEntry
 	}
-	return rest[recordLength:end], rest[end:], nil
+	return rest[recordLengthSize:end], rest[end:], nil
 }

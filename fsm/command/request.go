@@ -5,56 +5,62 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// A resubmit request sends delivered mail again, for example after a mailbox server was restored from a
-// backup. The mail comes from the Safety Net, where members keep it for a while after its delivery.
-// Package safetynet applies these commands.
+// A resubmit request redelivers mail, for example after a mailbox server has
+// been restored from a backup. The mail comes from the Safety Net, where
+// members retain it for a while after delivery. Package safetynet handles these
+// commands.
 
-// RequestAdd creates a resubmit request. At least one of Database, Recipient, Sender,
-// MessageID, IDs and Unrestored is required. A delivery matches if it has all the given properties.
+// RequestAdd creates a resubmit request for the deliveries that match all of
+// the given filters. At least one of Database, Recipients, Sender, MessageID,
+// IDs and Unrestored is required.
 type RequestAdd struct {
-	Database       string    `cbor:"1,keyasint,omitempty"`
-	Recipients     []string  `cbor:"2,keyasint,omitempty"`
-	Sender         string    `cbor:"3,keyasint,omitempty"`
-	MessageID      string    `cbor:"4,keyasint,omitempty"`
-	Start          mail.Time `cbor:"5,keyasint,omitempty"`  // delivery time; zero: the oldest in the Safety Net
-	End            mail.Time `cbor:"6,keyasint,omitempty"`  // the request selects deliveries before this time; zero means now
-	ResubmitTo     string    `cbor:"7,keyasint,omitempty"`  // mailbox that gets the mail instead of its recipients
-	Unresponsive   string    `cbor:"8,keyasint,omitempty"`  // name of a member not to wait for
-	Correlation    string    `cbor:"9,keyasint,omitempty"`  // free text by which the operator finds the request
-	Rate           int       `cbor:"10,keyasint,omitempty"` // messages per second; zero: only the parameter limits it
-	Again          bool      `cbor:"11,keyasint,omitempty"` // store the mail even if the mailbox has it
-	Reason         string    `cbor:"12,keyasint,omitempty"`
-	By             string    `cbor:"13,keyasint,omitempty"`
-	IdempotencyKey string    `cbor:"14,keyasint,omitempty"` // a repeated command with this key creates no second request
-	OwnMail        bool      `cbor:"15,keyasint,omitempty"` // see tables.Request
-	Returned       bool      `cbor:"16,keyasint,omitempty"` // select returned mail instead of delivered mail
-	IDs            []mail.ID `cbor:"17,keyasint,omitempty"` // queue ids
-	Unrestored     uint64    `cbor:"18,keyasint,omitempty"` // see tables.Request
+	Database        string    `cbor:"1,keyasint,omitempty"`
+	Recipients      []string  `cbor:"2,keyasint,omitempty"`
+	Sender          string    `cbor:"3,keyasint,omitempty"`
+	MessageID       string    `cbor:"4,keyasint,omitempty"`
+	Start           mail.Time `cbor:"5,keyasint,omitempty"`  // earliest delivery time; zero means the oldest in the Safety Net
+	End             mail.Time `cbor:"6,keyasint,omitempty"`  // exclusive upper bound on delivery time; zero means now
+	ResubmitTo      string    `cbor:"7,keyasint,omitempty"`  // send to this mailbox instead of the original recipients
+	Unresponsive    string    `cbor:"8,keyasint,omitempty"`  // name of a member not to wait for
+	Correlation     string    `cbor:"9,keyasint,omitempty"`  // free-form label for finding the request later
+	Rate            int       `cbor:"10,keyasint,omitempty"` // messages per second; if zero, only resubmit-rate applies
+	AllowDuplicates bool      `cbor:"11,keyasint,omitempty"` // deliver even if the mailbox already has the message
+	Reason          string    `cbor:"12,keyasint,omitempty"`
+	By              string    `cbor:"13,keyasint,omitempty"`
+	IdempotencyKey  string    `cbor:"14,keyasint,omitempty"` // prevents a retry from creating a second request
+	OwnMail         bool      `cbor:"15,keyasint,omitempty"` // see tables.Request
+	Bounced         bool      `cbor:"16,keyasint,omitempty"` // select bounced mail instead of delivered mail
+	IDs             []mail.ID `cbor:"17,keyasint,omitempty"` // queue IDs
+	Unrestored      uint64    `cbor:"18,keyasint,omitempty"` // see tables.Request
 }
 
-// Advance does the next piece of work of a resubmit request. The leader proposes one after the other, so
-// that a large request does not delay new mail.
+// Advance processes the next batch of a resubmit request. The leader proposes
+// one batch at a time, so that a large request doesn't delay new mail.
 type Advance struct {
 	Request uint64 `cbor:"1,keyasint"`
-	Rows    int    `cbor:"2,keyasint"` // the command looks at no more than this many deliveries
-	// Silent lists the members that do not answer the leader. The state has a dead member as up for half a minute.
-	Silent []mail.MemberID `cbor:"3,keyasint,omitempty"`
+	Rows    int    `cbor:"2,keyasint"` // maximum number of deliveries to examine
+	// Unresponsive lists the members that aren't responding to the leader. A
+	// dead member can still be marked as up in the state for half a minute.
+	Unresponsive []mail.MemberID `cbor:"3,keyasint,omitempty"`
 }
 
-// RequestChange suspends, resumes or cancels a request, including its parts (shadow requests).
+// RequestChange suspends, resumes or cancels a resubmit request, along with its
+// shadow requests.
 type RequestChange struct {
-	Op      ops.Op `cbor:"1,keyasint"` // suspend, resume, cancel
+	Op      ops.Op `cbor:"1,keyasint"` // suspend, resume or cancel
 	Request uint64 `cbor:"2,keyasint"`
-	// ByBackPressure is set if the order comes from the automatic protection against overload, which resumes
-	// only requests that it has suspended itself.
+	// ByBackPressure is set if the command comes from automatic overload
+	// protection, which only resumes requests that it suspended itself.
 	ByBackPressure bool   `cbor:"3,keyasint,omitempty"`
 	Reason         string `cbor:"4,keyasint,omitempty"`
 	By             string `cbor:"5,keyasint,omitempty"`
-	// Dismiss makes a cancellation also end the warning about unrestored mail, and release that mail.
+	// Dismiss makes a cancellation also clear the warning about unrestored
+	// mail, and stop retaining that mail.
 	Dismiss bool `cbor:"6,keyasint,omitempty"`
 }
 
-// Purge is an operator's order to delete finished messages from the Safety Net before their hold time is over.
+// Purge deletes finished messages from the Safety Net before their hold time is
+// up, at an administrator's request.
 type Purge struct {
 	IDs []mail.ID `cbor:"1,keyasint"`
 }

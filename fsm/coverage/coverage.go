@@ -1,9 +1,11 @@
-// Package coverage is a materialized view that sums up the deliveries in the Safety Net by database and time. So a member
-// can tell an operator at any moment how much mail a failover would send again, without reading all of it.
+// Package coverage maintains a materialized view of the Safety Net, totaling
+// its deliveries by database and time. This lets a member report how much mail
+// a failover would resubmit without scanning all of it.
 //
-// Each member has its own sums in memory. Count reads the deliveries once, after the start of the
-// member or after it has installed a snapshot. From then on, the sums follow the log entries. They
-// are no part of the replicated state, and no log entry depends on them.
+// Each member keeps its own [Sums] in memory. [Sums.Rebuild] scans the
+// deliveries once, at startup or after a snapshot is installed, and
+// [Sums.Update] then applies the changes from each commit. The sums aren't part
+// of the replicated state, and no log entry depends on them.
 package coverage
 
 import (
@@ -14,68 +16,71 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Sums has the sums of all databases.
+// Sums holds the delivery totals for all databases. It's safe for concurrent
+// use. Queries only return accurate totals while Complete reports true.
 type Sums struct {
-	mu        sync.Mutex
-	complete  bool               // guarded by mu; the sums include the deliveries from before the start
-	databases map[string]*series // guarded by mu; by the beginning of their keys in TabSafetyNet
-	counted   uint64             // guarded by mu; index of the last log entry that Count has read
-	count     *count             // guarded by mu; nil if Count is not running
+	mu           sync.Mutex
+	complete     bool               // guarded by mu; see Complete
+	databases    map[string]*series // guarded by mu; keyed by the database's prefix in TabSafetyNet
+	scannedIndex uint64             // guarded by mu; log index of the view that Rebuild scanned
+	backlog      *backlog           // guarded by mu; nil unless Rebuild is running
 }
 
-// count collects the changes that entries make while Count is running.
-type count struct{ commits []commit }
+// backlog buffers the commits made while Rebuild is running.
+type backlog struct{ commits []commit }
 
-// Sum is a number of deliveries and the size of their messages.
+// Sum is a number of deliveries and their total message size.
 type Sum struct {
 	Deliveries int
 	Bytes      int64
 }
 
-// Hour has the deliveries of one hour.
+// Hour is the total for the hour starting at Begin.
 type Hour struct {
 	Begin mail.Time
 	Sum
 }
 
-// commit has the deliveries that one commit has added or removed.
+// commit holds the deliveries added or removed by one state machine commit.
 type commit struct {
-	index   uint64 // the commit has ended with this log entry
-	changes []tables.HeldChange
+	index   uint64 // log index of the commit's last entry
+	changes []tables.SafetyNetChange
 }
 
-// New returns the sums for a state. The sums of an empty state are complete. Any other state needs Count.
+// New returns a Sums with no deliveries. If empty is set, the state is empty
+// too, so the sums are already complete. Otherwise the caller must run Rebuild.
 func New(empty bool) *Sums { return &Sums{complete: empty, databases: map[string]*series{}} }
 
-// Reset forgets all sums, because the state was replaced. They need Count again.
+// Reset discards the sums after the state has been replaced. They remain
+// incomplete until the next Rebuild.
 func (s *Sums) Reset() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.complete, s.databases, s.count = false, nil, nil
+	s.complete, s.databases, s.backlog = false, nil, nil
 }
 
-// Follow applies the changes of a commit that ended with the log entry index.
-func (s *Sums) Follow(index uint64, changes []tables.HeldChange) {
+// Update applies the changes from a commit whose last entry has the given log index.
+func (s *Sums) Update(index uint64, changes []tables.SafetyNetChange) {
 	if len(changes) == 0 {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.complete && index > s.counted: // Count may have read a commit before Follow is called for it
+	case s.complete && index > s.scannedIndex: // Rebuild may already have seen this commit
 		s.apply(changes...)
-	case s.count != nil:
-		s.count.commits = append(s.count.commits, commit{index: index, changes: changes})
+	case s.backlog != nil:
+		s.backlog.commits = append(s.backlog.commits, commit{index: index, changes: changes})
 	}
 }
 
-func (s *Sums) apply(changes ...tables.HeldChange) {
+func (s *Sums) apply(changes ...tables.SafetyNetChange) {
 	for _, c := range changes {
 		n := 1
 		if c.Removed {
 			n = -1
 		}
-		s.seriesOf(databaseOf(c.Key)).change(tables.DeliveryOf(c.Key).At, n, int64(n)*c.Size)
+		s.seriesOf(databaseOf(c.Key)).change(tables.ParseDelivery(c.Key).At, n, int64(n)*c.Size)
 	}
 }
 
@@ -88,35 +93,36 @@ func (s *Sums) seriesOf(database string) *series {
 	return x
 }
 
-// databaseOf returns the beginning that the keys of a database have in TabSafetyNet.
+// databaseOf returns the database prefix of a TabSafetyNet key.
 func databaseOf(k []byte) string { return string(k[:len(k)-suffixLength]) }
 
 const suffixLength = 8 + len(mail.ID{}) + 2 // time, ID and recipient
 
-// Complete reports whether all deliveries are counted.
+// Complete reports whether the sums include every delivery in the Safety Net.
 func (s *Sums) Complete() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.complete
 }
 
-// Total returns the sum of all deliveries to a database.
+// Total returns the sum of all deliveries to database.
 func (s *Sums) Total(database string) Sum {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.read(database).total
 }
 
-// read returns the series of a database, which may be empty. The caller must hold mu while it uses it.
+// read returns a shallow copy of database's series, which may be empty. s.mu
+// must be held for as long as it's in use.
 func (s *Sums) read(database string) series {
-	if x := s.databases[string(tables.HeldPrefix(database))]; x != nil {
+	if x := s.databases[string(tables.SafetyNetPrefix(database))]; x != nil {
 		return *x
 	}
 	return series{}
 }
 
-// Hours returns the deliveries to a database, the oldest hour first. It leaves out hours without
-// deliveries.
+// Hours returns the hourly totals for database, oldest first, omitting hours
+// with no deliveries.
 func (s *Sums) Hours(database string) (hours []Hour) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -129,10 +135,11 @@ func (s *Sums) Hours(database string) (hours []Hour) {
 	return hours
 }
 
-// Since returns the sum of the deliveries to a database from a time on. The sums are kept for short spans
-// of time. If start is within a span, Since reads the later deliveries of that span from t.
+// Since returns the sum of the deliveries to database at or after start. Totals
+// are stored per span of time, so if start falls inside a span, Since reads the
+// rest of that span from t.
 func (s *Sums) Since(t tables.Tables, database string, start mail.Time) (sum Sum) {
-	// Add up the spans that begin at start or later.
+	// Add up the spans that begin at or after start.
 	s.mu.Lock()
 	x := s.read(database)
 	i := x.find(start)
@@ -143,7 +150,7 @@ func (s *Sums) Since(t tables.Tables, database string, start mail.Time) (sum Sum
 	for _, p := range x.spans[i:] {
 		sum.add(p.Deliveries, p.Bytes)
 	}
-	var end mail.Time // of the span; zero: it is the last one
+	var end mail.Time // end of the span containing start; zero if it's the last
 	if i < len(x.spans) {
 		end = x.spans[i].begin
 	}
@@ -153,7 +160,7 @@ func (s *Sums) Since(t tables.Tables, database string, start mail.Time) (sum Sum
 	}
 
 	// Add the rest of the span that contains start.
-	sizes := map[mail.ID]int64{} // a message with a thousand recipients has a large row and a thousand deliveries
+	sizes := map[mail.ID]int64{} // avoids rereading a large message row for each of its recipients
 	for d := range t.SafetyNet(database, start, end) {
 		if _, ok := sizes[d.ID]; !ok {
 			m, _ := t.Message(d.ID)
@@ -164,10 +171,11 @@ func (s *Sums) Since(t tables.Tables, database string, start mail.Time) (sum Sum
 	return sum
 }
 
-// Oldest returns the time of the oldest delivery to a database, or zero if there is none.
+// Oldest returns the time of the oldest delivery to database, or zero if there
+// are none.
 func (s *Sums) Oldest(t tables.Tables, database string) mail.Time {
 	s.mu.Lock()
-	var begin mail.Time // a scan from zero on would pass all keys that were removed lately
+	var begin mail.Time // scanning from zero would have to skip every recently deleted key
 	if spans := s.read(database).spans; len(spans) > 0 {
 		begin = spans[0].begin
 	}

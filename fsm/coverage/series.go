@@ -7,39 +7,43 @@ import (
 	"mailraft/internal/mail"
 )
 
-// series sums up the deliveries to one database over time. A record for each delivery would take too much
-// memory, and a sum for each hour would leave Sums.Since too many rows to read. So a series has spans of
-// about spanMax deliveries.
+// series totals one database's deliveries over time, in spans of about
+// maxSpanDeliveries each. This is a compromise: tracking every delivery would
+// use too much memory, while hourly totals would leave Sums.Since with too many
+// rows to read.
 type series struct {
-	spans []span    // in the order of their times
-	last  mail.Time // the latest delivery was at this time
+	spans []span    // in time order
+	last  mail.Time // time of the latest delivery
 	total Sum
 }
 
-// span sums up deliveries of the same hour. A delivery belongs to the last span that does not begin
-// after it.
+// span totals consecutive deliveries within a single hour. A delivery belongs
+// to the last span that begins at or before it.
 type span struct {
 	begin mail.Time
 	Sum
 }
 
-// spanMax is the number of deliveries after which a new span begins. Since reads at most so many
-// messages, unless more were delivered in the same millisecond.
-const spanMax = 50
+// maxSpanDeliveries is the size at which a new span is started. It also bounds
+// the number of messages that Sums.Since reads, unless more than this were
+// delivered in the same millisecond.
+const maxSpanDeliveries = 50
 
-// find returns the position of the span to which a delivery belongs, or -1 if there is none.
+// find returns the index of the span for a delivery at the given time, or -1 if
+// there isn't one.
 func (s *series) find(at mail.Time) int {
 	return sort.Search(len(s.spans), func(i int) bool { return s.spans[i].begin > at }) - 1
 }
 
-// change adds deliveries, or removes them if n is negative.
+// change adds n deliveries totaling bytes at the given time. Negative values
+// remove them.
 func (s *series) change(at mail.Time, n int, bytes int64) {
 	i := s.find(at)
-	// A full span ends only at a delivery that is later than all of its own. Otherwise find would look for
-	// some of them in the new span.
+	// Only start a new span after a full one if this delivery is later than all
+	// the others. Otherwise find would assign some of them to the new span.
 	isLatest := i == len(s.spans)-1 && at > s.last
 	hasSpan := i >= 0 && hourOf(s.spans[i].begin) == hourOf(at)
-	if !hasSpan || isLatest && s.spans[i].Deliveries >= spanMax {
+	if !hasSpan || isLatest && s.spans[i].Deliveries >= maxSpanDeliveries {
 		i++
 		s.spans = slices.Insert(s.spans, i, span{begin: at})
 	}
@@ -52,8 +56,8 @@ func (s *series) change(at mail.Time, n int, bytes int64) {
 	}
 }
 
-// remove removes a span without deliveries. That is usually the oldest span, whose deliveries have
-// expired, so this case copies nothing.
+// remove deletes the empty span at index i. This is usually the oldest span,
+// whose deliveries have expired, so that case avoids copying.
 func (s *series) remove(i int) {
 	if i == 0 {
 		s.spans = s.spans[1:]

@@ -12,64 +12,67 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file applies an operator's changes to the copies of a mailbox database. A DataThrough that the operator gives is lowered
-// to a time that is certain, because a time that is too late would lose mail; see the invariant of tables.Copy.DataThrough.
-//
-// All copies but the active one are called passive, and are filled by replication.
+// This file validates and applies an administrator's changes to a database's
+// copies. A data-through time that's too late would lose mail in a failover, so
+// we cap any time the administrator supplies at what the copy could actually
+// have received. See the invariant on tables.Copy.DataThrough.
 
-// addCopy adds a copy to a database. The first copy that a database ever has becomes the active one.
-func addCopy(t *tables.Tx, e *databaseEdit, n tables.Copy) *mail.Reply {
-	n.Suspended = nil // only setSuspended changes this
-	if r := checkCopy(t, &e.Database, n); r != nil {
+// addCopy adds c to the database. A database's first copy becomes active immediately.
+func addCopy(t *tables.Tx, e *databaseEdit, c tables.Copy) *mail.Reply {
+	c.Suspended = nil // only setSuspended may set this
+	if r := checkCopy(t, &e.Database, c); r != nil {
 		return r
 	}
-	limitToSources(t, e, &n, 0)
-	e.Copies = append(e.Copies, n)
+	limitToSources(t, e, &c, 0)
+	e.Copies = append(e.Copies, c)
 	if e.Active == "" {
-		e.Active, e.Since = n.Name, t.Now()
+		e.Active, e.Since = c.Name, t.Now()
 		e.Activation++
 	}
 	slices.SortStableFunc(e.Copies, func(a, b tables.Copy) int { return cmp.Compare(a.Name, b.Name) })
 	return nil
 }
 
-// setCopy replaces the properties of a copy.
-func setCopy(t *tables.Tx, e *databaseEdit, n tables.Copy) *mail.Reply {
-	old := e.Copy(n.Name)
-	n.Suspended = old.Suspended
-	switch sameAddr := n.Addr == old.Addr; {
-	case n.Name == e.Active: // the completeness of the active copy depends on its resubmit request
-		n.DataThrough = old.DataThrough
-	case sameAddr && n.DataThrough == 0: // the operator has given no time
-		n.DataThrough = old.DataThrough
-	case !sameAddr && n.DataThrough == old.DataThrough: // this time is about the store at the old address
-		n.DataThrough = 0
+// setCopy replaces the settings of an existing copy, preserving any suspension.
+func setCopy(t *tables.Tx, e *databaseEdit, c tables.Copy) *mail.Reply {
+	old := e.Copy(c.Name)
+	c.Suspended = old.Suspended
+	switch sameAddr := c.Addr == old.Addr; {
+	case c.Name == e.Active: // its resubmit request determines what the active copy has
+		c.DataThrough = old.DataThrough
+	case sameAddr && c.DataThrough == 0: // no time was specified
+		c.DataThrough = old.DataThrough
+	case !sameAddr && c.DataThrough == old.DataThrough: // the time was carried over from the old mail store
+		c.DataThrough = 0
 	}
-	if r := checkCopy(t, &e.Database, n); r != nil {
+	if r := checkCopy(t, &e.Database, c); r != nil {
 		return r
 	}
-	if n.DataThrough != old.DataThrough {
+	if c.DataThrough != old.DataThrough {
 		known := old.DataThrough
-		if n.Addr != old.Addr {
+		if c.Addr != old.Addr {
 			known = 0
 		}
-		limitToSources(t, e, &n, known)
+		limitToSources(t, e, &c, known)
 
-		// The operator may have taken the time of the healthy mailboxes for that of all. The next report corrects it.
-		if r := e.ReplicationOf(n.Name); r.Exceptions != nil && n.Addr == old.Addr {
-			n.DataThrough, r.Exceptions = min(n.DataThrough, known), nil
+		// The administrator may have supplied a time that only holds for the
+		// healthy mailboxes, so don't advance it. The next report will correct
+		// it.
+		if r := e.ReplicationOf(c.Name); r.Exceptions != nil && c.Addr == old.Addr {
+			c.DataThrough, r.Exceptions = min(c.DataThrough, known), nil
 		}
 	}
-	if n.Addr != old.Addr && n.Name == e.Active {
+	if c.Addr != old.Addr && c.Name == e.Active {
 		e.warnf("copy %s of %s is active: mail already delivered to %s will not be resubmitted to %s; "+
-			"if that is a different mail store, run: %s", n.Name, e.Name, old.Addr, n.Addr,
-			mail.ShellCommand("mailraft database activate", e.Name, "--copy", n.Name, "--data-through", "TIME"))
+			"if that is a different mail store, run: %s", c.Name, e.Name, old.Addr, c.Addr,
+			mail.ShellCommand("mailraft database activate", e.Name, "--copy", c.Name, "--data-through", "TIME"))
 	}
-	*old = n
+	*old = c
 	return nil
 }
 
-// removeCopies removes copies, but not the active one.
+// removeCopies removes the named copies. It rejects an attempt to remove the
+// active copy or an unknown one.
 func removeCopies(e *databaseEdit, names []string) *mail.Reply {
 	for _, name := range names {
 		if name == e.Active {
@@ -86,10 +89,13 @@ func removeCopies(e *databaseEdit, names []string) *mail.Reply {
 	return nil
 }
 
-// limitToSources lowers a DataThrough that an operator gives without saying from which copy c was filled. The source
-// may be any other copy, so the time counts only as far as each of them is complete. limitDataThrough checks the
-// active copy, and the loop checks the passive ones. A passive copy is ignored if nothing is known about it, and does
-// not lower the time below known, which is the DataThrough that c had before.
+// limitToSources caps a manually supplied c.DataThrough, and adds a warning if
+// that lowers it. We don't know which copy c was replicated from, so we can
+// only trust the time as far as every possible source is in sync.
+//
+// Passive copies that we know nothing about are ignored. The other passive
+// copies can't lower the time below known, which is c's previous data-through
+// time.
 func limitToSources(t *tables.Tx, e *databaseEdit, c *tables.Copy, known mail.Time) {
 	limitDataThrough(t, e, c)
 	given := c.DataThrough
@@ -97,7 +103,7 @@ func limitToSources(t *tables.Tx, e *databaseEdit, c *tables.Copy, known mail.Ti
 		if source.Name == c.Name || source.Name == e.Active {
 			continue
 		}
-		through := findStart(t.Tables, e.Database, source.Name, 0, t.Now()).Through
+		through := computeStart(t.Tables, e.Database, source.Name, 0, t.Now()).Through
 		if through != 0 || e.ReplicationOf(source.Name).Exceptions != nil {
 			c.DataThrough = min(c.DataThrough, max(through, known))
 		}
@@ -109,10 +115,11 @@ func limitToSources(t *tables.Tx, e *databaseEdit, c *tables.Copy, known mail.Ti
 	}
 }
 
-// limitDataThrough corrects a reported time that is too late. No copy can have mail that is
-// still to be sent to the active copy.
+// limitDataThrough caps c.DataThrough at the time up to which the active copy
+// has all mail, since no replica can have mail that the active copy is still
+// waiting for. It adds a warning if such mail lowers the time.
 func limitDataThrough(t *tables.Tx, e *databaseEdit, c *tables.Copy) {
-	c.DataThrough = min(c.DataThrough, t.Now()) // the clock of the reporting system may be ahead
+	c.DataThrough = min(c.DataThrough, t.Now()) // the reporter's clock may be ahead of ours
 	if to := completeThrough(t, e.Database); to < c.DataThrough {
 		c.DataThrough = to
 		e.warnf("copy %s of %s is only considered in sync as of %s because the active copy %s has not received newer mail yet",
@@ -120,8 +127,8 @@ func limitDataThrough(t *tables.Tx, e *databaseEdit, c *tables.Copy) {
 	}
 }
 
-// setSuspended suspends the automatic activation of copies, or of the whole database if
-// there are no copies. If stop is nil, it allows automatic activation again.
+// setSuspended suspends automatic activation of the given copies, or of the
+// whole database if the list is empty. A nil stop lifts the suspension.
 func (e *databaseEdit) setSuspended(copies []tables.Copy, stop *tables.Stop) *mail.Reply {
 	if len(copies) == 0 {
 		e.Suspended = stop
@@ -136,12 +143,13 @@ func (e *databaseEdit) setSuspended(copies []tables.Copy, stop *tables.Stop) *ma
 	return nil
 }
 
-// unknownCopy returns the refusal for a copy that the database does not have.
+// unknownCopy returns the rejection for a nonexistent copy.
 func unknownCopy(d *tables.Database, name string) *mail.Reply {
 	return mail.Replyf(550, "5.1.0", "database %s has no copy %q", d.Name, name)
 }
 
-// checkDistinct refuses two copies with one address. A failover between them would change nothing, and hide the outage.
+// checkDistinct rejects a database in which two copies share an address.
+// Failing over between them wouldn't help, and would hide the outage.
 func checkDistinct(d *tables.Database) *mail.Reply {
 	for i, c := range d.Copies {
 		for _, other := range d.Copies[:i] {
@@ -154,10 +162,11 @@ func checkDistinct(d *tables.Database) *mail.Reply {
 	return nil
 }
 
-// lagMax is the longest replay lag, by which a copy is kept behind on purpose. It is the same as in Exchange.
-const lagMax = 14 * params.Day
+// maxLag is the maximum replay lag (deliberate replication delay) for a copy.
+// Exchange has the same limit.
+const maxLag = 14 * params.Day
 
-// checkCopy refuses invalid properties of a copy.
+// checkCopy validates a copy's settings.
 func checkCopy(t *tables.Tx, d *tables.Database, c tables.Copy) *mail.Reply {
 	p := t.Params()
 	switch lag := c.Lag.Std(); {
@@ -171,9 +180,9 @@ func checkCopy(t *tables.Tx, d *tables.Database, c tables.Copy) *mail.Reply {
 		return mail.Replyf(501, "5.5.4",
 			"copy %s of %s: address %q must begin with lmtp://, lmtps://, smtp:// or maildir:/",
 			c.Name, d.Name, c.Addr)
-	case lag > lagMax:
+	case lag > maxLag:
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: replay lag %s exceeds 14d", c.Name, d.Name, mail.FormatDuration(lag))
-	case lag > p.SafetyNetHoldTime: // the mail that the copy lacks would expire before it could be sent again
+	case lag > p.SafetyNetHoldTime: // the missing mail would expire before we could resubmit it
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: replay lag %s exceeds safety-net-hold-time %s",
 			c.Name, d.Name, mail.FormatDuration(lag), mail.FormatDuration(p.SafetyNetHoldTime))
 	}
@@ -184,18 +193,19 @@ func checkCopy(t *tables.Tx, d *tables.Database, c tables.Copy) *mail.Reply {
 }
 
 var (
-	copyAddr = regexp.MustCompile(`^((lmtps?|smtp)://[^ \r\n\x00]+|maildir:/[^\r\n\x00]*)$`) // where a copy gets its mail
+	copyAddr = regexp.MustCompile(`^((lmtps?|smtp)://[^ \r\n\x00]+|maildir:/[^\r\n\x00]*)$`) // delivery address
 
-	// The first group of these two is the host.
+	// Both of these patterns capture the host in their first group.
 	imapAddr   = regexp.MustCompile(`^imaps?://(\[[0-9A-Fa-f:.]+\]|[\w.-]+)(:\d{1,5})?$`)
 	hostInAddr = regexp.MustCompile(`^\w+://(\[[^]]+\]|[^:/]+)`)
 )
 
-// checkIMAP refuses an IMAP address that may lead to the mailboxes of another copy, such as that of a proxy. Mail
-// that is found there would never be sent to this copy.
+// checkIMAP rejects an IMAP address that could reach another copy's mailboxes,
+// for example through a proxy. We'd mistake the messages found there for this
+// copy's and never resubmit them.
 func checkIMAP(d *tables.Database, c tables.Copy) *mail.Reply {
 	imap := imapAddr.FindStringSubmatch(c.IMAP)
-	own := hostInAddr.FindStringSubmatch(c.Addr)
+	delivery := hostInAddr.FindStringSubmatch(c.Addr)
 	sharesIMAP := func(other tables.Copy) bool { return other.Name != c.Name && other.IMAP == c.IMAP }
 	switch {
 	case c.IMAP == "":
@@ -203,7 +213,7 @@ func checkIMAP(d *tables.Database, c tables.Copy) *mail.Reply {
 	case imap == nil:
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: invalid IMAP address %q: expected imaps://HOST[:PORT] or imap://HOST[:PORT]",
 			c.Name, d.Name, c.IMAP)
-	case own == nil || !strings.EqualFold(imap[1], own[1]):
+	case delivery == nil || !strings.EqualFold(imap[1], delivery[1]):
 		return mail.Replyf(501, "5.5.4",
 			"copy %s of %s: IMAP address %s must use the same host as %s so that both reach the same mailboxes",
 			c.Name, d.Name, c.IMAP, c.Addr)
@@ -213,14 +223,13 @@ func checkIMAP(d *tables.Database, c tables.Copy) *mail.Reply {
 	return nil
 }
 
-// aheadMax is how far the clock of the system that reports a data-through time may be
-// ahead.
-const aheadMax = time.Minute
+// maxClockSkew is how far in the future a reported data-through time may be.
+const maxClockSkew = time.Minute
 
-// checkDataThrough refuses a data-through time in the future. Otherwise mail that is
-// delivered until then would never be sent again.
+// checkDataThrough rejects a data-through time that's in the future. Otherwise,
+// mail delivered between now and then would never be resubmitted.
 func checkDataThrough(database, copy string, through, now mail.Time) *mail.Reply {
-	if through > now.Add(aheadMax) {
+	if through > now.Add(maxClockSkew) {
 		return mail.Replyf(501, "5.5.4", "copy %s of %s: data-through time %s is in the future (cluster time is %s)",
 			copy, database, through, now)
 	}

@@ -14,17 +14,21 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Database applies DatabaseChange, with which an operator adds, changes or removes a mailbox database: a
-// group of mailboxes that is stored on one or more mailbox servers, its copies. The change is made on a
-// databaseEdit and written at the end, so a refused command changes nothing. Answer.Text has the warnings
-// for the operator, one on each line.
-func Database(t *tables.Tx, c command.DatabaseChange) command.Answer {
+// ChangeDatabase applies a command that adds, modifies or removes a mailbox
+// database, or that reports on its copies. See command.DatabaseChange for the
+// operations.
+//
+// Changes are staged in a databaseEdit and written at the end, so a rejected
+// command has no effect. The result's Text contains any warnings for the
+// administrator, one per line. For ops.Put, the result also includes the
+// updated database.
+func ChangeDatabase(t *tables.Tx, c command.DatabaseChange) command.Result {
 	d, ok := t.Database(c.Name)
 	switch {
 	case !ok && c.Op != ops.Put:
-		return command.Refuse(550, "5.1.0", "database %q not found", c.Name)
+		return command.Reject(550, "5.1.0", "database %q not found", c.Name)
 	case !ok && !databaseName.MatchString(c.Name):
-		return command.Refuse(501, "5.5.4", "invalid database name %q: use 1 to 64 letters, digits, dots, hyphens or underscores", c.Name)
+		return command.Reject(501, "5.5.4", "invalid database name %q: use 1 to 64 letters, digits, dots, hyphens or underscores", c.Name)
 	case !ok:
 		d.Name = c.Name
 		d.Activation, _ = t.LastActivation(c.Name)
@@ -33,43 +37,44 @@ func Database(t *tables.Tx, c command.DatabaseChange) command.Answer {
 	}
 
 	e := &databaseEdit{Database: d}
-	if r := changeDatabase(t, e, c); r != nil {
-		return command.Answer{Refused: r}
+	if r := applyOperation(t, e, c); r != nil {
+		return command.Result{Rejected: r}
 	}
-	if len(e.Copies) < 2 { // no report could end the warnings any more
+	if len(e.Copies) < 2 { // without replication, no report would ever clear these warnings
 		e.Quarantine, e.ReplicationOf(e.Active).Unreplicated = nil, nil
 	}
 
 	recordProgress(t, &e.Database)
 	t.PutDatabase(e.Database)
 
-	// Delete the rows of copies that are gone.
-	dropOldHealth(t, e.Database)
-	dropOldServers(t, e.Database)
+	// Delete the rows that belong to removed copies.
+	pruneHealth(t, e.Database)
+	pruneServers(t, e.Database)
 	for _, name := range c.RemoveCopies {
 		t.PutCompared(e.Name, name, nil)
-		if e.ReplicationOf(name).HealthyDigest == 0 { // otherwise the command has not removed it
+		if e.ReplicationOf(name).HealthyDigest == 0 { // nonzero means the copy still exists
 			t.PutHealthyMailboxes(e.Name, name, nil)
 		}
 	}
 
-	answer := command.Answer{Count: 1, Text: strings.Join(e.warnings, "\n")}
+	result := command.Result{Count: 1, Text: strings.Join(e.warnings, "\n")}
 	if c.Op == ops.Put {
-		answer.Database = &e.Database
+		result.Database = &e.Database
 	}
-	return answer
+	return result
 }
 
-// databaseName matches the valid names of databases. They are restricted because they become part of keys,
-// queue names and paths.
+// databaseName matches a valid database name. Names are restricted because
+// they're used in keys, queue names and paths.
 var databaseName = regexp.MustCompile(`^[\w.-]{1,64}$`)
 
-func isTestMailbox(address string) bool {
+func isValidTestMailbox(address string) bool {
 	a, err := mail.ParseAddress(address)
 	return err == nil && a.Domain != ""
 }
 
-// databaseEdit is a database that is being changed, with the warnings for the operator.
+// databaseEdit holds a database's pending changes and any warnings for the
+// administrator.
 type databaseEdit struct {
 	tables.Database
 	warnings []string
@@ -79,7 +84,7 @@ func (e *databaseEdit) warnf(format string, a ...any) {
 	e.warnings = append(e.warnings, fmt.Sprintf(format, a...))
 }
 
-func changeDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.Reply {
+func applyOperation(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.Reply {
 	switch c.Op {
 	case ops.Put:
 		return putDatabase(t, e, c)
@@ -90,20 +95,21 @@ func changeDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *ma
 		if c.Wait > 0 {
 			e.CatchUp = t.Now().Add(c.Wait.Std())
 		}
-		recordPhase(t, e, c)
+		recordSwitchoverPhase(t, e, c)
 		return nil
 	case ops.Switchover:
 		e.CatchUp, e.Switchover = 0, 0
 		if c.Wait > 0 {
 			e.Switchover = t.Now().Add(c.Wait.Std())
 		}
-		recordPhase(t, e, c)
+		recordSwitchoverPhase(t, e, c)
 		return nil
 	case ops.Shutdown, ops.Boot:
 		return recordReboot(t, e, c)
 	case ops.SuspendActivation:
-		// No automatic failover may choose these copies. Vacate says that their server was cleared for maintenance.
-		stop := &tables.Stop{At: t.Now(), By: c.By, Reason: tables.Short(c.Reason), Vacated: c.Vacate}
+		// Exclude these copies from automatic failover. Vacate indicates that
+		// their server was cleared for maintenance.
+		stop := &tables.Stop{At: t.Now(), By: c.By, Reason: tables.Sanitize(c.Reason), Vacated: c.Vacate}
 		return e.setSuspended(c.Copies, stop)
 	case ops.ResumeActivation:
 		return e.setSuspended(c.Copies, nil)
@@ -112,11 +118,12 @@ func changeDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *ma
 	}
 }
 
-// putDatabase changes the settings and the copies of a database.
+// putDatabase applies ops.Put, which updates a database's settings and removes,
+// adds or replaces copies.
 func putDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.Reply {
 	e.Verify = *cmp.Or(c.Verify, &e.Verify)
 	e.TestMailbox = *cmp.Or(c.TestMailbox, &e.TestMailbox)
-	if e.TestMailbox != "" && !isTestMailbox(e.TestMailbox) {
+	if e.TestMailbox != "" && !isValidTestMailbox(e.TestMailbox) {
 		return mail.Replyf(501, "5.1.3", "invalid test mailbox %q: expected an address such as mailraft-test@example.org", e.TestMailbox)
 	}
 	if r := removeCopies(e, c.RemoveCopies); r != nil {
@@ -138,23 +145,24 @@ func putDatabase(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.
 	return checkDistinct(&e.Database)
 }
 
-// removeDatabase removes a database, unless the directory, queued mail or a resubmit
-// request still needs it.
-func removeDatabase(t *tables.Tx, d tables.Database) command.Answer {
-	if user := findDatabaseUser(t, d.Name); user != "" {
-		return command.Refuse(550, "5.5.0", "database %s is used by %s", d.Name, user)
+// removeDatabase deletes a database and its related rows. It fails if the
+// directory, queued mail or an open resubmit request still refers to the
+// database.
+func removeDatabase(t *tables.Tx, d tables.Database) command.Result {
+	if ref := findDatabaseReference(t, d.Name); ref != "" {
+		return command.Reject(550, "5.5.0", "database %s is used by %s", d.Name, ref)
 	}
 	if hasQueuedMail(t, d.Name) {
-		return command.Refuse(550, "5.5.0", "database %s still has queued mail; deliver or delete it first", d.Name)
+		return command.Reject(550, "5.5.0", "database %s still has queued mail; deliver or delete it first", d.Name)
 	}
 	for r := range t.OpenRequests() {
-		if r.Parent == 0 && tables.SameName(r.Database, d.Name) { // a request with a Parent is only a part of that one
-			return command.Refuse(550, "5.5.0", "resubmit request %s for database %s is %s; wait for it to finish or cancel it",
+		if r.Parent == 0 && tables.SameName(r.Database, d.Name) { // report the top-level request, not its parts
+			return command.Reject(550, "5.5.0", "resubmit request %s for database %s is %s; wait for it to finish or cancel it",
 				r.Name(), d.Name, r.State)
 		}
 	}
 	t.DeleteDatabase(d)
-	// A suspended queue must not suspend a later database of this name.
+	// Don't let a future database with the same name inherit suspended queues.
 	for _, queue := range mail.DatabaseQueues(d.Name) {
 		t.DeleteSuspension(queue)
 	}
@@ -167,9 +175,9 @@ func removeDatabase(t *tables.Tx, d tables.Database) command.Answer {
 	return command.Changed
 }
 
-// findDatabaseUser returns a domain or mailbox that refers to the database, such as
-// "domain example.org", or "" if there is none.
-func findDatabaseUser(t *tables.Tx, name string) string {
+// findDatabaseReference describes a domain or mailbox that refers to the named
+// database, such as "domain example.org". It returns "" if there isn't one.
+func findDatabaseReference(t *tables.Tx, name string) string {
 	for d := range t.Domains() {
 		if strings.EqualFold(d.Database, name) {
 			return "domain " + d.Name
@@ -183,10 +191,12 @@ func findDatabaseUser(t *tables.Tx, name string) string {
 	return ""
 }
 
-// hasQueuedMail reports whether any member has queued mail for the database, including
-// suspended mail. Without the database that mail would neither be delivered nor expire.
-// Groups that are still being expanded do not count: their members are mailboxes, and
-// findDatabaseUser finds those.
+// hasQueuedMail reports whether any member has mail queued for the named
+// database, including suspended mail. If the database were removed, that mail
+// would never be delivered or expire.
+//
+// We don't need to check groups that are still being expanded. They expand to
+// mailboxes, which findDatabaseReference covers.
 func hasQueuedMail(t *tables.Tx, name string) bool {
 	for _, queue := range mail.DatabaseQueues(name) {
 		if t.HasParked(queue) {

@@ -8,14 +8,23 @@ import (
 	"mailraft/internal/mail"
 )
 
-// While its mail disk is missing, Dovecot stores deliveries below the mount point, where the disk hides them when it returns. A
-// failover resubmits that mail. This file does so if the disk returns without a failover.
+// While a mail disk is unmounted, Dovecot writes deliveries to the directory
+// underneath the mount point, and remounting the disk hides them. A failover
+// would resubmit that mail. This file handles the case where the disk comes
+// back without one.
 
-// trackDisk compares a report of the active server with its last one. It returns since when a disk is missing, or zero.
+// trackDisk follows the state of the active server's mail disks, given its
+// previous record and a new report. While a disk is missing, it returns the
+// last time the disk was known to be present. Otherwise it returns zero.
+//
+// When a disk comes back or the server has rebooted, trackDisk creates a
+// resubmit request for the deliveries that may be hidden.
 func trackDisk(t *tables.Tx, d tables.Database, last tables.ServerRecord, report tables.ServerReport) mail.Time {
 	isMissing := report.Has(tables.FindingDiskMissing)
 
-	// In a boot, Dovecot can start before the disk is mounted, and the first report may come too late to show that.
+	// During boot, Dovecot can start before the disk is mounted. The first
+	// report may come too late to show that, so treat every boot as if the disk
+	// had been missing.
 	hasBooted := last.Report.BootID != "" && report.BootID != last.Report.BootID
 
 	since := last.DiskMissingSince
@@ -27,7 +36,8 @@ func trackDisk(t *tables.Tx, d tables.Database, last tables.ServerRecord, report
 		return since
 	}
 
-	// Deliveries before the activation went to another copy, and its request has repeated those that this copy lacked.
+	// There's no need to go back past the activation. Earlier mail went to
+	// another copy, and is covered by the activation's own resubmit request.
 	start := max(since.Add(-safetynet.Slack(t.Params(), *d.ActiveCopy())), d.Since)
 	safetynet.AddDatabaseRequest(t, tables.Request{
 		Database: d.Name,

@@ -1,10 +1,26 @@
-// Package failover applies the commands that concern mailbox databases. An operator
-// adds databases and their copies (database.go, copies.go). The system that replicates
-// them reports how complete they are (report.go). The leader records which
-// copies are healthy (health.go). The log entry that activates another copy also creates
-// the resubmit request for the mail that this copy lacks (activation.go). A rating says whether a
-// passive copy is fit for that (rating.go), and a reboot moves users only for a while (reboot.go).
+// Package failover is the part of the replicated state machine that manages
+// mailbox databases.
 //
-// The package does not decide when to fail over. That is the task of the Active Manager
-// in package resubmit.
+// A mailbox database (tables.Database) is a group of mailboxes stored in one or
+// more copies. Mail is delivered to the active copy and replicated to the
+// passive ones. For each copy, we track a data-through time, up to which it's
+// known to have all delivered mail. When a copy is activated, anything newer is
+// resubmitted from the Safety Net, the cluster's store of recently delivered
+// messages. A data-through time that's too early only causes extra
+// resubmission, but one that's too late loses mail.
+//
+// Start reading at Activate, in activation.go. The other commands maintain the
+// state that it relies on:
+//
+//   - ChangeDatabase configures databases and copies, and records replication
+//     reports (report.go) and reboots (reboot.go).
+//   - RecordHealth records which copies the members consider healthy.
+//   - RecordServerReport records a mailbox server's checks of its own services.
+//   - RecordRevert records that a server was reverted to a snapshot.
+//
+// RateCopy summarizes that state as a Rating, which indicates whether a passive
+// copy is fit to take over.
+//
+// This package doesn't decide when to fail over. That's the job of the Active
+// Manager, in package resubmit.
 package failover

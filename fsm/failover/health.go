@@ -9,18 +9,25 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// Members probe the copies of each mailbox database, and the leader proposes what a majority has found.
-// The result is replicated for two reasons: an automatic failover is only accepted from an unhealthy copy
-// to a healthy one, and a live copy, which is replicated continuously, counts as complete up to the time
-// when it was last healthy. That time is stored as DataThrough. A failover to the copy sends the mail again that was
-// delivered after it, so DataThrough must never be too late.
+// Members probe every database copy, and the leader proposes the majority's
+// verdict. We keep the verdicts in the replicated state for two reasons:
+//
+//   - A failover is checked against them. It normally has to go from an
+//     unhealthy copy to a healthy one.
+//   - A live (continuously replicated) copy is considered in sync as of its
+//     last successful health check. That time is stored in
+//     CopyRecord.DataThrough. A failover only resubmits newer mail, so it must
+//     never be too late.
 
-// Health applies the command Health. Results from an earlier term are refused, because
-// the present leader may have newer ones. Results for a copy that was removed, or moved
-// to another address, are skipped.
-func Health(t *tables.Tx, c command.Health) command.Answer {
+// RecordHealth stores the members' verdicts on database copies, and returns the
+// number stored in the result's Count. It skips copies that have been removed
+// or have changed address since they were probed.
+//
+// A command from an earlier Raft term is rejected, because the current leader
+// may have newer results.
+func RecordHealth(t *tables.Tx, c command.Health) command.Result {
 	if c.Term != t.At.Term {
-		return command.Refuse(450, "4.3.2", "stale health check from term %d; the current term is %d", c.Term, t.At.Term)
+		return command.Reject(450, "4.3.2", "stale health check from term %d; the current term is %d", c.Term, t.At.Term)
 	}
 	n := 0
 	for _, result := range c.Copies {
@@ -29,16 +36,16 @@ func Health(t *tables.Tx, c command.Health) command.Answer {
 			continue
 		}
 		if probed := d.Copy(result.Copy); probed != nil && probed.Addr == result.Addr {
-			recordHealth(t, d, result)
+			recordCopyHealth(t, d, result)
 			n++
 		}
 	}
-	return command.Answer{Count: n}
+	return command.Result{Count: n}
 }
 
-// recordHealth stores the result for a copy. It adds an event if the copy was
-// not in this state before.
-func recordHealth(t *tables.Tx, d tables.Database, result command.CopyHealth) {
+// recordCopyHealth stores the verdict on one copy. It logs an event if this is
+// the copy's first verdict or its health has changed.
+func recordCopyHealth(t *tables.Tx, d tables.Database, result command.CopyHealth) {
 	records := t.Health(d.Name)
 	i, known := slices.BinarySearchFunc(records, result.Copy, func(r tables.CopyRecord, name string) int {
 		return strings.Compare(r.Copy, name)
@@ -53,7 +60,7 @@ func recordHealth(t *tables.Tx, d tables.Database, result command.CopyHealth) {
 			Kind:   tables.BoundaryCopyDown,
 			Object: ops.Copy,
 			Name:   d.Name + "/" + result.Copy,
-			Reason: tables.Short(result.Text),
+			Reason: tables.Sanitize(result.Text),
 		}
 		if result.Healthy {
 			e.Kind = tables.BoundaryCopyUp
@@ -62,19 +69,21 @@ func recordHealth(t *tables.Tx, d tables.Database, result command.CopyHealth) {
 		r.Healthy, r.Since = result.Healthy, t.Now()
 	}
 
-	// A copy that has failed to store a test message must pass such a test before it counts as healthy again.
-	r.StoresNothing = result.StoresNothing
-	r.NeedsTest = !result.Healthy && (r.NeedsTest || result.StoresNothing)
-	r.Text = tables.Short(result.Text)
+	// Once a copy fails to store a test message, it must store one successfully
+	// before it's considered healthy again.
+	r.Unwritable = result.Unwritable
+	r.NeedsTest = !result.Healthy && (r.NeedsTest || result.Unwritable)
+	r.Text = tables.Sanitize(result.Text)
 	if result.Healthy {
 		r.Text = ""
 		r.LastHealthy = t.Now()
 	}
 
 	if result.Healthy && feedsLiveCopies(d) {
-		r.DataThrough = completeThrough(t, d) // now, unless the active copy itself still lacks mail
-		// An active copy that is down replicates nothing. So the other copies are
-		// complete only up to the time when it was last healthy, however long ago that is.
+		r.DataThrough = completeThrough(t, d) // now, unless the active copy is itself missing mail
+		// Nothing is replicated while the active copy is down, so the others
+		// are only in sync as of the last time it was healthy, however long ago
+		// that was.
 		active := slices.IndexFunc(records, func(r tables.CopyRecord) bool { return r.Copy == d.Active })
 		if active >= 0 && records[active].LastHealthy != 0 {
 			r.DataThrough = min(r.DataThrough, records[active].LastHealthy)
@@ -84,17 +93,18 @@ func recordHealth(t *tables.Tx, d tables.Database, result command.CopyHealth) {
 	t.PutHealth(d.Name, records)
 }
 
-// feedsLiveCopies reports whether the live copies of a database get the mail of the active copy. Live
-// copies share their mail with each other, and with the copy that the database began with. They do not get
-// the mail of any other copy that becomes active.
+// feedsLiveCopies reports whether mail delivered to the active copy also
+// reaches the database's live copies. Live copies share mail with each other
+// and with the database's original active copy, but not with any other copy
+// that's activated later.
 func feedsLiveCopies(d tables.Database) bool {
-	isFirstActivation := d.Request == 0 // each later activation creates a request for the mail that the copy lacks
+	isFirstActivation := d.Request == 0 // every later activation creates a resubmit request
 	return isFirstActivation || d.ActiveCopy().Live
 }
 
-// dropOldHealth removes the records of copies that were removed or have another address
-// now.
-func dropOldHealth(t *tables.Tx, d tables.Database) {
+// pruneHealth deletes the health records of copies that have been removed or
+// have changed address.
+func pruneHealth(t *tables.Tx, d tables.Database) {
 	records := slices.DeleteFunc(t.Health(d.Name), func(r tables.CopyRecord) bool {
 		c := d.Copy(r.Copy)
 		return c == nil || c.Addr != r.Addr

@@ -8,18 +8,24 @@ import (
 	"mailraft/internal/mail"
 )
 
-// If the whole host of the active copy is dead, the database fails over after host-failover-after instead of failover-after.
-// This file has the two conditions for that which the state knows: a member shares that host, and another copy is in sync.
+// When the active copy's entire host dies, we can fail over sooner, after
+// host-failover-after instead of failover-after. This file implements the two
+// preconditions that depend on replicated state: a member must run on that
+// host, and another copy must be in sync.
 
 const (
-	// syncGapMax is the longest time between two reports of a working replication, which keeps quiet about short failures.
-	syncGapMax = 30 * time.Second
-	// roundGapMax is the usual time between two reports, with a margin.
-	roundGapMax = 10 * time.Second
+	// maxSyncGap is the longest gap between reports while replication is
+	// working. It allows for brief failures, which the replication service
+	// doesn't report.
+	maxSyncGap = 30 * time.Second
+	// maxRoundGap is the normal interval between reports, plus a margin.
+	maxRoundGap = 10 * time.Second
 )
 
-// FindHostMember returns the member that runs on the host of a copy, or nil. The server of a site names its member in its
-// reports. Elsewhere, the addresses of the copy and of the member must have the same host.
+// FindHostMember returns the member that runs on the same host as c, or nil if
+// none is known. A member matches if the server's reports name it, or if its
+// address has the same host as the copy's. Retired members and copies with a
+// loopback address never match.
 func FindHostMember(t tables.Tables, d tables.Database, c tables.Copy) *tables.Member {
 	_, addr, _ := strings.Cut(c.Addr, "://")
 	host := trimPort(addr)
@@ -38,15 +44,19 @@ func FindHostMember(t tables.Tables, d tables.Database, c tables.Copy) *tables.M
 	return nil
 }
 
-// trimPort returns the host of HOST:PORT, or "" if there is no port.
+// trimPort returns the HOST in HOST:PORT, or "" if addr has no port.
 func trimPort(addr string) string { return addr[:max(strings.LastIndex(addr, ":"), 0)] }
 
-// WasInSync reports whether the replication to a passive copy worked as a whole until a recent time. Single mailboxes may
-// have failed or lagged. A later failure does not count, because the death of the active host causes one.
+// WasInSync reports whether replication to the passive copy c was working up to
+// the recent time until, typically when the active host died. Later failures
+// don't count, since losing that host breaks replication too. Individual
+// mailboxes may still have been failing or behind.
+//
+// It returns false for the active copy and for lagged copies.
 func WasInSync(d tables.Database, c tables.Copy, until mail.Time) bool {
 	r := d.ReplicationOf(c.Name)
-	lastSync := r.WorkedAt
-	if c.Name == d.Previous && !d.IsFailover { // it was the source until a planned switch, so it may have no report yet
+	lastSync := r.LastSuccess
+	if c.Name == d.Previous && !d.IsFailover { // it was the source until a switchover, so it may not have a report yet
 		lastSync = max(lastSync, d.Since)
 	}
 
@@ -56,8 +66,10 @@ func WasInSync(d tables.Database, c tables.Copy, until mail.Time) bool {
 	case c.Live:
 		return feedsLiveCopies(d)
 	case r.IsBroken():
-		// The time of the failed report proves nothing, because a new leader begins with the time of the last log entry.
-		return until.Sub(lastSync) <= roundGapMax
+		// We can't use the failed report's timestamp to tell whether it came
+		// after until, because a new leader's clock resumes from the last log
+		// entry. Require a very recent success instead.
+		return until.Sub(lastSync) <= maxRoundGap
 	}
-	return until.Sub(lastSync) <= syncGapMax
+	return until.Sub(lastSync) <= maxSyncGap
 }

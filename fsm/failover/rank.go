@@ -8,9 +8,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// RankCopies returns the copies of a mailbox database in the order in which they should be activated. The
-// automatic failover uses it, and so does an operator's order to move all databases away from one mailbox server,
-// so that both choose alike.
+// RankCopies returns a database's copies, with the best candidate for
+// activation first. Automatic failover and requests to vacate a server both use
+// this order, so they make the same choice. It doesn't take health or
+// suspensions into account.
 func RankCopies(t tables.Tables, d tables.Database, now mail.Time) []tables.Copy {
 	through := map[string]mail.Time{}
 	for _, c := range d.Copies {
@@ -19,12 +20,17 @@ func RankCopies(t tables.Tables, d tables.Database, now mail.Time) []tables.Copy
 	return sortCopies(d.Copies, through)
 }
 
-// sortCopies puts copies with a replay lag last, because they are kept behind on purpose. Then the order
-// is by the operator's preference, where 0 means none, then by completeness, so that the least mail must
-// be sent again, and then by name. through has the time up to which each copy is complete.
+// sortCopies returns copies sorted by the following criteria, in order:
+//
+//   - Lagged copies come last, since they're deliberately behind.
+//   - Lower preference numbers come first, except that 0 (no preference) comes
+//     last.
+//   - Later data-through times come first, to minimize resubmission. through
+//     maps each copy's name to its time.
+//   - Remaining ties are broken by name.
 func sortCopies(copies []tables.Copy, through map[string]mail.Time) []tables.Copy {
 	lagged := func(c tables.Copy) int { return min(int(c.Lag), 1) }
-	preference := func(c tables.Copy) uint { return uint(c.Preference) - 1 } // makes 0 the largest number
+	preference := func(c tables.Copy) uint { return uint(c.Preference) - 1 } // 0 wraps around to the maximum
 	return slices.SortedFunc(slices.Values(copies), func(a, b tables.Copy) int {
 		return cmp.Or(
 			cmp.Compare(lagged(a), lagged(b)),

@@ -7,7 +7,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-func TestOrderOfCopies(t *testing.T) {
+func TestSortCopies(t *testing.T) {
 	through := map[string]mail.Time{"b": 9, "d": 5, "e": 7, "f": 7}
 	for name, c := range map[string]struct {
 		copies []tables.Copy

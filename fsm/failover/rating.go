@@ -9,43 +9,54 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Users should move to a passive copy only if that helps them. This file rates such a copy, and everything that moves users,
-// or predicts a move, asks for that rating:
+// Users should only be moved to a passive copy if they'll be better off there.
+// This file rates passive copies, and all code that moves users or predicts a
+// move uses the same rating. The grade determines which moves are allowed:
 //
-//	          handover, failback   failover after a shutdown   failover after a crash   administrator's switch
-//	Ready     yes                  yes                         yes                      yes
-//	Impaired  no                   after rebootTime            yes                      with warnings
-//	Unusable  no                   no                          no                       only if the copy is named
+//	          handover or  failover after       failover after  manual
+//	          failback     a shutdown           a crash         switchover
+//	Ready     yes          yes                  yes             yes
+//	Impaired  no           after rebootTimeout  yes             with warnings
+//	Unusable  no           no                   no              only if named explicitly
 //
-// Suspensions are no part of the rating, because they are orders and say nothing about a server.
+// A handover is the switchover that the active server requests before it
+// reboots (see reboot.go).
+//
+// Suspensions don't affect the rating, since they reflect an administrator's
+// decision rather than the state of a server.
 
-// Grade says how well a passive copy could replace the active one. A higher grade is worse.
+// Grade indicates how well a passive copy could replace the active one. Higher
+// is worse.
 type Grade int
 
-// The grades of a passive copy.
+// Grades, from best to worst.
 const (
-	Ready    Grade = iota // users would lose nothing by a move
-	Impaired              // users would lack something, but are better off there than on a dead server
-	Unusable              // it is down, or may lack old mail that the Safety Net cannot send again
+	Ready    Grade = iota // users wouldn't lose anything by moving
+	Impaired              // degraded, but better than a dead server
+	Unusable              // down, or possibly missing mail too old to resubmit from the Safety Net
 )
 
-// Fault is a reason for a rating.
-type Fault struct {
-	Grade   Grade
-	HitsAll bool   // it concerns every user, so that a failover does not count as working
-	format  string // a sentence, in which SERVER stands for the name of the server
+// Problem is something wrong with a passive copy or its server.
+type Problem struct {
+	Grade      Grade
+	AffectsAll bool   // whether it affects every user, so that a failover wouldn't restore service
+	format     string // description, with SERVER as a placeholder for the server name
 }
 
-// Describe returns a sentence about the fault. It names no user.
-func (f Fault) Describe(server string) string { return strings.ReplaceAll(f.format, "SERVER", server) }
+// Describe returns a one-sentence description of the problem, using the given
+// server name. It never includes usernames.
+func (f Problem) Describe(server string) string {
+	return strings.ReplaceAll(f.format, "SERVER", server)
+}
 
-// NameServer returns what such a sentence calls the server of a copy if no better name is known.
-func NameServer(copy string) string { return "copy " + copy }
+// DefaultServerName returns the server name to pass to Describe when only the
+// copy's name is known.
+func DefaultServerName(copy string) string { return "copy " + copy }
 
-// Rating has the faults of a passive copy, with the worst first. It is empty for a flawless copy.
-type Rating []Fault
+// Rating lists a passive copy's problems, worst first. It's empty if there are none.
+type Rating []Problem
 
-// Grade returns the grade of the worst fault.
+// Grade returns the grade of the worst problem, or Ready if there are none.
 func (r Rating) Grade() Grade {
 	if len(r) == 0 {
 		return Ready
@@ -53,7 +64,7 @@ func (r Rating) Grade() Grade {
 	return r[0].Grade
 }
 
-// Describe returns a sentence about the worst fault, or "" if there is none.
+// Describe describes the worst problem, or returns "" if there are none.
 func (r Rating) Describe(server string) string {
 	if len(r) == 0 {
 		return ""
@@ -61,41 +72,44 @@ func (r Rating) Describe(server string) string {
 	return r[0].Describe(server)
 }
 
-// Standby is what the state knows about a passive copy and its server. The zero value is a flawless copy.
-type Standby struct {
-	IsShutDown bool // its server has announced a shutdown, and has not booted since
-	IsDead     bool // the members have not found it healthy
+// StandbyState holds the facts about a passive copy and its server that
+// determine its rating. The zero value describes a copy with no problems.
+type StandbyState struct {
+	IsShutDown bool // the server announced a shutdown and hasn't booted since
+	IsDead     bool // the members don't consider the copy healthy
 	IsUnseeded bool
 	MayBeEmpty bool
-	IsReverted bool // its server came back with an older disk and hasn't been resynchronized
+	IsReverted bool // the server came back with an older disk and hasn't been resynced
 
-	IsSilent bool                // its server has stopped reporting, so Report is empty
-	Report   tables.ServerReport // the last report of its server
+	IsSilent bool                // the server has stopped reporting, so Report is empty
+	Report   tables.ServerReport // the server's latest report
 
-	HasFailedMailboxes bool // single mailboxes, or the replication as a whole
-	IsBehind           bool // mailboxes wait to be copied, or the replication has stopped reporting
+	HasFailedMailboxes bool // replication is failing for some or all mailboxes
+	IsBehind           bool // mailboxes are waiting to be synced, or replication has stopped reporting
 	Differs            bool // the servers have different settings or users
 	IsUncompared       bool
 }
 
-// Rate returns the faults of a passive copy. Within a grade, a cause comes before its consequences.
-func Rate(s Standby) (r Rating) {
-	var level Fault
+// Rate returns the rating for a copy in state s. Within a grade, causes are
+// listed before their symptoms.
+func Rate(s StandbyState) (r Rating) {
+	var level Problem
 	add := func(applies bool, format string) {
 		if applies {
-			r = append(r, Fault{Grade: level.Grade, HitsAll: level.HitsAll, format: format})
+			r = append(r, Problem{Grade: level.Grade, AffectsAll: level.AffectsAll, format: format})
 		}
 	}
 	has := s.Report.Has
 
-	level = Fault{Grade: Unusable, HitsAll: true}
+	level = Problem{Grade: Unusable, AffectsAll: true}
 	add(s.IsShutDown, "SERVER has shut down.")
 	add(s.IsDead, "SERVER is not known to be healthy.")
 	add(s.IsUnseeded, "The mailboxes on SERVER are not seeded yet.")
 	add(s.MayBeEmpty, "SERVER may be empty: its mail disk is missing, or it has not reported since it came back.")
 
-	// These faults do not make a copy unusable, because an administrator can repair them while the users are there.
-	level = Fault{Grade: Impaired, HitsAll: true}
+	// These are serious, but don't make the copy unusable, because an
+	// administrator can fix them after users have moved.
+	level = Problem{Grade: Impaired, AffectsAll: true}
 	add(has(tables.FindingDiskMissing), "A mail disk is missing on SERVER.")
 	add(has(tables.FindingDiskUnusable), "The mail disk on SERVER is not writable.")
 	add(has(tables.FindingDovecotSettings), "Dovecot on SERVER is missing mailraft's settings.")
@@ -107,34 +121,37 @@ func Rate(s Standby) (r Rating) {
 	add(has(tables.FindingProxyDown, tables.FindingProxyMisleads), "Mail clients would be unable to connect through HAProxy on SERVER.")
 	add(has(tables.FindingPostfixDown, tables.FindingPostfixDefers), "Postfix on SERVER would be unable to accept mail.")
 
-	level = Fault{Grade: Impaired}
+	level = Problem{Grade: Impaired}
 	add(s.IsReverted, "SERVER was reverted to a snapshot, and its mailboxes have not caught up yet.")
 	add(s.IsSilent, "SERVER is not reporting its status.")
 	add(s.HasFailedMailboxes, "Some or all mailboxes on SERVER are not being replicated, so users would be missing mail or recent changes.")
 	add(s.IsBehind, "Some or all mailboxes on SERVER are behind, so users would be missing recent changes.")
 	add(has(tables.FindingUserReplication), "MariaDB on SERVER is not replicating, so its passwords may be out of date.")
-	add(has(tables.FindingRehearsal), "The self-test failed on SERVER, so users may receive duplicates.")
+	add(has(tables.FindingSelfTest), "The self-test failed on SERVER, so users may receive duplicates.")
 	add(has(tables.FindingPostfixBypass), "Postfix on SERVER bypasses mailraft.")
 	add(s.Differs, "The servers differ, so some users may see different behavior.")
 
-	// An administrator should look at these, but no user would notice them today.
-	level = Fault{Grade: Ready}
+	// These need an administrator's attention, but users wouldn't notice them yet.
+	level = Problem{Grade: Ready}
 	add(has(tables.FindingDiskLow), "The mail disk on SERVER is nearly full.")
 	add(s.IsUncompared, "The servers have not been confirmed to match.")
 	return r
 }
 
 const (
-	// ServerSilenceMax is how long a server may send no report. It sends one every ten seconds.
-	ServerSilenceMax = 90 * time.Second
-	// partnerSilenceMax is how long the service of a pair may send no report. It keeps quiet about failures of 15 seconds.
-	partnerSilenceMax = time.Minute
+	// MaxServerSilence is how long a server can go without reporting before
+	// it's considered silent. Servers normally report every ten seconds.
+	MaxServerSilence = 90 * time.Second
+	// maxPartnerSilence is the equivalent for a pair's replication service,
+	// which doesn't report failures until they've lasted 15 seconds.
+	maxPartnerSilence = time.Minute
 )
 
-// RateCopy returns the rating of a passive copy of a database.
+// RateCopy rates c, a passive copy of d, based on its health checks,
+// replication reports and server reports.
 func RateCopy(t tables.Tables, d tables.Database, c tables.Copy, now mail.Time) Rating {
 	server, r := t.ServerOf(d.Name, c.Name), d.ReplicationOf(c.Name)
-	s := Standby{
+	s := StandbyState{
 		IsShutDown: server.Reboot.IsDown(),
 		IsDead:     !t.HealthOf(d, c.Name).Healthy,
 		IsUnseeded: r.Unseeded,
@@ -142,9 +159,12 @@ func RateCopy(t tables.Tables, d tables.Database, c tables.Copy, now mail.Time) 
 		IsReverted: server.Revert.IsPending,
 	}
 
-	// The exception of a disabled account needs no repair. Only a pair promises regular reports, and none about its active copy.
+	// Ignore exceptions for disabled accounts, which don't need repair. Only a
+	// pair's replication service is expected to report regularly, and it
+	// doesn't report on the active copy, so measure its silence from the last
+	// activation at the earliest.
 	hasException := r.Exceptions != nil && r.Exceptions.Count > r.Exceptions.Disabled
-	isPartnerSilent := d.ArePartners(d.Active, c.Name) && now.Sub(max(r.Reported, d.Since)) > partnerSilenceMax
+	isPartnerSilent := d.ArePartners(d.Active, c.Name) && now.Sub(max(r.Reported, d.Since)) > maxPartnerSilence
 	s.HasFailedMailboxes = r.Failures > 0 || hasException
 	s.IsBehind = r.Waiting > 0 || isPartnerSilent
 
@@ -152,11 +172,13 @@ func RateCopy(t tables.Tables, d tables.Database, c tables.Copy, now mail.Time) 
 	return Rate(s)
 }
 
-// addReports adds what the servers of a site have found. own is the record of the passive server.
-func (s *Standby) addReports(t tables.Tables, d tables.Database, own tables.ServerRecord, now mail.Time) {
-	// A server needs some time for its first report after a boot. Until then, the last one before its shutdown stands.
+// addReports fills in the fields that come from server reports. own is the
+// record for the copy being rated.
+func (s *StandbyState) addReports(t tables.Tables, d tables.Database, own tables.ServerRecord, now mail.Time) {
+	// A server takes a while to send its first report after booting. Until
+	// then, keep using the last one from before the shutdown.
 	isSilent := func(r tables.ServerRecord) bool {
-		return now.Sub(max(r.Reported, r.Reboot.BootedAt)) > ServerSilenceMax
+		return now.Sub(max(r.Reported, r.Reboot.BootedAt)) > MaxServerSilence
 	}
 
 	servers := t.Servers(d.Name)
@@ -165,7 +187,8 @@ func (s *Standby) addReports(t tables.Tables, d tables.Database, own tables.Serv
 		s.Report = own.Report
 	}
 
-	// Each server compares on its own schedule, so the newest result counts.
+	// Each server compares itself to its peer on its own schedule, so use the
+	// most recent result.
 	var comparedAt mail.Time
 	for _, r := range slices.DeleteFunc(servers, isSilent) {
 		s.IsUncompared = s.IsUncompared || r.Report.Has(tables.FindingUncompared)
@@ -174,10 +197,12 @@ func (s *Standby) addReports(t tables.Tables, d tables.Database, own tables.Serv
 		}
 	}
 
-	// HAProxy is tried by connecting through it to the active Dovecot, so it gets the blame for the faults of that Dovecot.
+	// HAProxy is tested by connecting through it to the active Dovecot. If that
+	// Dovecot is broken, the test fails through no fault of this server, so
+	// ignore it.
 	active := t.ServerOf(d.Name, d.Active).Report
-	hasActiveFault := active.Users == tables.UsersFailed || active.Has(tables.FindingDovecotPort, tables.FindingDovecotSettings)
-	if hasActiveFault || !t.HealthOf(d, d.Active).Healthy {
+	isActiveBroken := active.Users == tables.UsersFailed || active.Has(tables.FindingDovecotPort, tables.FindingDovecotSettings)
+	if isActiveBroken || !t.HealthOf(d, d.Active).Healthy {
 		s.Report.Findings = slices.DeleteFunc(s.Report.Findings, func(f tables.Finding) bool {
 			return f.Kind == tables.FindingProxyDown || f.Kind == tables.FindingProxyMisleads
 		})

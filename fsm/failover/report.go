@@ -10,23 +10,34 @@ import (
 	"mailraft/internal/mail"
 )
 
-// mailraft does not replicate mailboxes itself. The system that does so reports each run: which copy of a
-// database it has filled, from which source, and when the run began. From this we derive DataThrough, the
-// time up to which the copy has all mail. A failover sends only later mail again, so DataThrough must
-// never be too late. In particular, a copy does not become more complete than its source was:
+// Mailboxes are replicated outside the state machine, by a replication service.
+// After each run, the service reports the target copy, the source copy and the
+// run's start time. This file derives the target's DataThrough, the time up to
+// which it has all mail, from those reports.
 //
-//  1. If the source was the active copy, which gets our deliveries, during the whole run, DataThrough is the time
-//     at which the run began. It is earlier if the active copy itself still lacks mail (limitDataThrough).
-//  2. Any other source is passive. Then the copy inherits what the source had when the run began.
-//  3. A run with failed mailboxes may be reported without a time. It does not change DataThrough.
-//  4. If the run finds that the copy has lost mail, DataThrough becomes unknown.
-//  5. A report can also have a time that holds only for the healthy mailboxes; see exceptions.go.
+// A failover only resubmits newer mail, so DataThrough must never be too late.
+// In particular, a copy can't be more up to date than its source was. The rules
+// are:
 //
-// A live copy is replicated continuously. It also counts as complete up to the time when it was last healthy.
+//  1. If the source was the active copy for the whole run, DataThrough is the
+//     run's start time. It's earlier if the active copy is itself still missing
+//     mail (see limitDataThrough).
+//  2. Otherwise, the target inherits the data-through time that the source had
+//     when the run started.
+//  3. A run in which some mailboxes failed may be reported without a time,
+//     which leaves DataThrough unchanged.
+//  4. If the run finds that the target has lost mail, DataThrough becomes
+//     unknown.
+//  5. A reported time may apply only to the healthy mailboxes. See
+//     exceptions.go.
+//
+// A live (continuously replicated) copy is also considered in sync as of its
+// last successful health check. See health.go.
 
-// reportCopies records that copies were filled from another one, as reported by the system
-// that replicates them. Reports about the active copy are not recorded, because that system
-// does not know which mail is still to be resubmitted to it.
+// reportCopies applies ops.Report, which describes a replication run to one or
+// more copies. A report about the active copy is ignored with a warning,
+// because the replication service doesn't know what mail is still waiting to be
+// resubmitted to it.
 func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail.Reply {
 	source := e.ActiveCopy()
 	if c.From != "" {
@@ -37,14 +48,16 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 		return mail.Replyf(501, "5.5.4", "report: specify a copy of %s", e.Name)
 	case source == nil:
 		return unknownCopy(&e.Database, c.From)
-	case c.Exceptions != nil && len(c.Copies) > 1: // their set is written at once, so no later copy may refuse the command
+	// The set of healthy mailboxes is written immediately. Allow only one copy,
+	// so that a later one can't get the command rejected after that write.
+	case c.Exceptions != nil && len(c.Copies) > 1:
 		return mail.Replyf(501, "5.5.4", "report: specify only one copy of %s when reporting exceptions", e.Name)
-	case c.Run.Switchover != 0 && len(c.Copies) > 1: // so is the list of compared mailboxes
+	case c.Run.Switchover != 0 && len(c.Copies) > 1: // likewise for the compared mailboxes
 		return mail.Replyf(501, "5.5.4", "report: specify only one copy of %s for a switchover", e.Name)
 	}
 	for _, n := range c.Copies {
-		filled := e.Copy(n.Name)
-		if filled == nil {
+		target := e.Copy(n.Name)
+		if target == nil {
 			return unknownCopy(&e.Database, n.Name)
 		}
 		if n.DataThrough == 0 && len(c.Failed) == 0 && c.Run == (tables.RunState{}) {
@@ -62,20 +75,21 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 
 		r := e.ReplicationOf(n.Name)
 		if c.Run.Damage != tables.Undamaged {
-			filled.DataThrough, r.Exceptions = 0, nil
+			target.DataThrough, r.Exceptions = 0, nil
 		}
 		switch {
 		case n.DataThrough == 0 || c.Run.Damage == tables.Emptied:
 		case c.Exceptions != nil:
-			applyExceptions(t, e, filled, *source, n.DataThrough, c)
+			applyExceptions(t, e, target, *source, n.DataThrough, c)
 		case c.Run.Damage == tables.Undamaged:
-			known := filled.DataThrough
-			applyReportedTime(t, e, filled, *source, n.DataThrough)
+			known := target.DataThrough
+			applyReportedTime(t, e, target, *source, n.DataThrough)
 
-			// An operator, whose report has no state of a run, may have taken the time of the healthy mailboxes for that of all.
-			isByHand := c.Run == tables.RunState{}
-			if isByHand && r.Exceptions != nil && filled.DataThrough > known {
-				filled.DataThrough = known
+			// A report with no run state comes from an administrator, who may
+			// have supplied a time that only holds for the healthy mailboxes.
+			isManual := c.Run == tables.RunState{}
+			if isManual && r.Exceptions != nil && target.DataThrough > known {
+				target.DataThrough = known
 				e.warnf("the data-through time of copy %s of %s was not advanced because some mailboxes were behind; "+
 					"if you have synced those too, repeat the report", n.Name, e.Name)
 			}
@@ -95,59 +109,65 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 	return nil
 }
 
-// applyReportedTime records that copy x has everything that the source had at the time began.
-// An earlier time than the known one counts, too,
-// because the copy may have been restored from a backup.
-func applyReportedTime(t *tables.Tx, e *databaseEdit, x *tables.Copy, source tables.Copy, began mail.Time) {
-	if hasStayedActive(&e.Database, source, began) {
-		// Resubmissions that reached the source after the run began are no exception. They
-		// are deliveries with a time of their own, so a failover sends them once more.
-		x.DataThrough = began
-		limitDataThrough(t, e, x)
+// applyReportedTime updates target.DataThrough, given that target has
+// everything that source had at runStart. This can move the time backward,
+// which is intentional: the copy may have been restored from a backup.
+func applyReportedTime(t *tables.Tx, e *databaseEdit, target *tables.Copy, source tables.Copy, runStart mail.Time) {
+	if hasStayedActive(&e.Database, source, runStart) {
+		// It doesn't matter that mail may have been resubmitted to the source
+		// after the run started. Each resubmission is a new delivery with its
+		// own timestamp, so a failover will resubmit it again.
+		target.DataThrough = runStart
+		limitDataThrough(t, e, target)
 	} else {
-		// The copy keeps what it had. Otherwise two passive copies that synchronize with
-		// each other would both fall back to the less complete one.
-		inherited := inheritedThrough(t, e.Database, *x, source, began)
-		x.DataThrough = min(began, max(x.DataThrough, inherited))
-		if x.DataThrough < began && x.DataThrough != 0 {
+		// Keep the target's own time if it's later than the source's.
+		// Otherwise, two passive copies that sync with each other would both
+		// fall back to the earlier time.
+		inherited := inheritedThrough(t, e.Database, *target, source, runStart)
+		target.DataThrough = min(runStart, max(target.DataThrough, inherited))
+		if target.DataThrough < runStart && target.DataThrough != 0 {
 			e.warnf("copy %s of %s is only considered in sync as of %s because its source %s was not the active copy",
-				x.Name, e.Name, x.DataThrough, source.Name)
+				target.Name, e.Name, target.DataThrough, source.Name)
 		}
 	}
-	live := t.HealthOf(e.Database, x.Name).DataThrough
-	if x.Live && began < live {
+	live := t.HealthOf(e.Database, target.Name).DataThrough
+	if target.Live && runStart < live {
 		e.warnf("copy %s of %s is declared live, so it is considered in sync as of %s, when it was last healthy; "+
 			"to change this, run: %s",
-			x.Name, e.Name, live, mail.ShellCommand("mailraft database copy set", e.Name, x.Name, "--replication", "none"))
+			target.Name, e.Name, live, mail.ShellCommand("mailraft database copy set", e.Name, target.Name, "--replication", "none"))
 	}
 }
 
-// hasStayedActive reports whether a copy has been the active one from a time until now.
+// hasStayedActive reports whether c has been the active copy continuously since
+// the given time.
 func hasStayedActive(d *tables.Database, c tables.Copy, since mail.Time) bool {
 	isFirstActivation := d.Request == 0
 	return c.Name == d.Active && (isFirstActivation || since >= d.Since)
 }
 
-// inheritedThrough returns up to when copy x is complete if it has everything that a passive
-// source had at the time began. It returns zero if that is unknown.
-func inheritedThrough(t *tables.Tx, d tables.Database, x, source tables.Copy, began mail.Time) mail.Time {
-	through := d.ReplicationOf(source.Name).ThroughAt(began)
+// inheritedThrough returns the data-through time that target gains by having
+// everything that a passive source had at runStart, or zero if that's unknown.
+func inheritedThrough(t *tables.Tx, d tables.Database, target, source tables.Copy, runStart mail.Time) mail.Time {
+	through := d.ReplicationOf(source.Name).DataThroughAt(runStart)
 	health := t.HealthOf(d, source.Name)
-	if source.Live && health.Healthy && max(health.Since, d.Since) < began {
+	if source.Live && health.Healthy && max(health.Since, d.Since) < runStart {
 		through = max(through, health.DataThrough)
 	}
-	// A failover goes back further than DataThrough: by the lag, by which a copy is kept behind on purpose, and by
-	// the slack, a safety margin. A failover to x must go back at least as far as one to the source would.
-	extraSlack := max(safetynet.Slack(t.Params(), source)-safetynet.Slack(t.Params(), x), 0)
+	// A failover resubmits from DataThrough minus the copy's lag and slack.
+	// Subtract the source's lag and any extra slack, so that a failover to
+	// target goes back at least as far as a failover to source would.
+	extraSlack := max(safetynet.Slack(t.Params(), source)-safetynet.Slack(t.Params(), target), 0)
 	return max(through.Add(-source.Lag.Std()-extraSlack), 0)
 }
 
-// FailedMax is the number of failed mailboxes whose names are kept for a copy.
-const FailedMax = 10
+// MaxFailedMailboxes is the maximum number of failed mailboxes stored by name
+// for each copy.
+const MaxFailedMailboxes = 10
 
-// recordReport stores the time of a report about a copy, the state of the run, and its failed mailboxes.
+// recordReport updates a copy's replication record with the report's arrival
+// time, run state and failed mailboxes.
 func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source string, c command.DatabaseChange) {
-	recordProgress(t, d) // so that the copy has a record
+	recordProgress(t, d) // ensures that the copy has a replication record
 	r := d.ReplicationOf(reported.Name)
 	r.Reported, r.Switchover, r.Waiting = t.Now(), c.Run.Switchover, c.Run.Waiting
 	r.CatchUp, r.Seeding = c.Run.CatchUp, c.Run.Seeding
@@ -163,38 +183,46 @@ func recordReport(t *tables.Tx, d *tables.Database, reported tables.Copy, source
 		r.Partner = source
 	}
 	r.Failures, r.Failed = c.Failures, nil
-	for _, f := range c.Failed[:min(len(c.Failed), FailedMax)] {
-		r.Failed = append(r.Failed, tables.FailedMailbox{Mailbox: tables.Short(f.Mailbox), Error: tables.Short(f.Error)})
+	for _, f := range c.Failed[:min(len(c.Failed), MaxFailedMailboxes)] {
+		r.Failed = append(r.Failed, tables.FailedMailbox{Mailbox: tables.Sanitize(f.Mailbox), Error: tables.Sanitize(f.Error)})
 	}
 
 	if !r.IsBroken() {
-		r.WorkedAt = t.Now()
+		r.LastSuccess = t.Now()
 	}
 }
 
-// recordQuarantine stores the quarantined mail that a report names. A report that names none ends the warning, unless it cannot know.
-// A run without a time may have read no mailbox, and a report by hand about one of many copies may be about another replication.
+// recordQuarantine stores a report's summary of quarantined mail. A report
+// without one clears the warning, except in two cases where the omission proves
+// nothing. A run with no time may not have read any mailboxes, and if there are
+// more than two copies, a manual report may concern a different pair of them.
 func recordQuarantine(d *tables.Database, reported tables.Copy, c command.DatabaseChange) {
-	isByHand := c.Run == tables.RunState{}
-	mayBeUnrelated := isByHand && len(d.Copies) > 2
+	isManual := c.Run == tables.RunState{}
+	mayBeUnrelated := isManual && len(d.Copies) > 2
 	if c.Quarantine != nil || reported.DataThrough != 0 && !mayBeUnrelated {
 		d.Quarantine = c.Quarantine.Shorten()
 	}
 }
 
-// progressMax limits how many earlier values of DataThrough are kept for a copy. A run that
-// began before the oldest one does not make another copy more complete.
-const progressMax = 16
+// maxProgressEntries limits each copy's history of DataThrough values. If a run
+// started before its source's oldest entry, that history can't advance the
+// target.
+const maxProgressEntries = 16
 
-// isSmallStep reports whether a value may be forgotten, so that frequent reports do not displace the old ones. The value before
-// it then stands for both, which is never too late.
-func isSmallStep(before, p tables.Progress) bool {
-	return p.At.Sub(before.At) < time.Minute && p.DataThrough > before.DataThrough
+// isSmallStep reports whether p can be dropped from the history because it
+// follows closely after prev. This keeps frequent reports from pushing out the
+// old entries. It's safe because prev, which takes its place, has an earlier
+// DataThrough.
+func isSmallStep(prev, p tables.Progress) bool {
+	return p.At.Sub(prev.At) < time.Minute && p.DataThrough > prev.DataThrough
 }
 
-// recordProgress keeps the recent values of DataThrough for each copy, so that inheritedThrough knows what
-// a source had when a run began. It also drops the records of copies that were removed or have another
-// address. It must be called before a changed database is written.
+// recordProgress appends each copy's DataThrough to its history if the value
+// has changed. inheritedThrough uses the history to find out what a source had
+// when a run started. recordProgress also creates missing replication records,
+// and discards those of copies that have been removed or have changed address.
+//
+// It must be called before a modified database is written.
 func recordProgress(t *tables.Tx, d *tables.Database) {
 	var records []tables.Replication
 	for _, c := range d.Copies {
@@ -203,13 +231,13 @@ func recordProgress(t *tables.Tx, d *tables.Database) {
 			r = tables.Replication{Copy: c.Name, Addr: c.Addr}
 		}
 		if n := len(r.Progress); n == 0 || r.Progress[n-1].DataThrough != c.DataThrough {
-			kept := slices.Clone(r.Progress[max(n+1-progressMax, 0):])
+			kept := slices.Clone(r.Progress[max(n+1-maxProgressEntries, 0):])
 			if n := len(kept); n >= 2 && isSmallStep(kept[n-2], kept[n-1]) {
 				kept = slices.Clone(r.Progress[:len(r.Progress)-1])
 			}
 			r.Progress = append(kept, tables.Progress{At: t.Now(), DataThrough: c.DataThrough})
 		}
-		if c.Name == d.Active { // reports about the active copy are ignored, so its failures would stay for ever
+		if c.Name == d.Active { // reports about the active copy are ignored, so nothing else would clear these
 			r.Failures, r.Failed, r.Unseeded, r.Waiting, r.Exceptions = 0, nil, false, 0, nil
 			r.Seeding, r.StaleSubscriptions = tables.Seeding{}, 0
 		}

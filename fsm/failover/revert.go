@@ -8,19 +8,24 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A server that was reverted to a snapshot passes every health check, but it
-// lacks recent mail and will reuse UIDs. The member on that host notices the
-// older disk and reports it. The revert is then pending until one of two things
-// happens:
+// A server that has been reverted to a snapshot passes every health check, but
+// it's missing recent mail and will reuse IMAP UIDs. The member on that host
+// detects the older disk and reports it. The revert then remains pending until
+// either:
 //
-//   - Replication brings the passive copy up to date.
-//   - The copy is activated, which resubmits the missing mail and raises its UIDs.
+//   - replication brings the passive copy up to date, or
+//   - the copy is activated, which resubmits the missing mail and bumps its
+//     UIDs.
 //
-// In the meantime, an active copy fails over and a passive one is impaired.
+// A pending revert triggers a failover if the copy is active, and marks the
+// copy as impaired if it's passive.
 
-// RecordRevert applies a member's report that its disk was reverted to the
-// copies on that member's host. Repeating a report has no effect.
-func RecordRevert(t *tables.Tx, c command.Rollback) (answer command.Answer) {
+// RecordRevert applies a member's report that its disk was reverted to a
+// snapshot. It marks the revert as pending for the copies on that member's
+// host, and caps their data-through times at the time of the snapshot. The
+// result's Count is the number of databases affected. Repeating a report has no
+// effect.
+func RecordRevert(t *tables.Tx, c command.Rollback) (result command.Result) {
 	for _, d := range slices.Collect(t.Databases()) {
 		records := t.Servers(d.Name)
 		i := slices.IndexFunc(records, func(r tables.ServerRecord) bool { return r.Member == c.Member })
@@ -30,7 +35,7 @@ func RecordRevert(t *tables.Tx, c command.Rollback) (answer command.Answer) {
 
 		r := &records[i]
 		snapshotAt := c.From
-		if r.Revert.IsPending { // the new snapshot may have been taken of the reverted disk
+		if r.Revert.IsPending { // this may be a snapshot of the already reverted disk
 			snapshotAt = min(snapshotAt, r.Revert.SnapshotAt)
 		}
 		r.Revert = tables.Revert{ID: c.RevertID, ReportedAt: t.Now(), SnapshotAt: snapshotAt, IsPending: true}
@@ -39,8 +44,8 @@ func RecordRevert(t *tables.Tx, c command.Rollback) (answer command.Answer) {
 			f.IsManual = true
 		}
 
-		// Replication may already have run from a reverted active copy, so the
-		// progress reported for its standbys can't be trusted either.
+		// If the reverted copy is active, replication may already have run from
+		// it, so we can't trust the passive copies' times either.
 		for k := range d.Copies {
 			if x := &d.Copies[k]; x.Name == r.Copy || r.Copy == d.Active {
 				x.DataThrough = min(x.DataThrough, snapshotAt)
@@ -49,9 +54,9 @@ func RecordRevert(t *tables.Tx, c command.Rollback) (answer command.Answer) {
 		}
 		recordProgress(t, &d)
 		t.PutDatabase(d)
-		answer.Count++
+		result.Count++
 	}
-	return answer
+	return result
 }
 
 // isLongRevert reports whether a pending revert has undone more than maxDowntime.
@@ -60,22 +65,23 @@ func isLongRevert(r tables.Revert) bool {
 	return r.IsPending && r.ReportedAt.Sub(r.SnapshotAt) > maxDowntime
 }
 
-// IsReverted reports whether the server of a copy has a pending revert.
+// IsReverted reports whether a copy's server was reverted to a snapshot, and
+// the copy hasn't been resynced or activated since.
 func IsReverted(t tables.Tables, d tables.Database, copy string) bool {
 	return t.ServerOf(d.Name, copy).Revert.IsPending
 }
 
-// CanReplaceReverted reports whether the active copy is reverted and users would
-// be better off on copy c. The caller must still check for suspensions.
+// CanReplaceReverted reports whether the active copy has been reverted and
+// users would be better off on c. The caller must still check for suspensions.
 func CanReplaceReverted(t tables.Tables, d tables.Database, c tables.Copy, now mail.Time) bool {
 	if !IsReverted(t, d, d.Active) || IsReverted(t, d, c.Name) {
 		return false
 	}
-	return !slices.ContainsFunc(RateCopy(t, d, c, now), func(f Fault) bool { return f.HitsAll })
+	return !slices.ContainsFunc(RateCopy(t, d, c, now), func(f Problem) bool { return f.AffectsAll })
 }
 
-// recordResync ends the pending revert of a passive copy if the reported run
-// began after the revert and has brought every mailbox up to date.
+// recordResync clears a passive copy's pending revert if the reported run
+// started after the revert and brought every mailbox up to date.
 func recordResync(t *tables.Tx, d tables.Database, reported tables.Copy, c command.DatabaseChange) {
 	hasException := c.Exceptions != nil && c.Exceptions.Count > c.Exceptions.Disabled
 	if hasException || c.Failures > 0 || c.Run.Waiting > 0 || c.Run.Damage != tables.Undamaged {
@@ -84,12 +90,12 @@ func recordResync(t *tables.Tx, d tables.Database, reported tables.Copy, c comma
 
 	revert := t.ServerOf(d.Name, reported.Name).Revert
 	if reported.DataThrough > max(revert.ReportedAt, d.Since) && !IsReverted(t.Tables, d, d.Active) {
-		endRevert(t, d, reported)
+		clearRevert(t, d, reported)
 	}
 }
 
-func endRevert(t *tables.Tx, d tables.Database, c tables.Copy) {
-	if records, r := findServerRecord(t, d, c); r.Revert.IsPending {
+func clearRevert(t *tables.Tx, d tables.Database, c tables.Copy) {
+	if records, r := ensureServerRecord(t, d, c); r.Revert.IsPending {
 		r.Revert.IsPending = false
 		t.PutServers(d.Name, records)
 	}

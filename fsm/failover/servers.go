@@ -10,36 +10,45 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A Dovecot whose user database is dead still greets, so the members find its copy healthy while no user gets mail. Each
-// server therefore tries some users every few seconds, and reports the result. This file records these reports, and decides
-// whether they justify a failover. The only other finding that causes one is broken IMAP right after a reboot.
+// Dovecot still sends its greeting when its user database is down, so a copy
+// can pass the members' health checks while no user can get mail. To catch
+// this, each server tests a sample of users every few seconds and reports the
+// result.
+//
+// This file records those reports and decides whether they justify a failover.
+// The only other finding that can cause one is IMAP being broken right after a
+// reboot.
 
 const (
-	// reportGapMax is the longest time between two reports that still proves what the server did in between.
-	reportGapMax = 45 * time.Second
-	// unservedPause is the least time between two failovers for this reason, so that a database does not move back and forth.
-	unservedPause = time.Hour
+	// maxReportGap is the longest gap between reports over which we assume that
+	// a server's state didn't change.
+	maxReportGap = 45 * time.Second
+	// unservedCooldown is the minimum interval between failovers caused by
+	// server reports. It prevents flapping.
+	unservedCooldown = time.Hour
 )
 
-// Server applies the command ServerReport.
-func Server(t *tables.Tx, c command.ServerReport) command.Answer {
+// RecordServerReport stores a mailbox server's report on its own services. It
+// may also create a resubmit request, if the active server has rebooted or one
+// of its mail disks has come back.
+func RecordServerReport(t *tables.Tx, c command.ServerReport) command.Result {
 	d, ok := t.Database(c.Database)
 	if !ok {
-		return command.Refuse(550, "5.1.0", "database %q not found", c.Database)
+		return command.Reject(550, "5.1.0", "database %q not found", c.Database)
 	}
 	reporting := d.Copy(c.Copy)
 	if reporting == nil {
-		return command.Answer{Refused: unknownCopy(&d, c.Copy)}
+		return command.Result{Rejected: unknownCopy(&d, c.Copy)}
 	}
 
-	records, r := findServerRecord(t, d, *reporting)
+	records, r := ensureServerRecord(t, d, *reporting)
 	last := *r
-	hasGap := t.Now().Sub(r.Reported) > reportGapMax
+	hasGap := t.Now().Sub(r.Reported) > maxReportGap
 	if hasGap || r.Report.Users != c.Report.Users {
 		r.UsersSince = t.Now()
 	}
 	r.Member, r.Reported, r.Report = c.Member, t.Now(), c.Report.Shorten()
-	trackReturn(t, d, last, r)
+	trackRecovery(t, d, last, r)
 
 	r.DiskMissingSince = 0
 	if r.Copy == d.Active {
@@ -49,8 +58,10 @@ func Server(t *tables.Tx, c command.ServerReport) command.Answer {
 	return command.Changed
 }
 
-// findServerRecord returns the records of the servers of a database, and among them that of a copy, which it adds if necessary.
-func findServerRecord(t *tables.Tx, d tables.Database, c tables.Copy) ([]tables.ServerRecord, *tables.ServerRecord) {
+// ensureServerRecord returns all of d's server records and a pointer to the one
+// for c, inserting it if necessary. The caller must save any changes with
+// t.PutServers.
+func ensureServerRecord(t *tables.Tx, d tables.Database, c tables.Copy) ([]tables.ServerRecord, *tables.ServerRecord) {
 	records := t.Servers(d.Name)
 	i, isKnown := slices.BinarySearchFunc(records, c.Name, func(r tables.ServerRecord, name string) int {
 		return strings.Compare(r.Copy, name)
@@ -61,8 +72,9 @@ func findServerRecord(t *tables.Tx, d tables.Database, c tables.Copy) ([]tables.
 	return records, &records[i]
 }
 
-// dropOldServers removes the records of copies that were removed or have another address now.
-func dropOldServers(t *tables.Tx, d tables.Database) {
+// pruneServers deletes the server records of copies that have been removed or
+// have changed address.
+func pruneServers(t *tables.Tx, d tables.Database) {
 	records := t.Servers(d.Name)
 	if len(records) == 0 {
 		return
@@ -74,10 +86,14 @@ func dropOldServers(t *tables.Tx, d tables.Database) {
 	}))
 }
 
-// MayBeEmpty reports whether a passive copy answers, but may lack the mailboxes that it had. Such a copy is not activated automatically.
+// MayBeEmpty reports whether a passive copy is responding but may have lost its
+// mailboxes. Such a copy isn't activated automatically.
 //
-// A new machine at the address of a lost server looks like that server after a reboot, except that it does not report. Mere silence
-// is no such sign, because a stopped service must not prevent a failover.
+// This is the case if its mail disk is missing and it can't serve users, or if
+// it came back from an outage and hasn't reported since. A blank machine at a
+// lost server's address looks just like a rebooted server, except that it
+// doesn't report. Silence without an outage isn't enough, because a stopped
+// reporting service mustn't prevent a failover.
 func MayBeEmpty(t tables.Tables, d tables.Database, c tables.Copy) bool {
 	server, health := t.ServerOf(d.Name, c.Name), t.HealthOf(d, c.Name)
 	if server.Reported == 0 || !health.Healthy {
@@ -87,27 +103,33 @@ func MayBeEmpty(t tables.Tables, d tables.Database, c tables.Copy) bool {
 		return true
 	}
 
-	lastSign := max(server.Reported, c.DataThrough, d.ReplicationOf(c.Name).HealthyThrough)
-	return health.Since.Sub(lastSign) > reportGapMax
+	lastSeen := max(server.Reported, c.DataThrough, d.ReplicationOf(c.Name).HealthyThrough)
+	return health.Since.Sub(lastSeen) > maxReportGap
 }
 
-// HasSlowLookups reports whether the server of a copy says that Dovecot is slow to look up users. A test message would then time
-// out too, and must not cause a failover.
+// HasSlowLookups reports whether a copy's server has recently reported slow
+// user lookups in Dovecot. A test message would then time out too, which
+// mustn't cause a failover.
 func HasSlowLookups(t tables.Tables, d tables.Database, copy string) bool {
 	r := t.ServerOf(d.Name, copy)
-	return r.Report.Has(tables.FindingLookupSlow) && t.Applied().Time.Sub(r.Reported) <= reportGapMax
+	return r.Report.Has(tables.FindingLookupSlow) && t.Applied().Time.Sub(r.Reported) <= maxReportGap
 }
 
-// FindServingCopy returns a passive copy that has served users during a whole failover-after in which the active copy has
-// served none, and the error of the active copy. The name is empty if there is none, or if no such failover is allowed now.
-// The caller must still check what each automatic activation needs.
+// FindServingCopy looks for a copy to fail over to when the active copy is
+// responding but can't serve users. It returns the name of a passive copy that
+// has been serving users for at least failover-after while the active one
+// couldn't, along with the active copy's error.
+//
+// The name is empty if there's no such copy, if a switchover is pending, or if
+// the last failover of this kind was less than unservedCooldown ago. The caller
+// must still check the usual conditions for an automatic activation.
 func FindServingCopy(t tables.Tables, d tables.Database, now mail.Time) (name, failure string) {
-	isPaused := d.UnservedAt != 0 && now.Sub(d.UnservedAt) < unservedPause
-	if isPaused || d.PendingSwitchover(now) != 0 {
+	isCoolingDown := d.UnservedAt != 0 && now.Sub(d.UnservedAt) < unservedCooldown
+	if isCoolingDown || d.PendingSwitchover(now) != 0 {
 		return "", ""
 	}
 
-	records := slices.DeleteFunc(t.Servers(d.Name), func(r tables.ServerRecord) bool { return now.Sub(r.Reported) > reportGapMax })
+	records := slices.DeleteFunc(t.Servers(d.Name), func(r tables.ServerRecord) bool { return now.Sub(r.Reported) > maxReportGap })
 	i := slices.IndexFunc(records, func(r tables.ServerRecord) bool { return r.Copy == d.Active })
 	if i < 0 {
 		return "", ""
@@ -124,12 +146,14 @@ func FindServingCopy(t tables.Tables, d tables.Database, now mail.Time) (name, f
 		return "", ""
 	}
 
-	// Both servers may use the same user database. When it fails or returns, one of them reports that some seconds before the
-	// other, and then looks worse or better. So only the time that the reports of both servers cover counts.
+	// The servers may share a user database. When it fails or recovers, one
+	// server reports that a few seconds before the other, and briefly looks
+	// worse or better. To avoid failing over because of this, only count the
+	// period covered by both servers' reports.
 	for _, passive := range records {
-		began := max(active.UsersSince, passive.UsersSince, d.Since)
-		ended := min(active.Reported, passive.Reported)
-		if passive.Report.Users == tables.UsersServed && ended.Sub(began) >= t.Params().FailoverAfter {
+		start := max(active.UsersSince, passive.UsersSince, d.Since)
+		end := min(active.Reported, passive.Reported)
+		if passive.Report.Users == tables.UsersServed && end.Sub(start) >= t.Params().FailoverAfter {
 			return passive.Copy, failure
 		}
 	}

@@ -6,9 +6,13 @@ import (
 	"strings"
 )
 
-// FromExchange lets administrators who know Microsoft Exchange Server use its names and values, such as
-// SafetyNetHoldTime=2.00:00:00. It translates such a setting into ours, and returns all other settings
-// unchanged. Upper and lower case do not matter. The log contains only translated settings.
+// FromExchange translates a setting written in Microsoft Exchange Server
+// syntax, such as SafetyNetHoldTime=2.00:00:00, into a mailraft name and value.
+// Names are case-insensitive, and settings that don't have an Exchange name are
+// returned unchanged.
+//
+// Settings must be translated before they're proposed, since the Raft log only
+// uses mailraft's names.
 func FromExchange(name, value string) (string, string) {
 	for _, d := range Parameters {
 		if d.ExchangeName != "" && strings.EqualFold(d.ExchangeName, name) {
@@ -18,8 +22,8 @@ func FromExchange(name, value string) (string, string) {
 	return name, value
 }
 
-// AllFromExchange applies FromExchange to settings. It returns an error if these set a
-// parameter twice.
+// AllFromExchange applies FromExchange to every setting in set. It returns an
+// error if two of them refer to the same parameter.
 func AllFromExchange(set map[string]string) (map[string]string, error) {
 	translated := make(map[string]string, len(set))
 	for name, value := range set {
@@ -32,10 +36,11 @@ func AllFromExchange(set map[string]string) (map[string]string, error) {
 	return translated, nil
 }
 
-var binarySize = regexp.MustCompile(`(?i)^(\d+) ?([KMG])B$`) // in Exchange, 1 KB is 1024 bytes
+var binarySize = regexp.MustCompile(`(?i)^(\d+) ?([KMG])B$`) // Exchange's KB, MB and GB are powers of 1024
 
-// fromExchange translates a value of Exchange, according to the type of the parameter. It does not check the value,
-// and leaves that to Parameter.Set, which also understands time spans.
+// fromExchange converts a value from Exchange syntax, based on the parameter's
+// type. Validation is left to Parameter.Set. Durations are passed through,
+// because Set already understands Exchange's time span format.
 func (d Parameter) fromExchange(value string) string {
 	switch d.Value(Params{}).(type) {
 	case int64:

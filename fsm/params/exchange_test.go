@@ -19,13 +19,13 @@ func TestFromExchange(t *testing.T) {
 	}
 }
 
-// The defaults of Exchange, written as Exchange prints them, are valid.
+// Exchange's defaults must be accepted in the format that Exchange prints them in.
 func TestExchangeDefaultsAreValid(t *testing.T) {
 	for _, d := range Parameters {
 		if d.Exchange == "" {
 			continue
 		}
-		p := Standard
+		p := Defaults
 		if err := d.Set(&p, d.Exchange); err != nil {
 			t.Error(err)
 		}

@@ -13,21 +13,25 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The values of Params.ShadowMessagePreference.
+// Values for Params.ShadowMessagePreference.
 const (
 	PreferRemote = "prefer-remote"
 	RemoteOnly   = "remote-only"
 	LocalOnly    = "local-only"
 )
 
-// The values of Params.ShadowResubmitRecipients.
+// Values for Params.ShadowResubmitRecipients.
 const (
 	ResolvedRecipients = "resolved"
 	OriginalRecipients = "original"
 )
 
-// Params are the parameters of the boundary. Unlike the configuration file of a member, they are part of the replicated
-// state, because the result of a log entry depends on them and must be the same everywhere. Parameters describes each.
+// Params holds the values of the cluster-wide parameters. Unlike a member's
+// configuration file, they're part of the replicated state, because they affect
+// how log entries are applied and every member must get the same result.
+//
+// See Parameters for a description of each field. Fields are bound to
+// parameters by name, so the two must match.
 type Params struct {
 	SafetyNetHoldTime            time.Duration
 	MessageExpirationTimeout     time.Duration
@@ -47,44 +51,45 @@ type Params struct {
 	MessageSizeMax               int64
 	ResubmitRate                 int
 	RequestRetention             time.Duration
-	RetrySchedule                string        // see Schedule
-	AlertAddress                 string        // empty means that no alerts are mailed
-	NoticeNextHop                string        // empty means that the directory routes notices
-	TrackingHoldTime             time.Duration // zero means that nothing is recorded
+	RetrySchedule                string        // comma-separated delays; see Schedule
+	AlertAddress                 string        // empty disables email alerts
+	NoticeNextHop                string        // next hop for DSNs and alerts; if empty, the directory routes them
+	TrackingHoldTime             time.Duration // zero disables message tracking
 	TrackingSubjects             bool
 }
 
-// Parameter describes one field of Params. Parsing, checking and the documentation all use this
-// description, so they cannot disagree.
+// Parameter describes one field of Params. Parsing, validation and the
+// documentation are all driven by it, which keeps them consistent.
 type Parameter struct {
 	Name         string
-	SinceFormat  uint64 // first format of log entries in which it can be set, see fsm.Format; required
+	SinceFormat  uint64 // earliest log format that can set it (see fsm.Format); required
 	Default      string
-	Unit         string              // follows a whole number, such as "/s"; optional in input
-	ExchangeName string              // parameter of Exchange Server with this meaning; empty if there is none
-	Exchange     string              // value in a new installation of Exchange Server; empty if it has nothing similar
-	Doc          string              // shown by the command line and in docs/reference/parameters.md
-	field        reflect.StructField // of Params
-	limit        limit
+	Unit         string              // suffix for an integer value, such as "/s"; optional in input
+	ExchangeName string              // name of the equivalent Exchange Server parameter, if any
+	Exchange     string              // Exchange Server's default; empty if it has nothing comparable
+	Doc          string              // description for the CLI and docs/reference/parameters.md
+	field        reflect.StructField // corresponding field of Params
+	constraint   constraint
 }
 
-// limit restricts the values of a parameter.
-type limit struct {
-	text    string                         // for the documentation
-	choices []string                       // all valid values, if they are few
-	parse   func(text string) (any, error) // it returns a valid value, which has the type of the field
+// constraint parses and validates a parameter's values.
+type constraint struct {
+	text    string                         // description of the valid values
+	choices []string                       // every valid value, for a boolean or enumeration
+	parse   func(text string) (any, error) // on success, returns a value of the field's type
 }
 
-// Allowed describes the valid values, such as "1s to 90d".
-func (d Parameter) Allowed() string { return d.limit.text }
+// Allowed returns a description of the valid values, such as "1s to 90d".
+func (d Parameter) Allowed() string { return d.constraint.text }
 
-// Choices returns all valid values, or nil if the parameter is not a choice between words.
-func (d Parameter) Choices() []string { return d.limit.choices }
+// Choices returns the valid values of a boolean or enumerated parameter, or nil
+// for any other parameter.
+func (d Parameter) Choices() []string { return d.constraint.choices }
 
-// Day is the unit of long durations.
+// Day is a duration of 24 hours.
 const Day = 24 * time.Hour
 
-// Parameters lists all parameters in the order in which they are shown.
+// Parameters lists all parameters in display order.
 var Parameters = bindFields([]Parameter{
 	{
 		Name:         "safety-net-hold-time",
@@ -93,7 +98,7 @@ var Parameters = bindFields([]Parameter{
 		ExchangeName: "SafetyNetHoldTime",
 		Exchange:     "2d",
 		Doc:          "how long delivered mail is retained for resubmission",
-		limit:        between(time.Second, 90*Day),
+		constraint:   durationBetween(time.Second, 90*Day),
 	},
 	{
 		Name:         "message-expiration-timeout",
@@ -102,7 +107,7 @@ var Parameters = bindFields([]Parameter{
 		ExchangeName: "MessageExpirationTimeout",
 		Exchange:     "2d",
 		Doc:          "how long to retry delivery before bouncing a message",
-		limit:        between(time.Second, 90*Day),
+		constraint:   durationBetween(time.Second, 90*Day),
 	},
 	{
 		Name:         "shadow-redundancy-enabled",
@@ -111,7 +116,7 @@ var Parameters = bindFields([]Parameter{
 		ExchangeName: "ShadowRedundancyEnabled",
 		Exchange:     "true",
 		Doc:          "whether to replicate a message to other members before accepting it",
-		limit:        trueOrFalse,
+		constraint:   trueOrFalse,
 	},
 	{
 		Name:         "shadow-message-preference",
@@ -120,7 +125,7 @@ var Parameters = bindFields([]Parameter{
 		ExchangeName: "ShadowMessagePreferenceSetting",
 		Exchange:     "prefer-remote",
 		Doc:          "whether the shadow server should be at the primary server's site or a remote one",
-		limit:        oneOf(PreferRemote, RemoteOnly, LocalOnly),
+		constraint:   oneOf(PreferRemote, RemoteOnly, LocalOnly),
 	},
 	{
 		Name:         "reject-message-on-shadow-failure",
@@ -129,7 +134,7 @@ var Parameters = bindFields([]Parameter{
 		ExchangeName: "RejectMessageOnShadowFailure",
 		Exchange:     "false",
 		Doc:          "whether to defer a message with a 451 reply if too few members can store it",
-		limit:        trueOrFalse,
+		constraint:   trueOrFalse,
 	},
 	{
 		Name:         "shadow-heartbeat-frequency",
@@ -138,7 +143,7 @@ var Parameters = bindFields([]Parameter{
 		ExchangeName: "ShadowHeartbeatFrequency",
 		Exchange:     "2m",
 		Doc:          "how often shadow servers check whether messages have been delivered",
-		limit:        between(time.Second, Day),
+		constraint:   durationBetween(time.Second, Day),
 	},
 	{
 		Name:         "shadow-resubmit-time-span",
@@ -147,7 +152,7 @@ var Parameters = bindFields([]Parameter{
 		ExchangeName: "ShadowResubmitTimeSpan",
 		Exchange:     "3h",
 		Doc:          "how long a member must be unreachable before others take over its messages",
-		limit:        between(3*time.Second, 7*Day),
+		constraint:   durationBetween(3*time.Second, 7*Day),
 	},
 	{
 		Name:        "unresponsive-primary-timeout",
@@ -155,7 +160,7 @@ var Parameters = bindFields([]Parameter{
 		Default:     "2m",
 		Exchange:    "12h",
 		Doc:         "how long a resubmit request waits for an unavailable member before falling back to the shadow servers",
-		limit:       between(time.Second, 7*Day),
+		constraint:  durationBetween(time.Second, 7*Day),
 	},
 	{
 		Name:        "shadow-resubmit-recipients",
@@ -163,7 +168,7 @@ var Parameters = bindFields([]Parameter{
 		Default:     "resolved",
 		Exchange:    "original",
 		Doc:         "whether shadow servers resubmit messages to the mailboxes they were delivered to or to the original addresses",
-		limit:       oneOf(ResolvedRecipients, OriginalRecipients),
+		constraint:  oneOf(ResolvedRecipients, OriginalRecipients),
 	},
 	{
 		Name:         "delay-notification-timeout",
@@ -172,42 +177,42 @@ var Parameters = bindFields([]Parameter{
 		ExchangeName: "DelayNotificationTimeout",
 		Exchange:     "4h",
 		Doc:          "how long a message can be queued before the sender gets a delay warning",
-		limit:        between(time.Minute, 30*Day),
+		constraint:   durationBetween(time.Minute, 30*Day),
 	},
 	{
 		Name:        "commit-timeout",
 		SinceFormat: 1,
 		Default:     "30s",
 		Doc:         "how long to wait for a quorum before replying with 421, extended by 1s per MiB of message size",
-		limit:       between(time.Second, 5*time.Minute),
+		constraint:  durationBetween(time.Second, 5*time.Minute),
 	},
 	{
 		Name:        "min-voters",
 		SinceFormat: 1,
 		Default:     "3",
 		Doc:         "number of voters required before a new cluster accepts mail",
-		limit:       intBetween(1, 17),
+		constraint:  intBetween(1, 17),
 	},
 	{
 		Name:        "failover-after",
 		SinceFormat: 1,
 		Default:     "30s",
 		Doc:         "how long the active copy of a database must be unreachable before another one is activated",
-		limit:       between(time.Second, Day),
+		constraint:  durationBetween(time.Second, Day),
 	},
 	{
 		Name:        "host-failover-after",
 		SinceFormat: 1,
 		Default:     "6s",
 		Doc:         "how long the active copy's entire host must be unresponsive before an in-sync copy is activated",
-		limit:       between(2*time.Second, Day),
+		constraint:  durationBetween(2*time.Second, Day),
 	},
 	{
 		Name:        "replication-slack",
 		SinceFormat: 1,
 		Default:     "1h",
 		Doc:         "safety margin for mail that may not have been replicated to a copy before its activation",
-		limit:       between(0, 14*Day),
+		constraint:  durationBetween(0, 14*Day),
 	},
 	{
 		Name:         "message-size-max",
@@ -216,7 +221,7 @@ var Parameters = bindFields([]Parameter{
 		ExchangeName: "MaxReceiveSize",
 		Exchange:     "10MiB",
 		Doc:          "maximum size of an incoming message",
-		limit:        sizeBetween(1<<10, 2<<30),
+		constraint:   sizeBetween(1<<10, 2<<30),
 	},
 	{
 		Name:        "resubmit-rate",
@@ -224,14 +229,14 @@ var Parameters = bindFields([]Parameter{
 		Default:     "2000/s",
 		Unit:        "/s",
 		Doc:         "maximum number of messages resubmitted per second, across all requests",
-		limit:       intBetween(1, 1_000_000),
+		constraint:  intBetween(1, 1_000_000),
 	},
 	{
 		Name:        "request-retention",
 		SinceFormat: 1,
 		Default:     "30d",
 		Doc:         "how long finished resubmit requests remain listed",
-		limit:       between(time.Hour, 365*Day),
+		constraint:  durationBetween(time.Hour, 365*Day),
 	},
 	{
 		Name:        "retry-schedule",
@@ -239,19 +244,19 @@ var Parameters = bindFields([]Parameter{
 		Default:     "5s,15s,1m,5m,15m",
 		Exchange:    "1m,1m,1m,1m,5m,5m,5m,5m,5m,5m,10m",
 		Doc:         "delays between delivery attempts; the last delay repeats",
-		limit:       limit{text: fmt.Sprintf("up to %d delays of 1s to 1d each", scheduleMax), parse: validSchedule},
+		constraint:  constraint{text: fmt.Sprintf("up to %d delays of 1s to 1d each", maxRetryDelays), parse: validSchedule},
 	},
 	{
 		Name:        "alert-address",
 		SinceFormat: 1,
 		Doc:         "address to alert when the cluster becomes degraded or critical, and when it recovers",
-		limit:       limit{text: "an email address, or empty", parse: validAddress},
+		constraint:  constraint{text: "an email address, or empty", parse: validAddress},
 	},
 	{
 		Name:        "notice-next-hop",
 		SinceFormat: 1,
 		Doc:         "next hop for all bounces, other DSNs and alerts, regardless of recipient",
-		limit:       limit{text: "a next hop such as smtp://127.0.0.1:25, or empty", parse: validNextHop},
+		constraint:  constraint{text: "a next hop such as smtp://127.0.0.1:25, or empty", parse: validNextHop},
 	},
 	{
 		Name:         "tracking-hold-time",
@@ -260,7 +265,7 @@ var Parameters = bindFields([]Parameter{
 		ExchangeName: "MessageTrackingLogMaxAge",
 		Exchange:     "30d",
 		Doc:          "how long each member retains message tracking records; 0 disables tracking and deletes existing records",
-		limit:        between(0, 3650*Day),
+		constraint:   durationBetween(0, 3650*Day),
 	},
 	{
 		Name:         "tracking-subjects",
@@ -269,12 +274,13 @@ var Parameters = bindFields([]Parameter{
 		ExchangeName: "MessageTrackingLogSubjectLoggingEnabled",
 		Exchange:     "true",
 		Doc:          "whether tracking records include message subjects",
-		limit:        trueOrFalse,
+		constraint:   trueOrFalse,
 	},
 })
 
-// FindParameter returns the parameter with a name, or false if there is none.
-func FindParameter(name string) (Parameter, bool) {
+// Lookup returns the parameter with the given name, and whether it exists. It
+// doesn't recognize Exchange names; see FromExchange.
+func Lookup(name string) (Parameter, bool) {
 	i := slices.IndexFunc(Parameters, func(p Parameter) bool { return p.Name == name })
 	if i < 0 {
 		return Parameter{}, false
@@ -282,7 +288,9 @@ func FindParameter(name string) (Parameter, bool) {
 	return Parameters[i], true
 }
 
-// bindFields finds for each parameter the field of Params that has its name: MinVoters for min-voters.
+// bindFields binds each parameter in list to the Params field with the same
+// name, ignoring case and hyphens. For example, min-voters is bound to
+// MinVoters.
 func bindFields(list []Parameter) []Parameter {
 	for i, d := range list {
 		name := strings.ReplaceAll(d.Name, "-", "")
@@ -291,12 +299,12 @@ func bindFields(list []Parameter) []Parameter {
 	return list
 }
 
-// Value returns the value of the parameter in p.
+// Value returns the parameter's value in p.
 func (d Parameter) Value(p Params) any {
 	return reflect.ValueOf(p).FieldByIndex(d.field.Index).Interface()
 }
 
-// Text returns the value of the parameter in p, in the form that Set accepts.
+// Text formats the parameter's value in p, using the syntax that Set accepts.
 func (d Parameter) Text(p Params) string {
 	switch v := d.Value(p).(type) {
 	case time.Duration:
@@ -308,10 +316,10 @@ func (d Parameter) Text(p Params) string {
 	}
 }
 
-// Set parses and checks text, and sets the parameter in p. The error names the
-// parameter. p is unchanged if there is an error.
+// Set parses and validates text, and stores the value in p. On failure, it
+// leaves p unchanged and returns an error that names the parameter.
 func (d Parameter) Set(p *Params, text string) error {
-	v, err := d.limit.parse(strings.TrimSuffix(text, d.Unit))
+	v, err := d.constraint.parse(strings.TrimSuffix(text, d.Unit))
 	if err != nil {
 		return fmt.Errorf("%s: %w", d.Name, err)
 	}
@@ -319,8 +327,8 @@ func (d Parameter) Set(p *Params, text string) error {
 	return nil
 }
 
-// Standard has the default of every parameter. It must not be changed.
-var Standard = func() Params {
+// Defaults holds every parameter's default value. It must not be modified.
+var Defaults = func() Params {
 	var p Params
 	for _, d := range Parameters {
 		if err := d.Set(&p, d.Default); err != nil {
@@ -330,49 +338,54 @@ var Standard = func() Params {
 	return p
 }()
 
-// notInPreset is the parameter that ExchangePreset leaves unchanged. With the value of
-// Exchange, mail could be accepted before enough members have stored it.
-const notInPreset = "reject-message-on-shadow-failure"
+// excludedFromPreset is the parameter that ExchangePreset omits. Exchange's
+// default would let us accept mail before enough members have stored it.
+const excludedFromPreset = "reject-message-on-shadow-failure"
 
-// ExchangePreset returns the values of Exchange Server for the parameters that it has,
-// except notInPreset. uses reports whether the boundary uses a format of log entries.
-func ExchangePreset(uses func(format uint64) bool) map[string]string {
+// ExchangePreset returns Exchange Server's defaults for the parameters that
+// have one, keyed by mailraft parameter name. It omits
+// reject-message-on-shadow-failure, where Exchange's default is unsafe, and any
+// parameter that the cluster can't set yet. usesFormat reports whether the
+// cluster has adopted the given log format.
+func ExchangePreset(usesFormat func(format uint64) bool) map[string]string {
 	set := map[string]string{}
 	for _, d := range Parameters {
-		if d.Exchange != "" && uses(d.SinceFormat) && d.Name != notInPreset {
+		if d.Exchange != "" && usesFormat(d.SinceFormat) && d.Name != excludedFromPreset {
 			set[d.Name] = d.Exchange
 		}
 	}
 	return set
 }
 
-// Schedule returns the values of retry-schedule: how long to wait after the first
-// attempt, after the second, and so on. The last one is repeated.
+// Schedule returns the delays in retry-schedule. The first applies after the
+// first delivery attempt, the second after the second, and so on. The last
+// delay applies to all remaining attempts.
 func (p *Params) Schedule() []time.Duration {
-	waits, _ := parseSchedule(p.RetrySchedule) // it was checked when it was set
-	return waits
+	delays, _ := parseSchedule(p.RetrySchedule) // already validated by Set
+	return delays
 }
 
-// RequiresShadow reports whether a message is refused unless other members have stored it, too.
+// RequiresShadow reports whether a message must be stored on other members
+// before it can be accepted.
 func (p *Params) RequiresShadow() bool {
 	return p.ShadowRedundancyEnabled && p.RejectMessageOnShadowFailure
 }
 
-// scheduleMax limits how many waits a schedule has.
-const scheduleMax = 50
+// maxRetryDelays is the maximum number of delays in retry-schedule.
+const maxRetryDelays = 50
 
-func parseSchedule(text string) (waits []time.Duration, err error) {
+func parseSchedule(text string) (delays []time.Duration, err error) {
 	for word := range strings.SplitSeq(text, ",") {
-		d, err := between(time.Second, Day).parse(word)
+		d, err := durationBetween(time.Second, Day).parse(word)
 		if err != nil {
 			return nil, err
 		}
-		waits = append(waits, d.(time.Duration))
+		delays = append(delays, d.(time.Duration))
 	}
-	if len(waits) > scheduleMax {
-		return nil, fmt.Errorf("too many delays: %d (maximum %d)", len(waits), scheduleMax)
+	if len(delays) > maxRetryDelays {
+		return nil, fmt.Errorf("too many delays: %d (maximum %d)", len(delays), maxRetryDelays)
 	}
-	return waits, nil
+	return delays, nil
 }
 
 func validSchedule(text string) (any, error) {
@@ -399,7 +412,7 @@ func validNextHop(text string) (any, error) {
 	return text, route.Validate()
 }
 
-var trueOrFalse = limit{text: "true or false", choices: []string{"true", "false"}, parse: func(text string) (any, error) {
+var trueOrFalse = constraint{text: "true or false", choices: []string{"true", "false"}, parse: func(text string) (any, error) {
 	b, err := strconv.ParseBool(text)
 	if err != nil {
 		return nil, fmt.Errorf("invalid value %q: expected true or false", text)
@@ -407,11 +420,11 @@ var trueOrFalse = limit{text: "true or false", choices: []string{"true", "false"
 	return b, nil
 }}
 
-func between(low, high time.Duration) limit {
+func durationBetween(low, high time.Duration) constraint {
 	return newRange(low, high, mail.ParseDuration, mail.FormatDuration)
 }
 
-func intBetween(low, high int) limit {
+func intBetween(low, high int) constraint {
 	parse := func(text string) (int, error) {
 		n, err := strconv.Atoi(text)
 		if err != nil {
@@ -422,12 +435,12 @@ func intBetween(low, high int) limit {
 	return newRange(low, high, parse, strconv.Itoa)
 }
 
-func sizeBetween(low, high int64) limit {
+func sizeBetween(low, high int64) constraint {
 	return newRange(low, high, mail.ParseSize, mail.FormatSize)
 }
 
-func newRange[T cmp.Ordered](low, high T, parse func(string) (T, error), format func(T) string) limit {
-	return limit{text: format(low) + " to " + format(high), parse: func(text string) (any, error) {
+func newRange[T cmp.Ordered](low, high T, parse func(string) (T, error), format func(T) string) constraint {
+	return constraint{text: format(low) + " to " + format(high), parse: func(text string) (any, error) {
 		n, err := parse(text)
 		if err == nil && (n < low || n > high) {
 			err = fmt.Errorf("%s is not between %s and %s", format(n), format(low), format(high))
@@ -436,9 +449,9 @@ func newRange[T cmp.Ordered](low, high T, parse func(string) (T, error), format 
 	}}
 }
 
-func oneOf(words ...string) limit {
+func oneOf(words ...string) constraint {
 	list := strings.Join(words, ", ")
-	return limit{text: list, choices: words, parse: func(text string) (any, error) {
+	return constraint{text: list, choices: words, parse: func(text string) (any, error) {
 		if !slices.Contains(words, text) {
 			return nil, fmt.Errorf("%q is not one of %s", text, list)
 		}

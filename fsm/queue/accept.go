@@ -11,57 +11,66 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// This file decides whether a client gets 250 for its message. Before the command, the receiving member (the primary server) has
-// stored the content, and has sent it to other members (the holders). Unless the parameters allow less, the message is accepted
-// only if it can survive the failure of the primary server: enough voters have the content (HoldersNeeded), and a holder becomes
-// the shadow server. The checks are repeated here, because members may have changed since the upload.
+// This file decides whether an SMTP client gets a 250 reply for its message.
 //
-// A submission is the description of such an uploaded message. A member is drained to move all its mail to other
-// members, before maintenance or its removal. A DSN is a notification to a sender, and is accepted in the same way.
+// By the time the receiving member (the primary server) proposes Accept, it has
+// stored the content and replicated it to other members. The members that have
+// the content are its holders. The command carries a submission, which
+// describes the content, envelope and holders.
+//
+// Unless the parameters relax this, we only accept a message that can survive
+// the loss of its primary server: enough voters must be holders, and one of the
+// holders must be able to act as the shadow server. We recheck this when
+// applying the entry, because membership may have changed since the upload.
+//
+// Delivery status notifications (DSNs) are admitted the same way; see admitDSN.
 
-// Accept applies the command Accept. If the submission was answered before, that answer
-// is returned again, so a repeated command creates no second message.
-func Accept(t *tables.Tx, c command.Accept) command.Answer {
+// Accept turns a submission into a queued message and returns its queue ID, or
+// rejects it with an SMTP reply. It's idempotent: a retried command gets the
+// original result and doesn't create a second message.
+func Accept(t *tables.Tx, c command.Accept) command.Result {
 	s := c.Submission
-	if a, ok := findAnswer(t, s.Content.ID); ok {
+	if a, ok := lookupResult(t, s.Content.ID); ok {
 		return a
 	}
 
-	// Salvages is set if an operator submits a message that was found on an old disk. The state lists such messages
-	// as stranded until they are accepted, so that each is accepted once, even if several disks have it.
+	// Salvages is set for a message recovered from an old disk (see
+	// salvage.go). Accepting it removes it from the stranded list, so it's only
+	// accepted once even if several disks have it.
 	from := c.Salvages
 	if from != nil && !t.IsStranded(from.Term, from.ID) {
-		forOperator := command.Refuse(550, "5.5.0", "message %s has already been sent, or is recorded as finished on another disk", from.ID)
-		return refuseSubmission(t, s.Content.ID, forOperator.Refused)
+		result := command.Reject(550, "5.5.0", "message %s has already been sent, or is recorded as finished on another disk", from.ID)
+		return rejectSubmission(t, s.Content.ID, result.Rejected)
 	}
 
-	admitted, refusal := admitSubmission(t, s, (*tables.Member).CanDeliver)
-	if refusal != nil {
-		return refuseSubmission(t, s.Content.ID, refusal)
+	admitted, rejection := admitSubmission(t, s, (*tables.Member).CanDeliver)
+	if rejection != nil {
+		return rejectSubmission(t, s.Content.ID, rejection)
 	}
 
 	if from != nil {
 		t.DeleteStranded(from.Term, from.ID)
 	}
-	var noOrigin mail.ID // only our own DSNs have an origin
-	return command.Answer{ID: createMessage(t, s, admitted, noOrigin)}
+	var noOrigin mail.ID // only DSNs that we generate have an origin
+	return command.Result{ID: createMessage(t, s, admitted, noOrigin)}
 }
 
-// admission has the decisions about a submission that was admitted.
+// admission holds what admitSubmission decided, for use by createMessage.
 type admission struct {
-	shadow mail.MemberID // zero if the message has no shadow server yet
-	risks  tables.Risks  // set if the parameters allow a message that too few members have
+	shadow mail.MemberID // zero if there's no shadow server yet
+	risks  tables.Risks  // missing redundancy that the parameters allow
 }
 
-// admitSubmission decides whether a submission can become a message, in the state at this
-// log index. It changes nothing. The conditions are explained
-// under "Storing content before acceptance" in fsm/DESIGN.md. maySubmit says which members can be the primary server.
-func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Member) bool) (a admission, refusal *mail.Reply) {
-	if refusal = cmp.Or(CheckShape(s), checkPrimary(t, s, maySubmit)); refusal != nil {
-		return a, refusal
+// admitSubmission checks whether s can become a message, without modifying the
+// state. If not, it returns the reply for the client. maySubmit reports whether
+// a member is eligible to be the primary server. See "Storing content before
+// acceptance" in fsm/DESIGN.md for the rules.
+func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Member) bool) (a admission, rejection *mail.Reply) {
+	if rejection = cmp.Or(CheckRecipientCount(s), checkPrimary(t, s, maySubmit)); rejection != nil {
+		return a, rejection
 	}
 
-	// Enough voters must have the content, so that the message survives the loss of a disk.
+	// Make sure the message can survive the loss of a disk.
 	settings := t.Settings()
 	p, voters := &settings.Params, settings.Boundary.Voters
 	holds := func(id mail.MemberID) bool { return slices.Contains(s.Holders, id) }
@@ -70,7 +79,7 @@ func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Mem
 		return a, reply.TooFewHolders.Reply(tables.Count(voters, holds), len(voters))
 	}
 
-	// One of the holders becomes the shadow server, which delivers the message if the primary server fails.
+	// Choose one of the holders to take over if the primary server fails.
 	if !p.ShadowRedundancyEnabled {
 		return a, nil
 	}
@@ -79,16 +88,17 @@ func admitSubmission(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Mem
 		return a, nil
 	}
 
-	// The parameters demand a shadow server, and no holder in service qualifies. A drained holder is the last resort.
-	if a.shadow = findDrainedShadow(t, s); a.shadow == 0 {
+	// A shadow server is required, but no holder in service qualifies. Fall
+	// back to one that's draining or drained.
+	if a.shadow = chooseDrainedShadow(t, s); a.shadow == 0 {
 		return a, reply.NoShadow.Reply()
 	}
 	return a, nil
 }
 
-// CheckShape refuses a submission that has no recipients, or more than fit into one
-// message.
-func CheckShape(s mail.Submission) *mail.Reply {
+// CheckRecipientCount returns a rejection if s has no recipients or more than
+// command.RecipientsPerRow. Otherwise it returns nil.
+func CheckRecipientCount(s mail.Submission) *mail.Reply {
 	switch n := len(s.Envelope.Recipients); {
 	case n == 0:
 		return reply.MessageWithoutRecipients.Reply()
@@ -98,20 +108,23 @@ func CheckShape(s mail.Submission) *mail.Reply {
 	return nil
 }
 
-// checkPrimary refuses a submission if its primary server may not accept mail now or lacks the content, or if the upload
-// is too old. Each upload has a not-after time. From then on, members may delete its content unless a message refers to it.
+// checkPrimary returns a rejection if the primary server can't accept mail
+// right now or doesn't have the content, or if the upload's not-after time is
+// out of range. Once that time has passed, members may delete the content
+// unless a message refers to it.
 func checkPrimary(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Member) bool) *mail.Reply {
 	settings := t.Settings()
 	primary := settings.Member(s.Primary)
-	isAccepting := primary != nil && maySubmit(primary) && settings.Voter(s.Primary)
+	isAccepting := primary != nil && maySubmit(primary) && settings.IsVoter(s.Primary)
 
 	switch {
-	case !settings.Boundary.Opened: // a new cluster has not reached min-voters yet
+	case !settings.Boundary.Opened: // a new cluster hasn't reached min-voters yet
 		return reply.NoVoters.Reply()
-	case t.Now() >= s.Content.NotAfter: // members may have deleted the content
+	case t.Now() >= s.Content.NotAfter: // the content may have been deleted
 		return reply.UploadExpired.Reply()
-	case s.Content.NotAfter > t.Now().Add(notAfterMax):
-		// The stored answer could be deleted before that time, and a repeated command would then create a second message.
+	case s.Content.NotAfter > t.Now().Add(maxNotAfter):
+		// The stored result could expire before the upload does, allowing a
+		// retried Accept to create a second message.
 		return reply.ClocksDiffer.Reply()
 	case !isAccepting:
 		return reply.PrimaryNotAccepting.Reply()
@@ -121,9 +134,10 @@ func checkPrimary(t *tables.Tx, s mail.Submission, maySubmit func(*tables.Member
 	return nil
 }
 
-// findDrainedShadow returns a holder that is drained or being drained and can be the shadow server, or zero.
-// Such a member gets new mail only if no member in service has stored the content, usually because they are down.
-func findDrainedShadow(t *tables.Tx, s mail.Submission) mail.MemberID {
+// chooseDrainedShadow returns a draining or drained holder that can be the
+// shadow server, or zero if there isn't one. It's the last resort when no
+// member in service has the content, usually because they're down.
+func chooseDrainedShadow(t *tables.Tx, s mail.Submission) mail.MemberID {
 	settings := t.Settings()
 	for _, m := range settings.Members {
 		if settings.CanShadow(&m, s.Primary) && slices.Contains(s.Holders, m.ID) {
@@ -133,8 +147,9 @@ func findDrainedShadow(t *tables.Tx, s mail.Submission) mail.MemberID {
 	return 0
 }
 
-// createMessage creates the message of an admitted submission, and returns its queue id.
-// For a DSN, origin is the message that it reports on, otherwise zero.
+// createMessage creates and saves the message for an admitted submission, and
+// returns its queue ID. For a DSN, origin is the message being reported on.
+// Otherwise it's zero.
 func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID) mail.ID {
 	e := t.Create(s.Content)
 	e.Envelope, e.Trace = s.Envelope, s.Trace
@@ -144,32 +159,33 @@ func createMessage(t *tables.Tx, s mail.Submission, a admission, origin mail.ID)
 	e.Shard = t.Settings().Member(s.Primary).Shard
 	e.Origin = origin
 
-	e.NoteBy(s.Primary, t.Now(), tables.EventReceive, describeClient(s.Trace))
-	NoteShadow(t, e.Message)
-	ReopenDrain(t, a.shadow) // a drained member that becomes the shadow server is no longer drained
+	e.RecordEventBy(s.Primary, t.Now(), tables.EventReceive, describeClient(s.Trace))
+	RecordShadow(t, e.Message)
+	ReopenDrain(t, a.shadow) // a drained shadow server now has mail to move again
 	addFilterResults(t, e.Message, s)
 
-	// Look up where the mail for each envelope recipient goes.
+	// Resolve the envelope recipients to their destinations.
 	var lookup directory.Lookup = t.Tables
 	relay := s.Envelope.Relay
-	if !origin.IsZero() { // our own DSNs may go to any address
-		lookup, relay = t.NoticeDirectory(), true
+	if !origin.IsZero() { // our own DSNs may be relayed to any address
+		lookup, relay = t.DSNDirectory(), true
 	}
-	// rest has the groups that are too large for this entry. Later entries expand them; see expand.go.
-	resolved, rest := directory.Resolve(lookup, s.Envelope.Recipients, relay, command.RecipientsPerRow)
+	// Groups that don't fit in this log entry are expanded later; see expand.go.
+	resolved, pendingGroups := directory.Resolve(lookup, s.Envelope.Recipients, relay, command.RecipientsPerRow)
 	addRecipients(t, e.Message, resolved)
-	addExpansionNotices(e.Message, rest) // the sender may have asked for a DSN when a group is expanded
-	if len(rest) > 0 {
-		BeginExpansion(t, e.Message, rest)
+	addExpansionDSNs(e.Message, pendingGroups)
+	if len(pendingGroups) > 0 {
+		BeginExpansion(t, e.Message, pendingGroups)
 	}
 
-	// The size counts against the SMTP client, because the largest clients are deferred first when disk space is short.
+	// Track storage per SMTP client, so we can defer the largest clients first
+	// when disk space runs low.
 	t.Charge(e.Trace.Client, e.ChargedBytes())
 	t.Save(e)
 	return e.ID
 }
 
-// describeClient returns where a message came from, for its history.
+// describeClient describes where a message came from, for use in its history.
 func describeClient(t mail.Trace) string {
 	text := t.Address
 	if t.User != "" {
@@ -184,30 +200,30 @@ func describeClient(t mail.Trace) string {
 	return text
 }
 
-// filterEventsMax is the number of filter results that the history of a message keeps.
-const filterEventsMax = 8
+// maxFilterEvents limits the number of filter results in a message's history.
+const maxFilterEvents = 8
 
-// addFilterResults notes the changes that mail filters made, and suspends the
-// message if a filter asked for quarantine.
+// addFilterResults records the mail filters' changes in m's history, and
+// suspends m if a filter quarantined it.
 func addFilterResults(t *tables.Tx, m *tables.Message, s mail.Submission) {
-	for _, text := range s.Filtered[:min(len(s.Filtered), filterEventsMax)] {
-		m.NoteBy(m.Primary, t.Now(), tables.EventFilter, text)
+	for _, text := range s.Filtered[:min(len(s.Filtered), maxFilterEvents)] {
+		m.RecordEventBy(m.Primary, t.Now(), tables.EventFilter, text)
 	}
 	if s.Quarantine == "" {
 		return
 	}
-	m.Suspension = &tables.MessageSuspension{Cause: tables.ByFilter, At: t.Now(), Text: tables.Short(s.Quarantine)}
-	m.NoteBy(m.Primary, t.Now(), tables.EventQuarantine, s.Quarantine)
+	m.Suspension = &tables.MessageSuspension{Cause: tables.ByFilter, At: t.Now(), Text: tables.Sanitize(s.Quarantine)}
+	m.RecordEventBy(m.Primary, t.Now(), tables.EventQuarantine, s.Quarantine)
 }
 
-// recipientEventsMax is the largest number of recipients that get an event each in the history of a
-// message. The members of a large group would fill the history.
-const recipientEventsMax = 20
+// maxRecipientEvents is the most recipients that we'll record individual
+// history events for at one time. Without it, a large group would flood the
+// history.
+const maxRecipientEvents = 20
 
-// addRecipients adds the recipients that the directory has found for the envelope. They
-// are due at once.
+// addRecipients appends the resolved recipients to m, due for immediate delivery.
 func addRecipients(t *tables.Tx, m *tables.Message, resolved []directory.Resolved) {
-	asked := indexAsked(m) // by envelope recipient: position of the sender's request for DSNs
+	positions := dsnPositions(m)
 	for _, r := range resolved {
 		rc := tables.Recipient{
 			Address:     r.Address,
@@ -219,24 +235,25 @@ func addRecipients(t *tables.Tx, m *tables.Message, resolved []directory.Resolve
 			Resubmitted: m.Request != 0,
 		}
 
-		// If an alias or a group has led to the recipient, the history shows that.
+		// Record alias resolution and group expansion in the history.
 		if r.Original != r.Address {
 			rc.Original = r.Original
 			kind := tables.EventResolve
 			if len(r.Via) > 0 {
 				kind = tables.EventExpand
 			}
-			if len(resolved) <= recipientEventsMax {
-				m.Note(tables.Event{Kind: kind, At: t.Now(), Recipient: r.Address, Text: r.Original})
+			if len(resolved) <= maxRecipientEvents {
+				m.RecordEvent(tables.Event{Kind: kind, At: t.Now(), Recipient: r.Address, Text: r.Original})
 			}
 		}
 
 		if r.Kind == directory.Failed {
-			// The recipient has no destination, so it waits in mail.FailQueue, where it fails with this reply.
+			// With no destination, the recipient goes to mail.FailQueue, where
+			// it will fail with this reply.
 			rc.Reply = r.Reply
 		}
 		rc.HasDomainRoute = r.Listed
-		rc.DSNPosition = asked[r.Original]
+		rc.DSNPosition = positions[r.Original]
 		m.Recipients = append(m.Recipients, rc)
 	}
 }

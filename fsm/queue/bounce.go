@@ -8,57 +8,64 @@ import (
 	"mailraft/internal/mail"
 )
 
-// bounceMessage returns a queued message to its sender, because an operator has ordered that. The state machine cannot write the
-// delivery status notification (DSN) itself. So it only marks the pending recipients, which puts them into the queue "fail".
-// There the primary server gives them up and sends the DSN. A delivery that has already begun may still succeed.
+// bounceMessage returns a queued message to its sender at an administrator's
+// request. It reports whether there was anything to bounce.
 //
-// The sender reads the reply in the DSN, so the reply has neither the name nor the reason of the operator.
-// bounceMessage returns false if there was nothing to bounce.
+// The state machine can't generate the delivery status notification (DSN)
+// itself, so it only moves the pending recipients to mail.FailQueue. The
+// primary server then fails them and sends the DSN. A delivery that's already
+// in progress may still succeed.
+//
+// The sender will see the reply in the DSN, so it includes c.Text but not the
+// administrator's name or reason.
 func bounceMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
-	if e.Request != 0 { // the message repeats delivered mail for a resubmit request
-		return false // senders are never notified of resubmissions
+	if e.Request != 0 { // a resubmitted message
+		return false // resubmissions never generate DSNs
 	}
 
 	reply := mail.Replyf(550, "5.7.1", "Message bounced by the administrator")
 	if c.Text != "" {
-		reply.Text += ": " + tables.Short(c.Text)
+		reply.Text += ": " + tables.Sanitize(c.Text)
 	}
 
-	// Mail to large groups is expanded over many log entries into further messages, which wait until the
-	// expansion ends. The bounce stops the expansion, and Abort bounces these messages when they are queued.
+	// Stop any group expansion in progress. The messages (pieces) that it has
+	// already created are still on hold, and queuePieces will bounce them when
+	// it sees Abort.
 	expanding := e.Status == tables.StatusExpanding
 	if expanding {
 		addGroupsAsRecipients(e.Message)
 		e.PendingGroups = nil
-		e.Abort = &tables.Abort{Bounce: true, Reply: reply} // for the recipients that were expanded already
+		e.Abort = &tables.Abort{Bounce: true, Reply: reply}
 	}
 
-	endSuspension(e.Message) // the bounce also ends a suspension or a quarantine
+	clearSuspension(e.Message) // a suspended or quarantined message can be bounced too
 	return bouncePending(t, e.Message, reply) || expanding
 }
 
-// addGroupsAsRecipients adds a recipient for each group whose expansion the bounce has
-// stopped. Its remaining members are not looked up, so the DSN names the group itself.
+// addGroupsAsRecipients adds each group that hasn't been fully expanded as a
+// recipient of m. We won't look up its remaining members, so the DSN lists the
+// group's own address instead.
 func addGroupsAsRecipients(m *tables.Message) {
-	asked := indexAsked(m)
+	positions := dsnPositions(m)
 	for _, g := range m.PendingGroups {
 		isGroup := func(r tables.Recipient) bool { return r.Address == g.Original }
 		if !g.Expanded() && !slices.ContainsFunc(m.Recipients, isGroup) {
-			m.Recipients = append(m.Recipients, tables.Recipient{Address: g.Original, DSNPosition: asked[g.Original]})
+			m.Recipients = append(m.Recipients, tables.Recipient{Address: g.Original, DSNPosition: positions[g.Original]})
 		}
 	}
 }
 
-// bouncePending moves the pending recipients of a message to the queue "fail". It returns
-// false if no recipient is pending, or all pending ones were bounced before.
-func bouncePending(t *tables.Tx, m *tables.Message, reply *mail.Reply) (done bool) {
+// bouncePending moves m's pending recipients to mail.FailQueue, skipping any
+// that are already there because of an earlier bounce. It reports whether it
+// moved any.
+func bouncePending(t *tables.Tx, m *tables.Message, reply *mail.Reply) (changed bool) {
 	for r := range m.PendingRecipients() {
 		if !r.BouncedByOperator {
 			r.BouncedByOperator = true
 			r.Reply, r.Remote = reply, ""
 			r.Next = t.Now()
-			done = true
+			changed = true
 		}
 	}
-	return done
+	return changed
 }

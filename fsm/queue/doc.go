@@ -1,22 +1,30 @@
-// Package queue applies the commands that concern a message from its acceptance to the
-// last outcome of its deliveries. It also chooses the primary server, which delivers the
-// message, and the shadow server, which takes over if the primary server fails.
+// Package queue implements the part of the replicated state machine that tracks
+// a message from acceptance until every recipient has a final result. It also
+// assigns each message a primary server, which delivers it, and a shadow
+// server, which takes over if the primary server fails.
 //
-// The files, in the order in which a message meets them:
+// Most exported functions apply one kind of log entry from package command to a
+// [tables.Tx]. Every member runs them, so they must be deterministic, and large
+// jobs are spread over several entries. See fsm/DESIGN.md for the full rules.
 //
-//   - accept.go: a submission becomes a message. submission.go remembers the answer.
-//   - shadow.go: the choice of the shadow server.
-//   - expand.go: recipients of large groups are added piece by piece.
-//   - report.go: outcomes of deliveries are recorded, until the message is finished.
-//   - notices.go: the sender is notified of success and delay.
-//   - poison.go: messages that repeatedly crash members are not tried any more.
-//   - reroute.go: queued messages follow changes of the directory, which says where each address belongs.
-//   - operator.go, bounce.go, redirect.go: operators change queued messages.
-//   - takeover.go, protect.go: messages of a failed member get other servers.
-//   - drain.go, holders.go: all mail of a drained or removed member moves elsewhere.
-//   - lostcontent.go: no member has the content of a message.
-//   - resubmission.go: mail that is sent again updates the counts of its request.
+// A message is active while it has pending recipients or groups to expand.
+// After that it's finished, and is kept in the Safety Net in case it needs to
+// be delivered again. Package safetynet is responsible for those resubmissions.
 //
-// Package safetynet decides which finished messages are sent again, and creates new
-// messages for that.
+// Start reading at [Accept] and [Report]. The files cover:
+//
+//   - accept.go, submission.go: accepting a message exactly once
+//   - shadow.go: choosing the shadow server
+//   - expand.go: expanding large groups
+//   - report.go: recording delivery outcomes
+//   - dsn.go: success, delay and expansion notifications
+//   - poison.go: suspending messages that crash members
+//   - reroute.go: updating destinations when the recipient directory changes
+//   - operator.go, bounce.go, redirect.go: administrative changes to queued
+//     mail
+//   - takeover.go, protect.go: reassigning messages after a member fails
+//   - drain.go, holders.go: moving mail off a draining or removed member
+//   - lostcontent.go: handling content that no member has
+//   - salvage.go: recovering undelivered mail from an old disk
+//   - resubmission.go: updating resubmit requests as their mail is delivered
 package queue

@@ -9,39 +9,44 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A member is drained before it is removed, or before longer maintenance. It gets no new messages, and its mail moves to
-// other members. A message names two members: its primary server, which delivers it, and its shadow server, which stands
-// by. A message is active until all its recipients have an outcome. Then it is finished, and is kept for a while in the
-// Safety Net, so that it can be sent again. Two commands move the mail:
+// Draining prepares a member for removal or lengthy maintenance. The member
+// stops receiving new messages, and those for which it's the primary or shadow
+// server are reassigned. Two commands do the work:
 //
-//   - The member itself proposes HandOver for the active messages of which it is the primary server. Only the member
-//     knows which of them it is delivering at the moment.
-//   - The leader proposes Takeover for the rest. This happens in passes over all messages, a piece at a time.
-//     Messages that cannot be moved yet are tried again in the next pass.
+//   - The member proposes HandOver for the active (unfinished) messages that
+//     it's responsible for delivering, since only it knows which deliveries are
+//     in progress.
+//   - The leader proposes Takeover for everything else. Each Takeover handles
+//     one batch in a pass over the messages. Anything that can't be moved yet
+//     is retried in the next pass.
 //
-// The drain ends after a pass that finds no message that names the member. After the removal of a failed member, the
-// same passes find other members for its finished messages.
+// The drain is complete when a pass leaves no message depending on the member.
+// The same passes reassign a failed member's finished messages after it's
+// removed.
 //
-// A drain for maintenance moves only the active messages, because moving the finished ones takes hours in a large boundary.
-// But a failover may need the finished ones while the member is off. So this drain also waits until a partner has all
-// content. A partner is another member of the same shard, the group of members that store the same mail. Without a
-// partner, the drain moves all mail.
+// A maintenance drain only moves active messages, because moving the Safety Net
+// can take hours in a large cluster. A failover may still need those finished
+// messages while the member is offline, so the drain also waits until a partner
+// has all the content. A partner is another member of the same shard (a group
+// of members that store the same mail). If there's no partner, the drain moves
+// everything.
 //
-// If no member in service can store a new message, a drained member becomes its shadow server (accept.go). Then the
-// drain continues until another member has replaced it.
+// As a last resort, Accept can make a drained member the shadow server for a
+// new message. The drain then resumes until that message has been reassigned
+// too.
 
-// Drain applies the command Drain. Stopping a drain also cancels a removal that waits for its
-// end.
-func Drain(t *tables.Tx, c command.Drain) command.Answer {
+// Drain starts draining a member, or stops if c.Stop is set. Stopping also
+// cancels any removal that was waiting for the drain to complete.
+func Drain(t *tables.Tx, c command.Drain) command.Result {
 	m, ok := t.Member(c.Member)
 	shouldDrain := !c.Stop
 	switch {
 	case !ok:
-		return command.NoMember(c.Member)
+		return command.MemberNotFound(c.Member)
 	case m.Retired != 0:
-		return command.Refuse(550, "5.5.0", "%s was removed", m.Name)
-	case m.Draining == shouldDrain: // the member is in the requested state already
-		return command.Answer{}
+		return command.Reject(550, "5.5.0", "%s was removed", m.Name)
+	case m.Draining == shouldDrain: // already in the requested state
+		return command.Result{}
 	}
 
 	if c.Stop {
@@ -55,11 +60,14 @@ func Drain(t *tables.Tx, c command.Drain) command.Answer {
 	return command.Changed
 }
 
-// BeginDrain starts to drain a member, unless it is being drained already. If the member is Leaving, which means that it
-// is to be removed, the drain moves all mail. Otherwise it is a drain for maintenance. The caller saves the member.
+// BeginDrain starts draining m, unless it's already draining. If m.Leaving is
+// set, the member is being removed and all its mail is moved. Otherwise this is
+// a maintenance drain, which only moves active messages. The caller must save
+// m.
 func BeginDrain(t *tables.Tx, m *tables.Member) {
-	// A drain for maintenance begins again if the member is now to be removed, because its finished messages must move too.
-	becomesRemoval := m.Leaving && isForMaintenance(m)
+	// Restart a maintenance drain if the member is now being removed, because
+	// its finished messages have to move too.
+	becomesRemoval := m.Leaving && isMaintenanceDrain(m)
 	if !m.Draining || becomesRemoval {
 		m.Draining = true
 		resetDrain(m)
@@ -69,43 +77,49 @@ func BeginDrain(t *tables.Tx, m *tables.Member) {
 	}
 
 	members := t.Settings().Members
-	isOfSameShard := func(other tables.Member) bool { return other.ID != m.ID && other.InShard(m.Shard) }
-	stays := func(other tables.Member) bool { return isOfSameShard(other) && staysInBoundary(&other) }
+	inSameShard := func(other tables.Member) bool { return other.ID != m.ID && other.InShard(m.Shard) }
+	stays := func(other tables.Member) bool { return inSameShard(other) && staysInBoundary(&other) }
 	if m.Witness || slices.ContainsFunc(members, stays) {
 		return
 	}
 
-	// Now the whole shard is being drained, so no partner keeps the finished messages. An operator could switch off all
-	// members that have them. To prevent that, the drains for maintenance begin again, and move all mail.
+	// The entire shard is now draining, so an administrator could shut down
+	// every member that has its finished messages. Restart the other members'
+	// maintenance drains as full drains to prevent that.
 	for _, other := range members {
-		if isOfSameShard(other) && isForMaintenance(&other) {
+		if inSameShard(other) && isMaintenanceDrain(&other) {
 			resetDrain(&other)
 			t.PutMember(other)
 		}
 	}
 }
 
-// isForMaintenance reports whether the drain of a member leaves its finished messages where they are.
-func isForMaintenance(m *tables.Member) bool { return m.MaintenanceIndex != 0 }
+// isMaintenanceDrain reports whether m's drain leaves finished messages in place.
+func isMaintenanceDrain(m *tables.Member) bool { return m.MaintenanceIndex != 0 }
 
-// staysInBoundary reports whether a member is neither removed nor being drained. It may be down.
+// staysInBoundary reports whether m is neither removed nor draining. Unlike
+// InService, it's also true for a member that's down.
 func staysInBoundary(m *tables.Member) bool { return m.Retired == 0 && !m.Draining }
 
-// StopDrain ends the drain of a member, and cancels its removal. The caller saves the member.
+// StopDrain cancels m's drain and any pending removal. The caller must save m.
 func StopDrain(m *tables.Member) {
 	m.Draining, m.Leaving = false, false
 	resetDrain(m)
 }
 
-// resetDrain forgets the progress of a drain, and makes each HandOver invalid that is still in flight.
+// resetDrain clears the progress of m's drain, makes it a full drain, and
+// invalidates any HandOver still in flight.
 func resetDrain(m *tables.Member) {
 	m.Drained, m.MaintenanceIndex = 0, 0
 	m.Remaining, m.RemainingInPass, m.DrainCursor = 0, 0, nil
 	m.HandOverNumber++
 }
 
-// ReopenDrain continues the drain of a member that has become the primary or shadow server of a new message, so that
-// operators do not take it for drained and stop it. A running pass finds the message, because its id is the highest.
+// ReopenDrain resumes a completed drain after the member has become the primary
+// or shadow server for a new message. Otherwise an administrator might think
+// it's safe to shut the member down. A drain that's still running needs no
+// change: the new message has the highest ID, so the current pass will reach
+// it.
 func ReopenDrain(t *tables.Tx, id mail.MemberID) {
 	if cached := t.Settings().Member(id); cached != nil && cached.Drained != 0 {
 		m := *cached
@@ -114,22 +128,26 @@ func ReopenDrain(t *tables.Tx, id mail.MemberID) {
 	}
 }
 
-// HandOver applies the command HandOver. A message stays with its member if none of the allowed members (c.To, or all if
-// it is empty) is running and has its content. Then its member delivers it.
+// HandOver moves active messages from their running primary server to one of
+// the members in c.To, or to any member if c.To is empty. The new primary
+// server must be in service and normally needs the content (see choosePrimary).
+// If no member qualifies, the current one keeps the message and delivers it.
 //
-// A member that does not learn the result of a HandOver must not deliver these messages, because another member may have
-// them now. So each HandOver must name the present HandOverNumber, and increases it. The member can then make the doubtful
-// HandOver invalid with a later one, and deliver the messages again.
-func HandOver(t *tables.Tx, c command.HandOver) command.Answer {
+// If the member never learns the result, it must not deliver the messages,
+// because they may now belong to someone else. To let it recover, every
+// HandOver must carry the member's current HandOverNumber, and increments it.
+// Applying a later HandOver therefore invalidates the one in doubt, and the
+// member can resume delivery.
+func HandOver(t *tables.Tx, c command.HandOver) command.Result {
 	m, ok := t.Member(c.Member)
-	needsDrain := len(c.IDs) > 0 && len(c.To) == 0 // only a drain gives messages to any member
+	needsDrain := len(c.IDs) > 0 && len(c.To) == 0 // only a draining member may leave To empty
 	switch {
 	case !ok || !m.Up:
-		return command.Refuse(450, "4.3.2", "%s is not up", c.Member)
+		return command.Reject(450, "4.3.2", "%s is not up", c.Member)
 	case needsDrain && !m.Draining:
-		return command.Refuse(450, "4.3.2", "%s is not being drained", c.Member)
+		return command.Reject(450, "4.3.2", "%s is not being drained", c.Member)
 	case c.Number != m.HandOverNumber:
-		return command.Refuse(450, "4.3.2", "stale command: based on handover %d, but the latest is %d",
+		return command.Reject(450, "4.3.2", "stale command: based on handover %d, but the latest is %d",
 			c.Number, m.HandOverNumber)
 	}
 
@@ -137,7 +155,7 @@ func HandOver(t *tables.Tx, c command.HandOver) command.Answer {
 	t.PutMember(m)
 
 	return changeMessages(t, c.IDs, func(e *tables.Edit) bool {
-		next := findPrimary(t, e.Message, m.ID, c.To)
+		next := choosePrimary(t, e.Message, m.ID, c.To)
 		isOwn := e.Active() && e.Primary == m.ID
 		canMove := isOwn && next != 0
 		if canMove {
@@ -147,48 +165,48 @@ func HandOver(t *tables.Tx, c command.HandOver) command.Answer {
 	})
 }
 
-// drainMessages looks at the next messages of a pass, in the order of their ids, and gives
-// those of the member to others. Answer.Count is the number of messages that no longer name
-// the member.
-func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
-	// A drain for maintenance that has no partner begins again, and moves all mail.
-	if _, hasPartner := findPartners(t, m); isForMaintenance(m) && !hasPartner {
+// drainMessages processes the next batch of a drain pass, examining up to rows
+// messages in ID order and reassigning those that belong to m. The result's
+// Count is the number moved off m, and More is set until the pass is over. The
+// caller must save m.
+func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
+	// Without a partner, restart a maintenance drain as a full drain.
+	if _, hasPartner := partnerProgress(t, m); isMaintenanceDrain(m) && !hasPartner {
 		m.MaintenanceIndex, m.RemainingInPass, m.DrainCursor = 0, 0, nil
 	}
 
-	// Read the next messages of the pass. They are changed only afterwards.
+	// Read the whole batch before modifying any messages.
 	var after mail.ID
 	copy(after[:], m.DrainCursor)
 	messages := t.Messages(after)
-	if isForMaintenance(m) {
+	if isMaintenanceDrain(m) {
 		messages = activeMessages(t, m.ID, after, rows)
 	}
 
-	looked := 0
+	scanned := 0
 	isPassOver := true
-	var named []mail.ID // messages that name the member
+	var assigned []mail.ID // m is their primary or shadow server
 	for msg := range messages {
 		if msg.ID == after {
 			continue
 		}
 		if msg.Primary == m.ID || msg.Shadow == m.ID {
-			named = append(named, msg.ID)
+			assigned = append(assigned, msg.ID)
 		} else if isSecondHolder(t.Settings(), msg, m) {
 			m.RemainingInPass++
 		}
 
 		m.DrainCursor = msg.ID[:]
 		t.RecipientsRead += len(msg.Recipients)
-		looked++
-		if looked == tables.LimitRows(rows) || t.IsSpent() { // one entry may not do more work
+		scanned++
+		if scanned == tables.LimitRows(rows) || t.BudgetExhausted() { // this log entry has reached its work limit
 			isPassOver = false
 			break
 		}
 	}
 
-	// Move the messages that name the member.
 	moved := 0
-	for _, id := range named {
+	for _, id := range assigned {
 		e := t.Open(id)
 		replaceMember(t, e.Message, m)
 		if e.Primary == m.ID || e.Shadow == m.ID {
@@ -202,14 +220,16 @@ func drainMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 	if isPassOver {
 		endPass(t, m)
 	}
-	return command.Answer{Count: moved, More: !isPassOver}
+	return command.Result{Count: moved, More: !isPassOver}
 }
 
-// activeMessages iterates by ID over the next active messages whose primary or shadow server is a member.
+// activeMessages returns an iterator over the active messages with IDs greater
+// than after, in ID order. It yields up to rows messages for which member is
+// the primary server, and up to rows for which it's the shadow server.
 func activeMessages(t *tables.Tx, member mail.MemberID, after mail.ID, rows int) iter.Seq[*tables.Message] {
 	var ids []mail.ID
 	for _, table := range []byte{tables.TabOwner, tables.TabShadow} {
-		keys, _ := t.NextKeys(tables.Tab(table).Mem(member), tables.Tab(table).Mem(member).Id(after), rows)
+		keys, _ := t.NextKeys(tables.Tab(table).Member(member), tables.Tab(table).Member(member).ID(after), rows)
 		for _, k := range keys {
 			ids = append(ids, tables.LastID(k))
 		}
@@ -218,11 +238,11 @@ func activeMessages(t *tables.Tx, member mail.MemberID, after mail.ID, rows int)
 	return tables.LoadEach(slices.Values(ids), t.Message)
 }
 
-// findPartners reports whether another member of m's shard is in service, and up to which log index the best of them
-// has all content.
-func findPartners(t *tables.Tx, m *tables.Member) (complete uint64, ok bool) {
+// partnerProgress returns the highest log index up to which one of m's partners
+// has all the content. ok is false if m has no partner in service.
+func partnerProgress(t *tables.Tx, m *tables.Member) (complete uint64, ok bool) {
 	for _, other := range t.Settings().Members {
-		isPartner := !m.Witness && other.InShard(m.Shard) // a witness has no shard
+		isPartner := !m.Witness && other.InShard(m.Shard) // witnesses don't belong to a shard
 		if isPartner && other.InService() {
 			complete, ok = max(complete, other.Complete), true
 		}
@@ -230,39 +250,41 @@ func findPartners(t *tables.Tx, m *tables.Member) (complete uint64, ok bool) {
 	return complete, ok
 }
 
-// isSecondHolder reports whether a drained member must stay although a message does not name it. That happens if all
-// members of a shard are being drained, and a member from outside the shard keeps the message without a shadow server.
-// If the members of the shard left, the message would be on a single disk.
+// isSecondHolder reports whether m's drain must wait for msg even though m is
+// neither its primary nor its shadow server. This happens when the entire shard
+// is draining and the message has moved to a member outside it, with no shadow
+// server. If the shard's members left, the message would be on a single disk.
 func isSecondHolder(s *tables.Settings, msg *tables.Message, m *tables.Member) bool {
 	if msg.Shadow != 0 || m.Retired != 0 {
 		return false
 	}
-	if !m.InShard(msg.Shard) || !m.Has(msg) {
+	if !m.InShard(msg.Shard) || !m.HasContent(msg) {
 		return false
 	}
 
 	keepsItInShard := func(other tables.Member) bool {
-		isOfShard := other.InShard(msg.Shard) && other.Retired == 0
+		inShard := other.InShard(msg.Shard) && other.Retired == 0
 		keepsIt := !other.Draining || other.ID == msg.Primary
-		return isOfShard && keepsIt
+		return inShard && keepsIt
 	}
 	return !slices.ContainsFunc(s.Members, keepsItInShard)
 }
 
-// endPass ends a pass. RemainingInPass has counted the messages that still need the member. If there are none, the drain or the
-// removal is finished. Otherwise another pass begins.
+// endPass completes m's drain or removal if the pass found no messages that
+// still depend on m. Otherwise it leaves m ready for another pass.
 func endPass(t *tables.Tx, m *tables.Member) {
 	m.Remaining, m.RemainingInPass, m.DrainCursor = m.RemainingInPass, 0, nil
 
-	// A drain for maintenance also waits until a partner has all content from before the drain began. For other drains
-	// MaintenanceIndex is zero, so no partner is behind.
-	partnerComplete, _ := findPartners(t, m)
+	// A maintenance drain also waits for a partner to have all the content from
+	// before the drain started. MaintenanceIndex is zero for a full drain, so
+	// the check has no effect there.
+	partnerComplete, _ := partnerProgress(t, m)
 	isPartnerBehind := partnerComplete < m.MaintenanceIndex
 	if m.Remaining > 0 || isPartnerBehind {
 		return
 	}
 
-	if m.Phase == tables.PhaseHolders { // the last phase for a member that was removed
+	if m.Phase == tables.PhaseHolders { // the final phase for a removed member
 		m.Phase = tables.PhaseDone
 	}
 	if m.Draining {
@@ -270,25 +292,27 @@ func endPass(t *tables.Tx, m *tables.Member) {
 	}
 }
 
-// replaceMember gives a message of the member to other members, as far as that is possible
-// now. A running member hands over its own active messages.
+// replaceMember replaces m as msg's primary or shadow server, if that's
+// currently possible. It doesn't replace a running primary server of an active
+// message, which has to propose HandOver itself.
 func replaceMember(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 	if !msg.Active() {
 		replaceHolder(t, msg, m)
 		return
 	}
-	if msg.Primary == m.ID && !m.Up { // a member that is down cannot propose HandOver
+	if msg.Primary == m.ID && !m.Up { // a member that's down can't propose HandOver
 		replacePrimary(t, msg, m.ID)
 	}
 	if msg.Shadow != m.ID {
 		return
 	}
 
-	// A running shadow server stays until it has a successor, unless the content is lost anyway, or no successor can
-	// ever come. In a shard of two, a deferred message would otherwise keep the drain open for days.
-	waitIsUseless := t.IsContentMissing(msg) || mustKeepAlone(t, msg, msg.Primary, m)
-	shouldWait := m.Up && !waitIsUseless
-	if shouldWait && findShadow(t, msg) == 0 {
+	// Keep a running shadow server until it has a successor, unless the content
+	// is lost or there can never be one. In a two-member shard, waiting would
+	// let a deferred message hold up the drain for days.
+	waitIsPointless := t.IsContentMissing(msg) || mustKeepAlone(t, msg, msg.Primary, m)
+	shouldWait := m.Up && !waitIsPointless
+	if shouldWait && nextShadow(t, msg) == 0 {
 		return
 	}
 	replaceShadow(t, msg)

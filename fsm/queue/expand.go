@@ -7,59 +7,67 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A group, such as a mailing list, may have more addresses than one log entry can add as recipients. Then the
-// message is expanded in pieces:
+// A group, such as a mailing list, can have more addresses than one log entry
+// can handle. We expand such groups in stages:
 //
-//  1. BeginExpansion stores the groups that are left, and keeps their present versions.
-//  2. Each Expand adds up to command.RecipientsPerRow recipients. They form a message of
-//     their own, a piece, with the same content. It is not delivered yet.
-//  3. When no group is left, further Expands queue the pieces for delivery, and finally
-//     the message itself.
+//  1. BeginExpansion stores the unexpanded groups and pins their current
+//     versions.
+//  2. Each Expand command splits up to command.RecipientsPerRow recipients into
+//     a separate message, called a piece, that shares the parent's content.
+//     Pieces aren't delivered yet.
+//  3. Once every group is expanded, further Expand commands queue the pieces
+//     for delivery, followed by the parent.
 //
-// The progress is part of the state, so another leader can continue at any point. An address may be in several
-// groups, so each address that has become a recipient is marked as reached until the expansion ends.
+// Progress is stored in the replicated state, so a new leader can pick up at
+// any point. An address can belong to several groups, so we avoid duplicates by
+// marking each recipient as reached until the expansion is complete.
 
-// BeginExpansion stores the groups that could not be expanded in this entry. It also marks
-// the recipients that the message has already, so that they get it only once.
-func BeginExpansion(t *tables.Tx, m *tables.Message, rest []directory.GroupRef) {
-	m.PendingGroups, m.Status = rest, tables.StatusExpanding
-	keepGroups(t, m, rest)
+// BeginExpansion puts m in StatusExpanding, leaving the given groups for later
+// Expand commands. It marks m's existing recipients as reached so that they
+// won't be added again. The caller must save m.
+func BeginExpansion(t *tables.Tx, m *tables.Message, groups []directory.GroupRef) {
+	m.PendingGroups, m.Status = groups, tables.StatusExpanding
+	pinGroups(t, m, groups)
 	for i := range m.Recipients {
 		markReached(t, m.ID, &m.Recipients[i])
 	}
 }
 
-// Expand applies the command Expand: the next piece is created, or some pieces are queued. The pieces of a suspended message are
-// created but not queued (see Message.Expands), so that an operator can still delete or bounce them.
-func Expand(t *tables.Tx, c command.Expand) command.Answer {
+// Expand performs the next step of a message's expansion, either creating one
+// piece or queuing a batch of them. The result's More is set until the
+// expansion is complete.
+//
+// A suspended message's pieces are created but not queued, so an administrator
+// can still delete or bounce them.
+func Expand(t *tables.Tx, c command.Expand) command.Result {
 	e := t.Open(c.ID)
-	if e == nil || !e.Expands() {
-		return command.Answer{}
+	if e == nil || !e.NeedsExpansion() {
+		return command.Result{}
 	}
 
 	if len(e.PendingGroups) > 0 {
 		createPiece(t, e)
 	} else if isLast := queuePieces(t, e.Message); isLast {
 		e.Status, e.Abort = tables.StatusQueued, nil
-		dropGroups(t, e.Message)
-		t.ForgetReached(e.ID)
-		finishMessage(t, e.Message) // the message itself may have no pending recipient
+		unpinGroups(t, e.Message)
+		t.ClearReached(e.ID)
+		finishMessage(t, e.Message) // the parent may have no pending recipients of its own
 	}
 	t.Save(e)
-	return command.Answer{Count: 1, More: e.Status == tables.StatusExpanding}
+	return command.Result{Count: 1, More: e.Status == tables.StatusExpanding}
 }
 
-// createPiece expands the next part of the groups, and creates the message for these
-// recipients.
+// createPiece expands the next batch of addresses from e's pending groups. If
+// that yields any new recipients, it creates a piece for them.
 func createPiece(t *tables.Tx, e *tables.Edit) {
 	seen := func(address string) bool { return t.HasReached(e.ID, address) }
-	found, left := directory.Expand(t.Tables, e.PendingGroups, command.RecipientsPerRow, seen)
-	keepGroups(t, e.Message, left)
-	e.PendingGroups = left
-	if e.Request != 0 { // a resubmit request sends this mail again, and may only want some of the recipients
-		found = filterExpanded(t, e.Message, found)
+	recipients, remaining := directory.Expand(t.Tables, e.PendingGroups, command.RecipientsPerRow, seen)
+	pinGroups(t, e.Message, remaining)
+	e.PendingGroups = remaining
+	if e.Request != 0 { // a resubmit request may only apply to some of the recipients
+		recipients = filterExpanded(t, e.Message, recipients)
 	}
-	if len(found) == 0 {
+	if len(recipients) == 0 {
 		return
 	}
 
@@ -76,11 +84,12 @@ func createPiece(t *tables.Tx, e *tables.Edit) {
 	if piece.Request != 0 {
 		kind = tables.EventResubmit
 	}
-	piece.NoteBy(e.Primary, t.Now(), kind, "split from "+e.ID.String())
+	piece.RecordEventBy(e.Primary, t.Now(), kind, "split from "+e.ID.String())
 
-	addRecipients(t, piece.Message, found)
-	// The piece does not repeat the whole envelope, but only the requests for notifications that its recipients use.
-	piece.Envelope.DSNParams = copyAsked(piece.Message)
+	addRecipients(t, piece.Message, recipients)
+	// To keep the piece small, drop the envelope recipients and any DSN
+	// parameters that it doesn't use.
+	piece.Envelope.DSNParams = usedDSNParams(piece.Message)
 	piece.Envelope.Recipients = nil
 
 	for i := range piece.Recipients {
@@ -89,24 +98,24 @@ func createPiece(t *tables.Tx, e *tables.Edit) {
 	t.Save(piece)
 }
 
-// queuePiecesMax is how many pieces one entry queues.
-const queuePiecesMax = 8
+// maxPiecesPerEntry limits the number of pieces queued by one log entry.
+const maxPiecesPerEntry = 8
 
-// queuePieces queues some pieces of a message for delivery. It returns true if none
-// are left. If an operator has deleted or bounced the message during its expansion, that
-// applies to the pieces as well.
+// queuePieces queues the next batch of parent's pieces for delivery, and
+// reports whether it was the last. If an administrator deleted or bounced
+// parent during the expansion, the pieces are deleted or bounced too.
 func queuePieces(t *tables.Tx, parent *tables.Message) bool {
 	var ids []mail.ID
 	for id := range t.Pieces(parent.ID) {
-		if ids = append(ids, id); len(ids) > queuePiecesMax {
+		if ids = append(ids, id); len(ids) > maxPiecesPerEntry {
 			break
 		}
 	}
 
-	changeMessages(t, ids[:min(len(ids), queuePiecesMax)], func(p *tables.Edit) bool {
+	changeMessages(t, ids[:min(len(ids), maxPiecesPerEntry)], func(p *tables.Edit) bool {
 		p.Status = tables.StatusQueued
 		switch abort := parent.Abort; {
-		case abort == nil: // no operator has stepped in, so the piece is delivered
+		case abort == nil: // deliver normally
 		case abort.Bounce:
 			bouncePending(t, p.Message, abort.Reply)
 		default:
@@ -115,12 +124,13 @@ func queuePieces(t *tables.Tx, parent *tables.Message) bool {
 		finishMessage(t, p.Message)
 		return true
 	})
-	return len(ids) <= queuePiecesMax
+	return len(ids) <= maxPiecesPerEntry
 }
 
-// markReached records that a recipient has the message, for the rest of its expansion.
+// markReached records that parent's expansion already includes r.
 func markReached(t *tables.Tx, parent mail.ID, r *tables.Recipient) {
-	// The mark must be the key under which directory.Expand asks for the address, so it is built from a Resolved.
+	// Build the key from a Resolved so that it matches the one directory.Expand
+	// looks up.
 	k := directory.Resolved{Address: r.Address, Kind: directory.ToMailbox}
 	if r.NextHop != "" {
 		k.Kind = directory.ToRelay
@@ -128,27 +138,28 @@ func markReached(t *tables.Tx, parent mail.ID, r *tables.Recipient) {
 	t.MarkReached(parent, k.Key())
 }
 
-// keepGroups keeps the versions of the groups that refs name, by counting a reference to each until dropGroups.
-// So a change of a group does not affect an expansion that has begun.
-func keepGroups(t *tables.Tx, m *tables.Message, refs []directory.GroupRef) {
-	kept := map[directory.GroupRef]bool{}
+// pinGroups takes a reference to each group version in refs that m still has to
+// expand, so that editing a group doesn't affect an expansion in progress. The
+// references are held until unpinGroups.
+func pinGroups(t *tables.Tx, m *tables.Message, refs []directory.GroupRef) {
+	pinned := map[directory.GroupRef]bool{}
 	for _, g := range m.Groups {
-		kept[g] = true
+		pinned[g] = true
 	}
 	for _, g := range refs {
-		version := directory.GroupRef{Address: g.Address, Version: g.Version} // without the progress of the expansion
-		if g.Expanded() || kept[version] {
+		version := directory.GroupRef{Address: g.Address, Version: g.Version} // ignore the expansion's progress
+		if g.Expanded() || pinned[version] {
 			continue
 		}
 		if exists := t.RefGroup(g.Address, g.Version, 1); exists {
-			kept[version] = true
+			pinned[version] = true
 			m.Groups = append(m.Groups, version)
 		}
 	}
 }
 
-// dropGroups gives up the versions of groups that keepGroups has kept.
-func dropGroups(t *tables.Tx, m *tables.Message) {
+// unpinGroups releases the references taken by pinGroups.
+func unpinGroups(t *tables.Tx, m *tables.Message) {
 	for _, g := range m.Groups {
 		t.RefGroup(g.Address, g.Version, -1)
 	}

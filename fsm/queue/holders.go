@@ -5,37 +5,43 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A finished message is kept for a while, so that it can be sent again if a mailbox server loses it. It has up to two
-// holders for that: the primary server has it in its Primary Safety Net, and the shadow server in its Shadow Safety
-// Net. This file replaces a holder that is drained or removed, so that the message keeps two holders if possible. A
-// member is drained to move its mail to other members in an orderly way. A removed member is called retired.
+// A finished message is kept in the Safety Net so that it can be resubmitted if
+// a mailbox server loses it. Up to two members are responsible for holding it:
+// the primary server in its Primary Safety Net, and the shadow server in its
+// Shadow Safety Net. This file replaces a holder that's draining or has been
+// removed (retired), keeping two holders wherever possible.
 //
-// The members of a shard store the same mail. If too few of them can, a member from outside the shard is a holder: a
-// stand-in. A witness is a member without a shard. It can be a stand-in, but it never delivers mail.
+// Holders normally belong to the message's shard, a group of members that store
+// the same mail. If too few of those are available, a member from outside the
+// shard acts as a stand-in. A witness belongs to no shard. It can be a
+// stand-in, but never delivers mail.
 //
-// The status of the message says how far the shadow server is:
+// A finished message's status tracks whether the shadow server has
+// acknowledged, with Discard, that delivery is complete:
 //
-//   - StatusFinished: it has not confirmed the end of the delivery yet (with the command Discard), or there is none.
-//   - StatusAcknowledged: it has confirmed that.
-//   - StatusShadowOnly: it never did, and the message has expired on the primary server.
+//   - StatusFinished: it hasn't yet, or there's no shadow server.
+//   - StatusAcknowledged: it has.
+//   - StatusShadowOnly: it never did, and the message has since expired from
+//     the Primary Safety Net.
 
-// replaceHolder finds new holders for a finished message of the member m. A new holder must have the content. If no
-// member qualifies now but one may do so later, the message stays with m for the time being. If there is no such member
-// either, the other holder keeps the message alone.
+// replaceHolder replaces m as a holder of the finished message msg, choosing a
+// member that has the content. If none qualifies yet but one might later, m
+// keeps the message for now. If there can be no replacement, the other holder
+// may be left to keep it alone; see mustKeepAlone.
 func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
-	// If only the Shadow Safety Net has the message, the shadow server must stay, and the primary server needs
-	// no content.
+	// If the message is only in the Shadow Safety Net, it must keep a shadow
+	// server, but its primary server doesn't need the content.
 	isShadowOnly := msg.Status == tables.StatusShadowOnly
-	isLost := t.IsContentMissing(msg) // then any member can wait for the content
-	hasContent := func(holder tables.Member) bool { return isLost || holder.Has(msg) }
+	isLost := t.IsContentMissing(msg) // if so, any member can wait for it to turn up
+	hasContent := func(holder tables.Member) bool { return isLost || holder.HasContent(msg) }
 
-	// Replace m as the shadow server. If m is running, it first confirms with Discard that the message is finished.
+	// Replace m as the shadow server. If it's running, wait for its Discard first.
 	awaitsDiscard := m.Up && msg.Status == tables.StatusFinished
 	if msg.Shadow == m.ID && !awaitsDiscard {
 		switch shadow := chooseMember(t, msg.Primary, msg.Content.ID, hasContent); {
 		case shadow != 0:
 			msg.Shadow = shadow
-			msg.NoteBy(shadow, t.Now(), tables.EventHolder, "Shadow Safety Net, from "+m.ID.String())
+			msg.RecordEventBy(shadow, t.Now(), tables.EventHolder, "Shadow Safety Net, from "+m.ID.String())
 		case !isShadowOnly && mustKeepAlone(t, msg, msg.Primary, m):
 			dropShadow(msg)
 		}
@@ -44,8 +50,9 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 		return
 	}
 
-	// Replace m as the primary server. If no third member can ever do that, the shadow server takes its place.
-	// A witness does neither, because it cannot send the message again.
+	// Replace m as the primary server, promoting the shadow server if there's
+	// no prospect of a third member. Witnesses are excluded in both cases
+	// because they can't resubmit mail.
 	primary := chooseMember(t, msg.Shadow, msg.Content.ID, func(holder tables.Member) bool {
 		return !holder.Witness && (isShadowOnly || hasContent(holder))
 	})
@@ -60,40 +67,43 @@ func replaceHolder(t *tables.Tx, msg *tables.Message, m *tables.Member) {
 	}
 
 	if m.Retired != 0 && msg.LostWith == 0 {
-		// m has left without handing the message over. LostWith makes a later resubmission count as sent by a shadow
-		// server in place of m, although the message has a new primary server.
+		// m left without handing the message over. Record that, so a later
+		// resubmission counts as coming from a shadow server in place of m,
+		// even though the message has a new primary server.
 		msg.LostWith = m.ID
 	}
 	msg.Primary = primary
-	msg.NoteBy(primary, t.Now(), tables.EventHolder, "Primary Safety Net, from "+m.ID.String())
+	msg.RecordEventBy(primary, t.Now(), tables.EventHolder, "Primary Safety Net, from "+m.ID.String())
 }
 
-// dropShadow leaves a finished message without a shadow server.
+// dropShadow removes a finished message's shadow server without replacing it.
 func dropShadow(msg *tables.Message) {
 	msg.Shadow, msg.Status = 0, tables.StatusFinished
 }
 
-// mustKeepAlone reports whether keeper becomes the only holder of a message, because the other holder, gone, leaves and
-// cannot be replaced.
-func mustKeepAlone(t *tables.Tx, msg *tables.Message, keeper mail.MemberID, gone *tables.Member) bool {
-	// A third member of the shard can replace the holder later, even if it is down now, or lacks the content.
+// mustKeepAlone reports whether keeper should become msg's only holder because
+// the other holder is leaving and can't be replaced.
+func mustKeepAlone(t *tables.Tx, msg *tables.Message, keeper mail.MemberID, leaving *tables.Member) bool {
+	// Wait if the shard has a third member. Even if it's down or doesn't have
+	// the content yet, it can take over later.
 	for m := range t.Members() {
-		isThird := m.ID != gone.ID && m.ID != keeper
+		isThird := m.ID != leaving.ID && m.ID != keeper
 		if isThird && m.InShard(msg.Shard) && staysInBoundary(&m) {
 			return false
 		}
 	}
 
 	switch k, ok := t.Member(keeper); {
-	case !ok || k.ID == gone.ID: // there is no other holder
+	case !ok || k.ID == leaving.ID: // there's no other holder
 		return false
-	case k.Witness: // it could not send the message again
+	case k.Witness: // it couldn't resubmit the message
 		return false
 	case k.InShard(msg.Shard):
 		return true
 	default:
-		// The keeper is a stand-in. If it kept mail alone during a drain, all members of a shard could be drained and
-		// removed while their mail is on its single disk. So it does so only if the other holder is removed already.
-		return gone.Retired != 0
+		// The keeper is a stand-in, so only rely on it if the other holder has
+		// already been removed. Otherwise a whole shard could be drained and
+		// removed, leaving its mail on the stand-in's disk alone.
+		return leaving.Retired != 0
 	}
 }

@@ -5,41 +5,48 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A message that crashes the member which delivers it would crash the next member, too, and so stop the
-// whole cluster. So the state counts faults: attempts that crash the member, or fail because of an
-// internal error. After faultsMax faults in a row, the message is poison. It is not tried again until an
-// operator resumes, bounces or deletes it.
-const faultsMax = 2
-
-// recordFault records the result of an attempt by a member. f is nil if the attempt ended without a fault, which
-// begins the count anew. f.Count is the new total, not an increment, so a repeated report changes nothing.
+// maxFaults is the number of consecutive faults that makes a message a poison
+// message. A fault is an attempt that crashes the member or fails with an
+// internal error.
 //
-// An attempt either delivers the message, or writes a notice about it to the sender. Only an active message, which
-// has pending recipients, becomes poison. That suspends the message, as an operator or a quarantine does.
+// A message that crashes one member would also crash the member that takes
+// over, and eventually bring down the cluster. Poison messages are therefore
+// suspended until an administrator resumes, bounces or deletes them.
+const maxFaults = 2
+
+// recordFault updates m's fault count after an attempt to deliver it or to
+// generate one of its DSNs. A nil f means there was no fault, and resets the
+// count. f.Count is the new total rather than an increment, so a duplicate
+// report is harmless.
+//
+// When the count reaches maxFaults, an active message is suspended as poison. A
+// message that's finished, or was suspended for another reason, loses its
+// pending DSNs instead.
 func recordFault(t *tables.Tx, m *tables.Message, f *mail.Fault, by mail.MemberID) {
 	switch {
 	case f == nil:
 		m.Faults = 0
 		return
-	case !m.Active() && !m.NeedsNotice():
-		return // finished by another report
+	case !m.Active() && !m.NeedsDSN():
+		return // another report already finished it
 	}
 
 	m.Faults = f.Count
-	if m.Faults < faultsMax || m.IsSuspended(tables.AsPoison) {
+	if m.Faults < maxFaults || m.IsSuspended(tables.AsPoison) {
 		return
 	}
-	m.NoteBy(by, t.Now(), tables.EventPoison, f.Text)
+	m.RecordEventBy(by, t.Now(), tables.EventPoison, f.Text)
 	if m.Active() && m.Suspension == nil {
-		m.Suspension = &tables.MessageSuspension{Cause: tables.AsPoison, At: t.Now(), Text: tables.Short(f.Text)}
+		m.Suspension = &tables.MessageSuspension{Cause: tables.AsPoison, At: t.Now(), Text: tables.Sanitize(f.Text)}
 		return
 	}
 
-	// The message is finished or suspended, so no delivery has caused the faults, but a notice to the sender.
-	// Only the notices are given up. If an operator or a filter has suspended the message, that reason stays.
+	// The message wasn't being delivered, so the faults must have come from
+	// generating a DSN. Drop the DSNs, but leave any suspension by an
+	// administrator or filter in place.
 	m.Faults = 0
-	dropNotices(m)
+	dropPendingDSNs(m)
 }
 
-// endSuspension lets a message be tried again, whatever has suspended it.
-func endSuspension(m *tables.Message) { m.Suspension, m.Faults = nil, 0 }
+// clearSuspension lifts m's suspension, whatever its cause, and resets the fault count.
+func clearSuspension(m *tables.Message) { m.Suspension, m.Faults = nil, 0 }

@@ -8,22 +8,24 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Protect applies the command Protect, which restores the redundancy of queued messages. A message may have been accepted
-// with too few holders, the members that have its content. After a failure it may also lack a running primary server,
-// which delivers it, or a shadow server, which stands by.
+// Protect restores redundancy for queued messages. A message may have been
+// accepted with too few holders (members that have its content), or a failure
+// may have left it without a running primary or shadow server.
 //
-// Each entry repairs the next few of these messages as far as possible, and after the last one Protect
-// begins again. The progress is in the boundary's row, so another leader can continue.
-func Protect(t *tables.Tx, c command.Limit) command.Answer {
+// Each command repairs what it can in the next batch of up to c.Rows such
+// messages, wrapping around after the last one. The cursor is stored in the
+// cluster's row, so a new leader can continue. The result's Count is the number
+// of messages changed, and More is set until the end of the pass.
+func Protect(t *tables.Tx, c command.Limit) command.Result {
 	b, ok := t.Boundary()
 	if !ok {
-		return command.Answer{}
+		return command.Result{}
 	}
 
-	keys, last := t.NextKeys(tables.Tab(tables.TabNeed), b.ProtectCursor, c.Rows) // TabNeed lists these messages
+	keys, last := t.NextKeys(tables.Tab(tables.TabAtRisk), b.ProtectCursor, c.Rows) // TabAtRisk indexes the messages needing repair
 	n := 0
 	for _, k := range keys {
-		if t.IsSpent() { // one entry may not do more work
+		if t.BudgetExhausted() { // this log entry has reached its work limit
 			last = false
 			break
 		}
@@ -33,7 +35,7 @@ func Protect(t *tables.Tx, c command.Limit) command.Answer {
 			continue
 		}
 
-		before, _ := tables.Enc.Marshal(e.Message) // to write only messages that have changed
+		before, _ := tables.Enc.Marshal(e.Message) // only save messages that change
 		repairMessage(t, e.Message)
 		if after, _ := tables.Enc.Marshal(e.Message); !bytes.Equal(before, after) {
 			t.Save(e)
@@ -45,16 +47,18 @@ func Protect(t *tables.Tx, c command.Limit) command.Answer {
 		b.ProtectCursor = nil
 	}
 	t.PutBoundary(b)
-	return command.Answer{Count: n, More: b.ProtectCursor != nil}
+	return command.Result{Count: n, More: b.ProtectCursor != nil}
 }
 
-// repairMessage repairs the three risks of a message as far as that is possible now:
+// repairMessage fixes whichever of these problems it currently can:
 //
-//  1. NoOwner: its primary server went down, and no running member had the content to take over. Either the
-//     primary server is back, or another member may have the content now.
-//  2. It has no shadow server. That is chosen only when it is settled which member is the primary server.
-//  3. FewHolders: too few members had the content. Members fetch content by themselves, so this only checks
-//     whether enough have it now.
+//  1. NoOwner: the primary server went down, and no running member had the
+//     content to take over. It may have returned, or another member may have
+//     the content by now.
+//  2. There's no shadow server. We don't choose one until the primary server is
+//     settled.
+//  3. FewHolders: too few members had the content. Members fetch content on
+//     their own, so we only check whether enough of them have it now.
 func repairMessage(t *tables.Tx, m *tables.Message) {
 	if m.Risks.NoOwner {
 		if owner, _ := t.Member(m.Primary); owner.Up {
@@ -65,16 +69,16 @@ func repairMessage(t *tables.Tx, m *tables.Message) {
 	}
 
 	if m.Shadow == 0 && !m.Risks.NoOwner {
-		if s := findShadow(t, m); s != 0 {
+		if s := nextShadow(t, m); s != 0 {
 			m.Shadow = s
-			NoteShadow(t, m)
+			RecordShadow(t, m)
 		}
 	}
 
 	if m.Risks.FewHolders {
 		m.Risks.FewHolders = !t.Settings().HasEnoughHolders(m.Shard, func(id mail.MemberID) bool {
 			mb, ok := t.Member(id)
-			return ok && mb.Has(m)
+			return ok && mb.HasContent(m)
 		})
 	}
 }

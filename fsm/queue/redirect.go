@@ -10,27 +10,31 @@ import (
 	"mailraft/internal/mail"
 )
 
-// An operator can redirect pending recipients to another address, or to the database that
-// their mailboxes are in now. The old recipient stays in the message, in the state
-// Redirected, and a replacement is added. So if a delivery to the old recipient had already begun, its outcome is
-// recorded for the old recipient. If that delivery succeeds, the replacement is dropped, to avoid a duplicate.
+// An administrator can redirect pending recipients to another address, or to
+// the database that now has their mailboxes. We add a replacement recipient and
+// keep the old one, in the Redirected state, so that we can still record the
+// outcome of a delivery that was already in progress. If that delivery
+// succeeds, the replacement is dropped to avoid a duplicate.
 //
-// Recipient.RedirectedTo is the position of the replacement, counted from 1. It stays zero if the new address was
-// an ordinary recipient of the message already, because that recipient must never be dropped.
+// Recipient.RedirectedTo is the replacement's 1-based position. It's left at
+// zero if the new address was already an ordinary recipient of the message,
+// because that recipient must never be dropped.
 
-// redirectedMax limits the recipients of a message that is redirected repeatedly, because the
-// old ones stay.
-const redirectedMax = 4 * command.RecipientsPerRow
+// maxRecipientsAfterRedirect keeps repeated redirects from growing a message
+// indefinitely, since the old recipients are never removed.
+const maxRecipientsAfterRedirect = 4 * command.RecipientsPerRow
 
-// Redirection returns where a redirect leads: to a database, with an empty address, or to a
-// single mailbox or outside recipient. It refuses groups and unknown addresses.
-func Redirection(t tables.Tables, c command.MessageChange) (to directory.Resolved, refusal *mail.Reply) {
-	namesDatabase, namesAddress := c.Database != "", c.To != ""
-	if namesDatabase == namesAddress {
+// RedirectTarget resolves the target of the redirect c. That's either a
+// database, in which case to.Address is empty, or a single mailbox or external
+// recipient. It returns a rejection for a group, for an unknown address or
+// database, and unless exactly one of c.Database and c.To is set.
+func RedirectTarget(t tables.Tables, c command.MessageChange) (to directory.Resolved, rejection *mail.Reply) {
+	hasDatabase, hasAddress := c.Database != "", c.To != ""
+	if hasDatabase == hasAddress {
 		return to, mail.Replyf(501, "5.5.4", "redirect: specify either a database or an address")
 	}
 
-	if namesDatabase {
+	if hasDatabase {
 		d, ok := t.Database(c.Database)
 		if !ok {
 			return to, mail.Replyf(550, "5.1.0", "database %q not found", c.Database)
@@ -48,48 +52,53 @@ func Redirection(t tables.Tables, c command.MessageChange) (to directory.Resolve
 	return found, nil
 }
 
-// Redirectable reports whether a recipient is pending and can be redirected. A recipient that an operator has bounced cannot,
-// although it stays pending until its failure is reported. Only mailboxes can be redirected to a database. A recipient that
-// already leads to the new destination cannot be redirected there, unless it is Unrouted: it waits because the directory has no
-// destination for it any more.
+// Redirectable reports whether r can be redirected to the given target. r must
+// be pending and not bounced by an administrator (a bounced recipient stays
+// pending until its failure is reported). Only mailbox recipients can be
+// redirected to a database.
+//
+// Redirecting a recipient to its current destination is only allowed if it's
+// Unrouted, meaning that the directory no longer has a destination for it.
 func Redirectable(r *tables.Recipient, to directory.Resolved) bool {
 	switch {
 	case r.State != tables.Pending || r.BouncedByOperator:
 		return false
-	case to.Address == "": // the redirect is to a database
+	case to.Address == "": // the target is a database
 		isMailbox := r.Database != ""
 		isThereAlready := !r.Unrouted && tables.SameName(r.Database, to.Database)
 		return isMailbox && !isThereAlready
 	}
-	return !leadsTo(r, to)
+	return !isRoutedTo(r, to)
 }
 
-// leadsTo reports whether a recipient is pending with that address and destination.
-func leadsTo(r *tables.Recipient, to directory.Resolved) bool {
+// isRoutedTo reports whether r is awaiting delivery to the given address and
+// destination.
+func isRoutedTo(r *tables.Recipient, to directory.Resolved) bool {
 	isDeliverable := r.State == tables.Pending && !r.BouncedByOperator && !r.Unrouted
 	sameRoute := tables.SameName(r.Database, to.Database) && r.NextHop == to.NextHop
 	return isDeliverable && sameRoute && r.Address == to.Address
 }
 
-// redirectMessage replaces the recipients of a message that c names, or all that can be
-// redirected. It does not change a resubmission, which repeats delivered mail, because the resubmit request decides
-// about its recipients. Nor does it change a message whose groups are still being expanded, because not all
-// recipients are known yet.
+// redirectMessage redirects the recipients listed in c, or all eligible
+// recipients if it lists none, and reports whether it changed any. It skips
+// resubmitted messages, whose recipients are determined by their resubmit
+// request, and messages that are still being expanded, whose recipients aren't
+// all known yet.
 func redirectMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool {
 	if e.Request != 0 || e.Status == tables.StatusExpanding {
 		return false
 	}
 
-	target, _ := Redirection(t.Tables, c) // Message has checked it
-	var from []int                        // positions of the recipients to redirect
+	target, _ := RedirectTarget(t.Tables, c) // already validated by Message
+	var from []int                           // indexes of the recipients to redirect
 	for i := range e.Recipients {
 		r := &e.Recipients[i]
-		isNamed := len(c.Recipients) == 0 || slices.Contains(c.Recipients, r.Address)
-		if isNamed && Redirectable(r, target) {
+		isSelected := len(c.Recipients) == 0 || slices.Contains(c.Recipients, r.Address)
+		if isSelected && Redirectable(r, target) {
 			from = append(from, i)
 		}
 	}
-	if len(from) == 0 || len(e.Recipients)+len(from) > redirectedMax {
+	if len(from) == 0 || len(e.Recipients)+len(from) > maxRecipientsAfterRedirect {
 		return false
 	}
 
@@ -100,11 +109,11 @@ func redirectMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool
 			r.RedirectedTo = n + 1
 		}
 		r.State, r.Done = tables.Redirected, t.Now()
-		r.Next, r.PendingNotices = 0, 0
-		r.Reply = mail.Replyf(250, "2.1.5", "redirected to %s in %s%s", to.Address, to.Destination(), describeOrder(c))
+		r.Next, r.PendingDSNs = 0, 0
+		r.Reply = mail.Replyf(250, "2.1.5", "redirected to %s in %s%s", to.Address, to.Destination(), attribution(c))
 
-		if len(from) <= recipientEventsMax {
-			e.Note(tables.Event{
+		if len(from) <= maxRecipientEvents {
+			e.RecordEvent(tables.Event{
 				Kind:      tables.EventRedirected,
 				At:        t.Now(),
 				Recipient: r.Address,
@@ -115,13 +124,14 @@ func redirectMessage(t *tables.Tx, e *tables.Edit, c command.MessageChange) bool
 	return true
 }
 
-// addReplacement returns the index of the recipient that replaces the i-th one. If several
-// recipients are redirected to one address, they share a replacement, so the message is
-// delivered there once. isOrdinary is true if the address was a recipient already, and not as a replacement.
+// addReplacement returns the index of the replacement for recipient i, adding
+// one if necessary. Recipients redirected to the same address share a
+// replacement, so the message is only delivered there once. isOrdinary is true
+// if the address was already a recipient in its own right.
 func addReplacement(t *tables.Tx, m *tables.Message, i int, target directory.Resolved) (n int, isOrdinary bool) {
-	n = slices.IndexFunc(m.Recipients, func(r tables.Recipient) bool { return target.Address != "" && leadsTo(&r, target) })
+	n = slices.IndexFunc(m.Recipients, func(r tables.Recipient) bool { return target.Address != "" && isRoutedTo(&r, target) })
 	if n >= 0 {
-		return n, len(findReplaced(m, n)) == 0
+		return n, len(replacedRecipients(m, n)) == 0
 	}
 
 	r := &m.Recipients[i]
@@ -144,8 +154,8 @@ func addReplacement(t *tables.Tx, m *tables.Message, i int, target directory.Res
 	return len(m.Recipients) - 1, false
 }
 
-// findReplaced returns the indexes of the recipients that the n-th one replaces.
-func findReplaced(m *tables.Message, n int) (from []int) {
+// replacedRecipients returns the indexes of the recipients that recipient n replaces.
+func replacedRecipients(m *tables.Message, n int) (from []int) {
 	for i := range m.Recipients {
 		if m.Recipients[i].RedirectedTo == n+1 {
 			from = append(from, i)
@@ -154,11 +164,12 @@ func findReplaced(m *tables.Message, n int) (from []int) {
 	return from
 }
 
-// dropReplacement is called when r was delivered. If r had been redirected, its replacement
-// may not be necessary any more: it is deleted if all recipients that it replaces have the
-// message.
+// dropReplacement is called after a successful delivery to r. If r had been
+// redirected, it deletes the pending replacement, provided that all the
+// recipients it replaces now have the message.
 func dropReplacement(t *tables.Tx, m *tables.Message, r *tables.Recipient) {
-	// The replacement may have been redirected, too. RedirectedTo counts from 1.
+	// Follow the chain in case the replacement was itself redirected.
+	// RedirectedTo is 1-based.
 	for r.RedirectedTo != 0 && m.Recipients[r.RedirectedTo-1].State == tables.Redirected {
 		r = &m.Recipients[r.RedirectedTo-1]
 	}
@@ -167,27 +178,28 @@ func dropReplacement(t *tables.Tx, m *tables.Message, r *tables.Recipient) {
 		return
 	}
 	to := &m.Recipients[r.RedirectedTo-1]
-	if to.State != tables.Pending || !isUnnecessary(m, r.RedirectedTo-1) {
+	if to.State != tables.Pending || !isRedundant(m, r.RedirectedTo-1) {
 		return
 	}
 
 	to.State, to.Done = tables.Deleted, t.Now()
-	to.Next, to.PendingNotices = 0, 0
+	to.Next, to.PendingDSNs = 0, 0
 	to.Reply = mail.Replyf(250, "2.1.5", "delivered before it could be redirected")
 }
 
-// isUnnecessary reports whether all recipients that the n-th one replaces have the message.
-func isUnnecessary(m *tables.Message, n int) bool {
-	from := findReplaced(m, n)
-	lacksMessage := func(i int) bool {
+// isRedundant reports whether recipient n is a replacement for recipients that
+// have all received the message.
+func isRedundant(m *tables.Message, n int) bool {
+	from := replacedRecipients(m, n)
+	isUndelivered := func(i int) bool {
 		switch m.Recipients[i].State {
 		case tables.Delivered, tables.Relayed:
 			return false
-		case tables.Redirected: // it may be a replacement itself, and the recipients that it replaces may have the message
-			return !isUnnecessary(m, i)
+		case tables.Redirected: // it may be a redundant replacement itself
+			return !isRedundant(m, i)
 		default:
 			return true
 		}
 	}
-	return len(from) > 0 && !slices.ContainsFunc(from, lacksMessage)
+	return len(from) > 0 && !slices.ContainsFunc(from, isUndelivered)
 }

@@ -10,30 +10,39 @@ import (
 	"mailraft/internal/mail"
 )
 
-// After each attempt, a member reports the outcome for each recipient. This file records these outcomes, until no
-// recipient is pending and the message is finished. Reports may arrive late, twice, or from a member that has lost the
-// message to another one. Two rules keep them from losing mail:
+// After each delivery attempt, a member reports an outcome for every recipient
+// it tried. This file records those outcomes, and finishes the message once no
+// recipients are pending.
 //
-//  1. A delivery counts only if it went to the copy of the mailbox database that is active now. Each failover to another
-//     copy increases the activation number of the database, and each outcome has the number under which it began.
-//  2. A failure counts only together with the notification (DSN) to the sender, if one is necessary.
+// Reports can be late or duplicated, or come from a member that no longer owns
+// the message (that is, is no longer its primary server). Two rules keep them
+// from losing mail:
 //
-// The owner of a message is its present primary server, the member that must deliver it. A resubmission is a message that
-// sends delivered mail again, and has the number of its resubmit request in Message.Request. Resubmissions and DSNs are
-// Silent: they cause no DSN themselves.
+//  1. A delivery only counts if it went to the mailbox database's current
+//     active copy. The database's activation number increases with each
+//     failover, and an outcome carries the number that was current when the
+//     attempt started.
+//  2. A failure is only recorded together with its bounce (DSN), if one is
+//     required.
+//
+// A resubmission is a message that redelivers mail from the Safety Net. Its
+// Message.Request field identifies the resubmit request. Resubmissions and DSNs
+// never generate DSNs of their own.
 
-// Report applies the outcomes of a member's deliveries. Answer.Items has one reply for each
-// message. It is nil if the report was applied. Otherwise it is the reason why failures could not be
-// recorded, or why a notice to the sender could not be accepted.
-func Report(t *tables.Tx, c command.Report) command.Answer {
-	a := command.Answer{Items: make([]*mail.Reply, len(c.Reports))}
-	// A message with many destinations has many reports. Those that follow each other share one write of its row.
+// Report records the outcomes of a member's delivery attempts. The result's
+// Items has one element per report. It's nil unless the report's failures
+// couldn't be recorded or its DSN was rejected, in which case it gives the
+// reason.
+func Report(t *tables.Tx, c command.Report) command.Result {
+	a := command.Result{Items: make([]*mail.Reply, len(c.Reports))}
+	// A message with many destinations has many reports. Save its row only once
+	// for each consecutive run of them.
 	var e *tables.Edit
 	for i, r := range c.Reports {
 		if e == nil {
 			e = t.Open(r.ID)
 		}
-		if e == nil { // the message was removed
+		if e == nil { // the message has been removed
 			continue
 		}
 		a.Items[i] = applyReport(t, e, r, c.Member)
@@ -47,33 +56,38 @@ func Report(t *tables.Tx, c command.Report) command.Answer {
 	return a
 }
 
-// refusedPause is the time until the next attempt if a failure could not be recorded.
-const refusedPause = 10 * time.Second
+// unrecordedFailureDelay is how long to wait before retrying a recipient whose
+// failure couldn't be recorded.
+const unrecordedFailureDelay = 10 * time.Second
 
-// applyReport applies the report about one message, which the caller saves. Successful deliveries count from every
-// member, however late, because the mailbox has the message. Failures and deferrals count
-// only from the primary server while it is up, because after a takeover another member
-// delivers the message.
+// applyReport applies one report to e, which the caller must save.
+//
+// A successful delivery counts no matter who reports it or how late, because
+// the mailbox has the message (unless another copy has been activated; see
+// applyDelivery). Failures and deferrals only count if they come from the
+// primary server while it's up, since another member is responsible after a
+// takeover.
 func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.MemberID) *mail.Reply {
 	m := t.Settings().Member(by)
 	isUp := m != nil && m.Up
-	owner := isUp && e.Primary == by
+	isOwner := isUp && e.Primary == by
 
-	if owner || r.Fault != nil { // a member that has crashed may have lost its messages to another one
+	if isOwner || r.Fault != nil { // a crashed member's messages may already have been taken over
 		recordFault(t, e.Message, r.Fault, by)
 	}
-	if owner {
-		followDirectory(t, e.Message, r.Outcomes) // reroutes first, so that a failure at an old destination does not count
+	if isOwner {
+		rerouteUndelivered(t, e.Message, r.Outcomes) // do this first, so failures at an old destination don't count
 	}
 
-	// Decide about the failures before any outcome is applied, because they are recorded together with their DSN or not at all.
+	// Failures are recorded together with their DSN or not at all, so check
+	// them before applying any outcomes.
 	var dsn admission
-	var refusal *mail.Reply
-	hasFailures := owner && slices.ContainsFunc(r.Outcomes, func(o mail.Outcome) bool {
+	var rejection *mail.Reply
+	hasFailures := isOwner && slices.ContainsFunc(r.Outcomes, func(o mail.Outcome) bool {
 		return isFailure(e.Message, o)
 	})
 	if hasFailures {
-		dsn, refusal = admitFailures(t, e.Message, r)
+		dsn, rejection = admitFailures(t, e.Message, r)
 	}
 
 	var restored []int
@@ -83,41 +97,40 @@ func applyReport(t *tables.Tx, e *tables.Edit, r mail.AttemptResult, by mail.Mem
 		}
 		switch {
 		case o.Result.IsSuccess():
-			was := e.Recipients[o.Recipient].State
+			oldState := e.Recipients[o.Recipient].State
 			applyDelivery(t, e.Message, o, by)
-			if e.Request != 0 && e.Recipients[o.Recipient].State != was {
+			if e.Request != 0 && e.Recipients[o.Recipient].State != oldState {
 				restored = append(restored, o.Recipient)
 			}
-		case !owner: // any other outcome counts only from the owner
+		case !isOwner: // other outcomes only count if they come from the owner
 		case o.Result == mail.Deferred:
 			applyDeferral(t, e.Message, o, by)
-		case !isFailure(e.Message, o): // for example, the recipient has an outcome already
-		case refusal == nil:
+		case !isFailure(e.Message, o): // for example, the recipient already has a final result
+		case rejection == nil:
 			applyFailure(t, e.Message, o, by)
-		default: // the failure cannot be recorded, so the recipient is tried again
-			e.Recipients[o.Recipient].Next = t.Now().Add(refusedPause)
+		default: // the failure can't be recorded, so retry the recipient
+			e.Recipients[o.Recipient].Next = t.Now().Add(unrecordedFailureDelay)
 		}
 	}
-	noteRestored(t, e.Message, restored)
+	recordRestored(t, e.Message, restored)
 
-	failuresRecorded := hasFailures && refusal == nil
-	hasDSN := r.DSN != nil && !e.Silent()
+	failuresRecorded := hasFailures && rejection == nil
+	hasDSN := r.Bounce != nil && !e.SuppressesDSN()
 	if failuresRecorded && hasDSN {
-		createDSN(t, e.Message, *r.DSN, dsn)
+		createDSN(t, e.Message, *r.Bounce, dsn)
 	}
 
-	if owner && len(r.Notified) > 0 { // the report includes a DSN about a success, a delay or a group
-		if noticeRefusal := applyNotices(t, e.Message, r); refusal == nil {
-			refusal = noticeRefusal
+	if isOwner && len(r.Notified) > 0 { // the report covers a success, delay or expansion DSN
+		if dsnRejection := applyPendingDSN(t, e.Message, r); rejection == nil {
+			rejection = dsnRejection
 		}
 	}
 
 	finishMessage(t, e.Message)
-	return refusal
+	return rejection
 }
 
-// isFailure reports whether the outcome ends the delivery to a pending recipient without
-// success.
+// isFailure reports whether o is a final failure for a recipient that's still pending.
 func isFailure(m *tables.Message, o mail.Outcome) bool {
 	if !o.Result.IsFailure() || !hasRecipient(m, o.Recipient) {
 		return false
@@ -125,76 +138,88 @@ func isFailure(m *tables.Message, o mail.Outcome) bool {
 	return m.Recipients[o.Recipient].State == tables.Pending
 }
 
-// hasRecipient reports whether i, which comes from a command, is the position of a recipient of the message.
+// hasRecipient reports whether i is a valid index into m.Recipients. Indexes
+// that come from a command must be checked before use.
 func hasRecipient(m *tables.Message, i int) bool { return i >= 0 && i < len(m.Recipients) }
 
-// admitFailures decides whether the failures in a report can be recorded. They are recorded
-// together with their DSN, or not at all, so that the sender is always notified. The primary
-// server decides whether a DSN is necessary. There is none about a DSN or a resubmission.
-func admitFailures(t *tables.Tx, m *tables.Message, r mail.AttemptResult) (a admission, refusal *mail.Reply) {
-	// A failure from a destination that is not in use any more does not count, because the new one may accept the message.
+// admitFailures checks whether the failures in r can be recorded, without
+// modifying the state. If their DSN can't be accepted, neither can the
+// failures, so the sender never misses a bounce. It's up to the primary server
+// to include a DSN when one is required, but we ignore it if m is itself a DSN
+// or a resubmission.
+func admitFailures(t *tables.Tx, m *tables.Message, r mail.AttemptResult) (a admission, rejection *mail.Reply) {
+	// Reject failures from a destination that's no longer in use, because the
+	// new one may accept the message.
 	for _, o := range r.Outcomes {
 		if !isFailure(m, o) {
 			continue
 		}
 		switch x := &m.Recipients[o.Recipient]; {
-		case x.BouncedByOperator: // this failure does not depend on any destination
+		case x.BouncedByOperator: // this failure applies regardless of the destination
 		case hasMoved(x, o):
 			return a, mail.Replyf(451, "4.3.0", "the recipient's destination has changed in the directory")
-		case isOutdated(t, x.Database, o):
+		case isStaleActivation(t, x.Database, o):
 			return a, mail.Replyf(451, "4.3.0", "the reply is from a database copy that is no longer active")
 		}
 	}
 
-	if r.DSN == nil || m.Silent() {
+	if r.Bounce == nil || m.SuppressesDSN() {
 		return a, nil
 	}
 
-	// The DSN was written for all failures of the report, so each of them must still be true.
+	// The DSN lists every failure in the report, so they must all still apply.
 	for _, o := range r.Outcomes {
 		if o.Result.IsFailure() && !isFailure(m, o) {
 			return a, mail.Replyf(451, "4.3.0", "the DSN lists a recipient that already has a final status")
 		}
 	}
-	return admitDSN(t, *r.DSN)
+	return admitDSN(t, *r.Bounce)
 }
 
-// admitDSN decides whether a DSN can become a message, under nearly the same conditions as any submission.
-func admitDSN(t *tables.Tx, s mail.Submission) (a admission, refusal *mail.Reply) {
+// admitDSN is like admitSubmission, but for a DSN that we generated. It also
+// requires a null sender and rejects duplicates.
+func admitDSN(t *tables.Tx, s mail.Submission) (a admission, rejection *mail.Reply) {
 	if s.Envelope.ReversePath != "" {
 		return a, mail.Replyf(451, "4.3.0", "the DSN has a non-null sender, so it could trigger another DSN")
 	}
-	if _, ok := findAnswer(t, s.Content.ID); ok {
+	if _, ok := lookupResult(t, s.Content.ID); ok {
 		return a, mail.Replyf(451, "4.3.0", "the DSN has already been submitted")
 	}
 
-	// A member that is being drained accepts no mail, but may write DSNs until its drain ends. There may be no other
-	// member that can take over the failed message, which would then never be returned, and keep the drain from ending.
-	mayWriteDSN := func(m *tables.Member) bool {
+	// A draining member doesn't accept new mail, but may generate DSNs until
+	// its drain completes. Otherwise, if no other member could take over the
+	// failed message, it would never be bounced and the drain would never
+	// finish.
+	maySubmitDSN := func(m *tables.Member) bool {
 		isRunning := m.Up && m.Retired == 0
 		return isRunning && m.Drained == 0 && !m.Witness
 	}
-	return admitSubmission(t, s, mayWriteDSN)
+	return admitSubmission(t, s, maySubmitDSN)
 }
 
-// createDSN creates the message of an admitted DSN about m.
+// createDSN creates the message for an admitted DSN about m, and records its ID
+// in m's history.
 func createDSN(t *tables.Tx, m *tables.Message, s mail.Submission, a admission) {
 	id := createMessage(t, s, a, m.ID)
-	m.NoteBy(s.Primary, t.Now(), tables.EventDSN, id.String())
+	m.RecordEventBy(s.Primary, t.Now(), tables.EventDSN, id.String())
 }
 
-// isOutdated reports whether an outcome is from a database copy that is no longer the active one.
-func isOutdated(t *tables.Tx, database string, o mail.Outcome) bool {
+// isStaleActivation reports whether the attempt that produced o started before
+// the database's latest activation.
+func isStaleActivation(t *tables.Tx, database string, o mail.Outcome) bool {
 	d, ok := t.SharedDatabase(database)
-	// An unrouted recipient still names its last database, but its attempt has not gone to any copy.
+	// An unrouted recipient keeps its last database, but its attempts don't go
+	// to any copy.
 	hasTriedCopy := database != "" && o.Queue != mail.UnroutedQueue
 	return ok && hasTriedCopy && o.Activation < d.Activation
 }
 
-// applyDelivery records a successful delivery, even if the recipient had failed or was
-// deleted before. But if another copy of the database was activated since the attempt began,
-// that copy may lack the message. Then only the history gets an event, and a pending recipient
-// is tried again.
+// applyDelivery records a successful delivery, even if the recipient has
+// already failed or been deleted.
+//
+// The exception is when another database copy has been activated since the
+// attempt started. That copy may not have the message, so we only add a history
+// event and retry the recipient if it's still pending.
 func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.MemberID) {
 	r := &m.Recipients[o.Recipient]
 	if r.State == tables.Delivered || r.State == tables.Relayed {
@@ -202,27 +227,29 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 	}
 
 	ev := attemptEvent(t, tables.EventDeliver, by, r, o)
-	reached := *r // the recipient with the destination that the attempt has used
-	reached.SetDestination(o.Queue)
-	if isOutdated(t, reached.Database, o) {
+	attempted := *r // r, with the destination that the attempt actually used
+	attempted.SetDestination(o.Queue)
+	if isStaleActivation(t, attempted.Database, o) {
 		ev.Kind = tables.EventStale
-		m.Note(ev)
+		m.RecordEvent(ev)
 		if r.State == tables.Pending {
 			r.Next = t.Now()
-			// The mailbox may have the message all the same, because the old copy may have been replicated.
+			// The mailbox may have the message anyway, if it was replicated
+			// from the old copy.
 			r.InDoubt, r.DeliveredBefore = true, true
 		}
 		return
 	}
 
-	if r.State == tables.Undelivered || r.IsReturned() { // the delivery had failed, and a request may be waiting to repeat it
+	if r.State == tables.Undelivered || r.IsReturned() { // a request may be waiting to resubmit this failed delivery
 		stopWaiting(t, m, o.Recipient)
 	}
 
-	// The directory may have changed during the attempt. The Safety Net needs the database that has the message.
-	r.Database, r.NextHop = reached.Database, reached.NextHop
+	// The directory may have changed during the attempt. The Safety Net needs
+	// to know which database actually received the message.
+	r.Database, r.NextHop = attempted.Database, attempted.NextHop
 	switch {
-	case r.Database == "": // mail for another system is only relayed, and is never resubmitted
+	case r.Database == "": // mail relayed to another system is never resubmitted
 		r.State, ev.Kind = tables.Relayed, tables.EventSend
 	case o.Duplicate:
 		r.State, ev.Kind = tables.Delivered, tables.EventDuplicate
@@ -230,70 +257,76 @@ func applyDelivery(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Memb
 		r.State = tables.Delivered
 	}
 
-	if m.Request != 0 { // the message is a resubmission
+	if m.Request != 0 { // a resubmission
 		r.Duplicate, r.Missing = o.Duplicate, o.Missing
 		markRestored(r)
 
-		// Each delivery stays in the Safety Net for the hold time. If that held for a mailbox that only found a duplicate,
-		// repeated requests would keep the message for ever, and bring it back after its user has deleted it. So such a
-		// delivery leaves at once if the original is older than the hold time. InDoubt means that an earlier attempt
-		// may have stored the duplicate, so then it counts as a real delivery.
-		wasOnlyFound := o.Duplicate && !r.InDoubt
-		r.LeftSafetyNet = wasOnlyFound && m.Origin.Time() < t.Ago(t.Params().SafetyNetHoldTime)
+		// Each delivery normally stays in the Safety Net for the hold time. If
+		// that also applied when the mailbox already had the message, repeated
+		// requests could keep it forever, and bring it back after the user
+		// deleted it. Such a delivery therefore leaves the Safety Net
+		// immediately if the original is older than the hold time.
+		//
+		// If InDoubt is set, one of our earlier attempts may have stored the
+		// duplicate, so we treat it as a real delivery.
+		alreadyInMailbox := o.Duplicate && !r.InDoubt
+		r.LeftSafetyNet = alreadyInMailbox && m.Origin.Time() < t.Ago(t.Params().SafetyNetHoldTime)
 	}
 
-	mustNotify := !m.Silent() && !o.NotifiesSender // the next server may have taken over this duty
-	if mustNotify && m.Asked(r).Notify.Wants(mail.NotifySuccess) {
-		r.PendingNotices |= mail.NotifySuccess
+	mustNotify := !m.SuppressesDSN() && !o.NotifiesSender // the next hop may send the DSN instead
+	if mustNotify && m.RequestedDSN(r).Notify.Wants(mail.NotifySuccess) {
+		r.PendingDSNs |= mail.NotifySuccess
 	}
 
-	m.Note(ev)
+	m.RecordEvent(ev)
 	finishRecipient(t, r, o)
 	dropReplacement(t, m, r)
-	if !m.Active() { // it was finished before, without this delivery
+	if !m.Active() { // late delivery for a message that had already finished
 		m.Finished = t.Now()
 	}
 }
 
-// deferMax is the longest time until the next attempt. Only an attempt can find that a
-// recipient has expired, so there must be one.
-const deferMax = params.Day
+// maxRetryDelay caps the time until the next attempt. A recipient's expiry is
+// only detected during an attempt, so it can't be put off indefinitely.
+const maxRetryDelay = params.Day
 
-// applyDeferral records a temporary failure, and when the next attempt is due.
+// applyDeferral records a temporary failure and schedules the next attempt.
 func applyDeferral(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.MemberID) {
 	r := &m.Recipients[o.Recipient]
 	if r.State != tables.Pending {
 		return
 	}
 
-	// An operator has bounced the message. Either its DSN could not be written, or this is
-	// the outcome of an earlier attempt.
+	// An administrator has bounced the message, so retry the bounce soon.
+	// Either its DSN couldn't be generated, or this outcome is from an earlier
+	// attempt.
 	if r.BouncedByOperator {
-		r.Next = min(max(o.Next, t.Now()), t.Now().Add(refusedPause))
+		r.Next = min(max(o.Next, t.Now()), t.Now().Add(unrecordedFailureDelay))
 		return
 	}
 
 	kind := tables.EventDefer
 	switch {
-	case o.Uncertain: // the recipient may have got the message all the same
+	case o.Uncertain: // the message may have been delivered anyway
 		kind, r.InDoubt = tables.EventUncertain, true
 	case m.Request != 0:
 		kind = tables.EventResubmitDefer
 	}
-	m.Note(attemptEvent(t, kind, by, r, o))
+	m.RecordEvent(attemptEvent(t, kind, by, r, o))
 
-	if hasMoved(r, o) || isOutdated(t, r.Database, o) { // the new destination may accept the message at once
+	if hasMoved(r, o) || isStaleActivation(t, r.Database, o) { // try the new destination immediately
 		r.Next = t.Now()
 		return
 	}
 
 	r.Attempts++
-	r.Next = min(max(o.Next, t.Now()), t.Now().Add(deferMax))
-	// Doubt is not related to InDoubt. It says why a refusal of the recipient was only taken as a deferral.
+	r.Next = min(max(o.Next, t.Now()), t.Now().Add(maxRetryDelay))
+	// Doubt explains why a rejection was treated as a deferral. It's unrelated
+	// to InDoubt.
 	r.Reply, r.Remote, r.Doubt = &o.Reply, o.Remote, o.Doubt
 }
 
-// applyFailure records a failure that admitFailures has admitted.
+// applyFailure records a final failure. The report must have passed admitFailures.
 func applyFailure(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.MemberID) {
 	r := &m.Recipients[o.Recipient]
 	kind := tables.EventFail
@@ -303,24 +336,23 @@ func applyFailure(t *tables.Tx, m *tables.Message, o mail.Outcome, by mail.Membe
 	}
 	if m.Request != 0 {
 		r.State, kind = tables.Undelivered, tables.EventResubmitFail
-		noteUnrestored(t, m, r)
+		recordUnrestored(t, m, r)
 	}
-	m.Note(attemptEvent(t, kind, by, r, o))
+	m.RecordEvent(attemptEvent(t, kind, by, r, o))
 	finishRecipient(t, r, o)
 }
 
-// finishRecipient records the last outcome of a recipient. A notice about its delay is no
-// longer necessary.
+// finishRecipient records r's final outcome and cancels any pending delay warning.
 func finishRecipient(t *tables.Tx, r *tables.Recipient, o mail.Outcome) {
 	r.Attempts++
-	r.PendingNotices &^= mail.NotifyDelay
+	r.PendingDSNs &^= mail.NotifyDelay
 	r.Done, r.Next = t.Now(), 0
 	r.Reply, r.Remote = &o.Reply, o.Remote
 	r.Doubt = mail.Doubt{}
 	r.Copy, r.Activation = o.Copy, o.Activation
 }
 
-// attemptEvent returns the event for an attempt of a member to deliver to a recipient.
+// attemptEvent returns the history event for a member's attempt to deliver to r.
 func attemptEvent(t *tables.Tx, kind tables.EventKind, by mail.MemberID, r *tables.Recipient, o mail.Outcome) tables.Event {
 	return tables.Event{
 		Kind:      kind,
@@ -333,26 +365,29 @@ func attemptEvent(t *tables.Tx, kind tables.EventKind, by mail.MemberID, r *tabl
 	}
 }
 
-// finishMessage ends the delivery of a message if none of its recipients is pending. The message stays in the Primary Safety Net,
-// from which it can be sent again. When the row is saved, a new index key asks the shadow server to confirm the end with Discard.
+// finishMessage moves an active message to the Primary Safety Net if it has no
+// pending recipients and isn't being expanded. Saving the row then adds an
+// index key, which prompts the shadow server to acknowledge with Discard.
 func finishMessage(t *tables.Tx, m *tables.Message) {
 	if !m.Active() || m.Status == tables.StatusExpanding {
 		return
 	}
 	for range m.PendingRecipients() {
-		return // at least one recipient is pending
+		return // at least one recipient is still pending
 	}
 
 	m.Status, m.Finished = tables.StatusFinished, t.Now()
 	m.Risks = tables.Risks{}
-	endSuspension(m)
+	clearSuspension(m)
 }
 
-// Discard applies the command Discard, with which a shadow server confirms that messages are finished. It no longer stands
-// by to deliver them, and keeps them in its Shadow Safety Net. Answer.More means that some are left for another entry.
-func Discard(t *tables.Tx, c command.Discard) (a command.Answer) {
+// Discard records a shadow server's acknowledgment that the listed messages are
+// finished. It no longer has to be ready to deliver them, and keeps them in its
+// Shadow Safety Net. The result's More is set if the entry reached its work
+// limit before the end of the list.
+func Discard(t *tables.Tx, c command.Discard) (a command.Result) {
 	for _, id := range c.IDs {
-		if t.IsSpent() { // one entry may not do more work
+		if t.BudgetExhausted() {
 			a.More = true
 			break
 		}
@@ -363,7 +398,7 @@ func Discard(t *tables.Tx, c command.Discard) (a command.Answer) {
 			continue
 		}
 		e.Status = tables.StatusAcknowledged
-		e.NoteBy(c.Member, t.Now(), tables.EventDiscard, "")
+		e.RecordEventBy(c.Member, t.Now(), tables.EventDiscard, "")
 		t.Save(e)
 		a.Count++
 	}

@@ -9,20 +9,24 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Queued mail follows the directory, which says where the mail for each address goes. If a mailbox moves to another
-// database, or a domain gets another next hop, the pending recipients get the new destination. The primary server looks
-// for such changes before each attempt and after each change of the directory, and proposes Reroute. If the directory
-// has no destination any more, the recipient is Unrouted, and waits.
+// The directory determines where each address's mail goes, and it can change
+// while mail is queued. If a mailbox moves to another database or a domain gets
+// a new next hop, pending recipients have to follow. The primary server checks
+// for this before each attempt and after each directory change, and proposes
+// Reroute. If the directory no longer has a destination for a recipient, it's
+// marked Unrouted and waits.
 //
-// An attempt may be in progress meanwhile. Its outcome names the queue in which it began: a
-// delivery counts, and is recorded with the database that has the message. A failure does not
-// count, because the new destination may accept the message.
+// A recipient can be rerouted during an attempt, so each outcome identifies the
+// queue where the attempt started. A success still counts, and is recorded
+// against the database that received the message. A failure is ignored, because
+// the new destination may accept the message.
 //
-// Groups are not expanded again. Resubmissions (Message.Request is set) are not rerouted, because they send
-// delivered mail again to restore one particular database.
+// Groups aren't expanded again. Resubmitted messages are never rerouted,
+// because their purpose is to restore mail to one particular database.
 
-// Reroute applies the command Reroute.
-func Reroute(t *tables.Tx, c command.Reroute) command.Answer {
+// Reroute updates the listed messages' pending recipients to match the current
+// directory.
+func Reroute(t *tables.Tx, c command.Reroute) command.Result {
 	return changeMessages(t, c.IDs, func(e *tables.Edit) (moved bool) {
 		for i := range e.Recipients {
 			moved = rerouteRecipient(t, e.Message, i) || moved
@@ -31,16 +35,17 @@ func Reroute(t *tables.Tx, c command.Reroute) command.Answer {
 	})
 }
 
-// NeedsReroute reports whether the command Reroute would change recipient i of a message.
+// NeedsReroute reports whether Reroute would change recipient i of m.
 func NeedsReroute(t tables.Tables, m *tables.Message, i int) bool {
-	_, moved := findRoute(t, m, i)
+	_, moved := resolveRoute(t, m, i)
 	return moved
 }
 
-// rerouteRecipient gives a recipient the destination that the directory has for it now. It
-// returns false if that is unchanged.
+// rerouteRecipient moves recipient i to its current destination in the
+// directory and makes it due immediately. It does nothing and returns false if
+// the destination is unchanged.
 func rerouteRecipient(t *tables.Tx, m *tables.Message, i int) bool {
-	to, moved := findRoute(t.Tables, m, i)
+	to, moved := resolveRoute(t.Tables, m, i)
 	if !moved {
 		return false
 	}
@@ -49,50 +54,52 @@ func rerouteRecipient(t *tables.Tx, m *tables.Message, i int) bool {
 	if to.Unrouted {
 		text = "waiting: the directory no longer has a destination for this recipient"
 	}
-	m.Note(tables.Event{Kind: tables.EventRedirected, At: t.Now(), Recipient: m.Recipients[i].Address, Text: text})
+	m.RecordEvent(tables.Event{Kind: tables.EventRedirected, At: t.Now(), Recipient: m.Recipients[i].Address, Text: text})
 	to.Next = t.Now()
 	m.Recipients[i] = to
 	return true
 }
 
-// findRoute returns recipient i of a message with the destination that the directory has for
-// it now. moved is false if the recipient keeps its destination.
-func findRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, moved bool) {
+// resolveRoute returns a copy of recipient i, updated with its current
+// destination in the directory. moved reports whether the destination changed.
+func resolveRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, moved bool) {
 	to = m.Recipients[i]
 	isQueued := m.Status == tables.StatusQueued && m.Request == 0
 	isPending := to.State == tables.Pending && !to.BouncedByOperator
-	// An Unrouted recipient keeps its last Database or NextHop, so hasRoute is true for it too. hasRoute is false only for an
-	// address that never had a destination, and waits to fail.
+	// An Unrouted recipient keeps its last Database or NextHop, so hasRoute is
+	// only false for an address that never had a destination and is waiting to
+	// fail.
 	hasRoute := to.Database != "" || to.NextHop != ""
 	mayMove := isQueued && isPending && hasRoute
 	if !mayMove {
 		return to, false
 	}
 
-	// If the domain of the address was in the directory and has been removed, the mail must wait. It must not fall back
-	// to the default route, which would send it out of the organisation.
+	// If the address's domain has been removed from the directory, the mail has
+	// to wait. Falling back to the default route would send it outside the
+	// organization.
 	var lookup directory.Lookup = t
 	hadOwnDomain := to.Database != "" || to.HasDomainRoute
-	isNotice := !m.Origin.IsZero()
-	if isNotice && t.Params().NoticeNextHop != "" { // our own notices to senders all go to one next hop
-		lookup, hadOwnDomain = t.NoticeDirectory(), false
+	isDSN := !m.Origin.IsZero()
+	if isDSN && t.Params().NoticeNextHop != "" { // our own DSNs all go to notice-next-hop
+		lookup, hadOwnDomain = t.DSNDirectory(), false
 	}
-	now, ok := directory.Relocate(lookup, to.Address, hadOwnDomain)
+	current, ok := directory.Relocate(lookup, to.Address, hadOwnDomain)
 
-	renamed := ok && !isSameAddress(to.Address, now.Address)
-	sameDestination := tables.SameName(to.Database, now.Database) && to.NextHop == now.NextHop
+	renamed := ok && !isSameAddress(to.Address, current.Address)
+	sameDestination := tables.SameName(to.Database, current.Database) && to.NextHop == current.NextHop
 	isUnchanged := !to.Unrouted && sameDestination && !renamed
 	switch {
-	case !ok && to.Unrouted: // there is still no destination
+	case !ok && to.Unrouted: // still no destination
 		return to, false
 	case ok && isUnchanged:
 		return to, false
-	case isDatabaseChosen(m, i): // the operator's choice overrides the directory
+	case isRedirectedToDatabase(m, i): // an administrator's redirect overrides the directory
 		return to, false
 	}
 
 	to.Unrouted = !ok
-	// The results of earlier attempts were about the old destination.
+	// Discard the results of attempts at the old destination.
 	to.Attempts = 0
 	to.Reply, to.Remote, to.Doubt = nil, "", mail.Doubt{}
 	if !ok {
@@ -103,22 +110,23 @@ func findRoute(t tables.Tables, m *tables.Message, i int) (to tables.Recipient, 
 		if to.Original == "" {
 			to.Original = to.Address
 		}
-		to.Address = now.Address
-		to.Detail = directory.CheckDetail(t, now.Address, cmp.Or(now.Detail, to.Detail))
+		to.Address = current.Address
+		to.Detail = directory.UsableDetail(t, current.Address, cmp.Or(current.Detail, to.Detail))
 	}
-	to.Database, to.NextHop, to.HasDomainRoute = now.Database, now.NextHop, now.Listed
+	to.Database, to.NextHop, to.HasDomainRoute = current.Database, current.NextHop, current.Listed
 	return to, true
 }
 
-// isSameAddress reports whether two addresses differ at most in their spelling.
+// isSameAddress reports whether a and b are equal after normalization.
 func isSameAddress(a, b string) bool {
 	return a == b || directory.AddressKey(a) == directory.AddressKey(b)
 }
 
-// isDatabaseChosen reports whether an operator has redirected a recipient to its database. If
-// the recipient was redirected to another address, the directory decides about that one.
-func isDatabaseChosen(m *tables.Message, i int) bool {
-	for _, from := range findReplaced(m, i) {
+// isRedirectedToDatabase reports whether an administrator chose recipient i's
+// database with a redirect. A redirect to another address doesn't count, since
+// the directory still determines that address's destination.
+func isRedirectedToDatabase(m *tables.Message, i int) bool {
+	for _, from := range replacedRecipients(m, i) {
 		if m.Recipients[from].Address == m.Recipients[i].Address {
 			return true
 		}
@@ -126,10 +134,11 @@ func isDatabaseChosen(m *tables.Message, i int) bool {
 	return false
 }
 
-// followDirectory reroutes the recipients whose attempt has not succeeded, because the directory may have
-// changed since the attempt began. It is called before the outcomes are applied, so that hasMoved can
-// recognize an outcome from the old destination.
-func followDirectory(t *tables.Tx, m *tables.Message, outcomes []mail.Outcome) {
+// rerouteUndelivered reroutes the recipients of unsuccessful outcomes, in case
+// the directory changed during the attempt. It also fills in any empty Queue in
+// outcomes. Call it before applying the outcomes, so that hasMoved can
+// recognize those from an old destination.
+func rerouteUndelivered(t *tables.Tx, m *tables.Message, outcomes []mail.Outcome) {
 	for i := range outcomes {
 		o := &outcomes[i]
 		if o.Result.IsSuccess() || !hasRecipient(m, o.Recipient) {
@@ -142,8 +151,8 @@ func followDirectory(t *tables.Tx, m *tables.Message, outcomes []mail.Outcome) {
 	}
 }
 
-// hasMoved reports whether a pending recipient has got another destination since the attempt
-// with this outcome began.
+// hasMoved reports whether the pending recipient r has changed destination
+// since the start of the attempt that produced o.
 func hasMoved(r *tables.Recipient, o mail.Outcome) bool {
 	followsDirectory := r.State == tables.Pending && !r.BouncedByOperator
 	hasOtherQueue := o.Queue != "" && o.Queue != r.Destination()

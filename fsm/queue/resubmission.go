@@ -8,28 +8,32 @@ import (
 	"mailraft/internal/directory"
 )
 
-// A resubmission is a message that sends delivered mail again, because a resubmit request asks for it.
-// Package safetynet creates resubmissions, and this package expands and delivers them like other mail. The
-// functions here keep the recipients and waits of the request right meanwhile. They are not in safetynet,
-// because that package imports this one.
+// A resubmission is a message that redelivers mail from the Safety Net on
+// behalf of a resubmit request. Package safetynet creates resubmissions, and
+// this package expands and delivers them like any other mail. The functions
+// here apply the request's recipient filter and keep its bookkeeping up to date
+// along the way. They can't live in safetynet, because it imports this package.
 
-// filterExpanded is called while a large group address of a resubmission is expanded piece by piece. It
-// returns the recipients in the next piece that the request asks for.
-// The expansion has already left out recipients that have the message.
+// filterExpanded takes the next batch of recipients from a resubmission's group
+// expansion, and returns those that its request applies to. It filters next in
+// place. The expansion has already skipped recipients that have the message.
 func filterExpanded(t *tables.Tx, m *tables.Message, next []directory.Resolved) []directory.Resolved {
 	r := t.EditRequest(m.Request)
 	if r == nil {
-		return nil // the request ended long ago and was removed
+		return nil // the request ended long ago and has been removed
 	}
 	return slices.DeleteFunc(next, func(x directory.Resolved) bool { return !r.Wants(t.Tables, x) })
 }
 
-// noteUnrestored is called when the resubmission to a recipient has failed. It records if the user may lack the message
-// because of an activation. An earlier dismissal does not cover this failure.
-func noteUnrestored(t *tables.Tx, m *tables.Message, rc *tables.Recipient) {
+// recordUnrestored is called when a resubmission to rc fails or is deleted. It
+// marks rc as Unrestored if the request was created by an activation and the
+// message isn't known to have been replicated, since the user may then be
+// missing it. An earlier dismissal of the request doesn't cover this new
+// failure, so it's cleared.
+func recordUnrestored(t *tables.Tx, m *tables.Message, rc *tables.Recipient) {
 	r := t.EditRequest(m.Request)
-	isOfActivation := r != nil && r.Activation != 0
-	if !isOfActivation || rc.IsCopied {
+	fromActivation := r != nil && r.Activation != 0
+	if !fromActivation || rc.IsReplicated {
 		return
 	}
 
@@ -39,9 +43,13 @@ func noteUnrestored(t *tables.Tx, m *tables.Message, rc *tables.Recipient) {
 	}
 }
 
-// noteRestored is called when a resubmission has reached the given recipients. That makes up for all earlier ones that
-// have failed. It takes a whole report at once, because it reads and writes rows that may have a thousand recipients.
-func noteRestored(t *tables.Tx, m *tables.Message, recipients []int) {
+// recordRestored is called when the resubmission m has been delivered to the
+// given recipients. This makes up for any earlier failed resubmissions to them,
+// so it clears the marks that those left on the original message and its other
+// resubmissions. Callers should pass all the recipients from a report in one
+// call, because each row that it reads and writes can have a thousand
+// recipients.
+func recordRestored(t *tables.Tx, m *tables.Message, recipients []int) {
 	if len(recipients) == 0 || !t.HasIncomplete() {
 		return
 	}
@@ -50,7 +58,7 @@ func noteRestored(t *tables.Tx, m *tables.Message, recipients []int) {
 	for _, i := range recipients {
 		reached[directory.AddressKey(m.Recipients[i].Address)] = true
 	}
-	isMadeUpFor := func(earlier tables.Recipient) bool {
+	isNowRestored := func(earlier tables.Recipient) bool {
 		return (earlier.Unrestored || earlier.RetainedFor != 0) && reached[directory.AddressKey(earlier.Address)]
 	}
 
@@ -59,12 +67,12 @@ func noteRestored(t *tables.Tx, m *tables.Message, recipients []int) {
 		related = append(related, original)
 	}
 	for _, earlier := range related {
-		if earlier.ID == m.ID || !slices.ContainsFunc(earlier.Recipients, isMadeUpFor) {
+		if earlier.ID == m.ID || !slices.ContainsFunc(earlier.Recipients, isNowRestored) {
 			continue
 		}
 		e := t.Open(earlier.ID)
 		for i := range e.Recipients {
-			if rc := &e.Recipients[i]; isMadeUpFor(*rc) {
+			if rc := &e.Recipients[i]; isNowRestored(*rc) {
 				markRestored(rc)
 			}
 		}
@@ -72,14 +80,17 @@ func noteRestored(t *tables.Tx, m *tables.Message, recipients []int) {
 	}
 }
 
+// markRestored clears the marks that flag rc as missing mail and retain it past
+// the hold time.
 func markRestored(rc *tables.Recipient) { rc.Unrestored, rc.Retained, rc.RetainedFor = false, false, 0 }
 
-// stopWaiting is called when recipient i has got the message after all, so that no open request keeps waiting
-// for a server that could send it again. It must be called before the delivery time changes, because the
-// keys of waiting deliveries contain that time.
+// stopWaiting is called when a failed delivery to recipient i turns out to have
+// succeeded. It keeps open requests from waiting for a member that could
+// resubmit the delivery. Call it before updating the delivery time, which is
+// part of the keys that it deletes.
 func stopWaiting(t *tables.Tx, m *tables.Message, i int) {
 	for _, id := range slices.Collect(t.OpenIDs()) {
-		r := t.EditRequest(id) // decodes the request once for all recipients of the entry
+		r := t.EditRequest(id) // decoded once per log entry, not per recipient
 		if r == nil {
 			continue
 		}

@@ -8,40 +8,49 @@ import (
 	"mailraft/internal/mail"
 )
 
-// After a recovery or a restore, an old disk may turn up with undelivered messages that the cluster does
-// not know: they are stranded. "mailraft salvage" submits them again. It lists them in the state first,
-// and Accept removes each from the list. So a message is accepted once, even if the tool runs twice or
-// several disks have the message.
+// After a recovery or restore, an old disk may turn up with undelivered
+// messages that the cluster doesn't know about. We call these messages
+// stranded. "mailraft salvage" first lists them in the state and then submits
+// them, and Accept removes each one from the list. A message is therefore
+// accepted only once, even if the tool runs twice or several disks have it.
 //
-// The log of such a disk has diverged from that of the cluster: it has other entries at the same indexes. One command
-// covers the entries From to End of one Raft term of that log, and lists the undelivered messages that these entries have
-// created. All other messages in this range count as finished. The state remembers up to which index the term is covered
-// (SalvagedTo), so the ranges must leave no gap. Where two disks cover the same range, a message is stranded only if both
-// list it, because otherwise one of them knows that it was delivered.
+// The old disk's log has diverged from the cluster's, so it has different
+// entries at the same indexes. Each Salvage command covers entries From through
+// End in one Raft term of that log, and lists the undelivered messages that
+// they created. All other messages in the range are considered finished. The
+// state only records how far each term has been covered (SalvagedTo), so there
+// can't be gaps between ranges.
+//
+// If two disks cover the same range, a message is only stranded if both list
+// it. Otherwise one of them knows that it was delivered.
 
-// Salvage applies the command Salvage: from now on, the listed messages can be accepted from
-// any disk with the same history, each of them once.
-func Salvage(t *tables.Tx, c command.Salvage) command.Answer {
-	knownTo := t.SalvagedTo(c.Term)
-	leavesGap := knownTo != 0 && c.From > knownTo+1
+// Salvage records the listed messages as stranded, so that each can be accepted
+// once from any disk with the same history. It rejects a command that's
+// malformed or would leave a gap in the term. The result's Count is the number
+// of stranded messages in the range.
+func Salvage(t *tables.Tx, c command.Salvage) command.Result {
+	coveredTo := t.SalvagedTo(c.Term)
+	leavesGap := coveredTo != 0 && c.From > coveredTo+1
 	isOutside := func(s tables.Stranded) bool { return s.ID.Index() < c.From || s.ID.Index() > c.End }
-	isMalformed := c.End < c.From || len(c.Messages) > command.StrandedMax || slices.ContainsFunc(c.Messages, isOutside)
+	isMalformed := c.End < c.From || len(c.Messages) > command.MaxStranded || slices.ContainsFunc(c.Messages, isOutside)
 	if leavesGap || isMalformed {
-		return command.Refuse(501, "5.5.4",
+		return command.Reject(501, "5.5.4",
 			"messages are outside the range of entries %d to %d, or earlier messages are missing",
 			c.From, c.End)
 	}
 
-	list := FindStranded(t.Tables, c)
+	list := StillStranded(t.Tables, c)
 	t.PutStranded(c.Term, c.From, c.End, list)
-	return command.Answer{Count: len(list)}
+	return command.Result{Count: len(list)}
 }
 
-// FindStranded returns the messages of the command that can be accepted when it is applied, each with its pending
-// recipients. An empty list of recipients stands for all of them.
-func FindStranded(t tables.Tables, c command.Salvage) (list []tables.Stranded) {
-	knownTo := t.SalvagedTo(c.Term)
-	pending := map[mail.ID][]int{} // the pending recipients of each stranded message, according to the other disks
+// StillStranded returns the messages in c that would be stranded after applying
+// it, taking into account what other disks have reported. Each lists its
+// pending recipients, with an empty list meaning all of them. It doesn't modify
+// the state.
+func StillStranded(t tables.Tables, c command.Salvage) (list []tables.Stranded) {
+	coveredTo := t.SalvagedTo(c.Term)
+	pending := map[mail.ID][]int{} // pending recipients according to other disks
 	for _, s := range t.Stranded(c.Term, c.From, c.End) {
 		pending[s.ID] = s.Recipients
 	}
@@ -49,18 +58,18 @@ func FindStranded(t tables.Tables, c command.Salvage) (list []tables.Stranded) {
 	for _, s := range c.Messages {
 		others, isStranded := pending[s.ID]
 		switch {
-		case s.ID.Index() > knownTo:
-			// No other disk has reported on this message.
+		case s.ID.Index() > coveredTo:
+			// No other disk has covered this message.
 		case !isStranded:
-			// Another disk shows that it is finished, or it was salvaged already.
+			// It's finished according to another disk, or has already been salvaged.
 			continue
 		case len(s.Recipients) == 0:
-			// All recipients are pending on this disk, so the other disks decide.
+			// All recipients are pending on this disk, so use the other disks' list.
 			s.Recipients = others
 		case len(others) == 0:
-			// All recipients are pending on the other disks, so this disk decides.
+			// All recipients are pending on the other disks, so use this disk's list.
 		default:
-			// A recipient is pending only if all disks say so.
+			// Keep only the recipients that are pending on every disk.
 			isFinishedElsewhere := func(r int) bool { return !slices.Contains(others, r) }
 			s.Recipients = slices.DeleteFunc(slices.Clone(s.Recipients), isFinishedElsewhere)
 			if len(s.Recipients) == 0 {

@@ -8,79 +8,85 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The primary server of a message delivers it, and its shadow server stands by to take over. This file chooses the shadow
-// server among the members that have the content. By default it prefers another site, so that the loss of one site does not
-// hit both. All members must choose alike, so the random ID of the content (spread) serves as the random number.
+// This file chooses a message's shadow server, which takes over delivery if the
+// primary server fails. By default we prefer a member at another site, so that
+// losing one site doesn't take out both. Every member has to make the same
+// choice, so we break ties using the message's random content ID rather than a
+// random number generator.
 
-// ChooseShadow returns the shadow server for a message of the primary server: one of the members
-// in service that CanShadow allows and that qualify, or zero if there is none. The spread
-// distributes messages among equally good members.
-func ChooseShadow(t *tables.Tx, primary mail.MemberID, spread mail.ContentID,
+// ChooseShadow returns a shadow server for a message owned by primary.
+// Candidates must be in service and satisfy both Settings.CanShadow and
+// qualifies, and contentID breaks ties. It returns zero if there's no candidate
+// or shadow redundancy is disabled.
+func ChooseShadow(t *tables.Tx, primary mail.MemberID, contentID mail.ContentID,
 	qualifies func(tables.Member) bool) mail.MemberID {
 	if !t.Params().ShadowRedundancyEnabled {
 		return 0
 	}
 	settings := t.Settings()
-	return chooseMember(t, primary, spread, func(m tables.Member) bool {
+	return chooseMember(t, primary, contentID, func(m tables.Member) bool {
 		return settings.CanShadow(&m, primary) && qualifies(m)
 	})
 }
 
-// chooseMember returns one of the members in service that qualify, except other, or zero
-// if there is none. It prefers members at another site, or at the same site if
-// shadow-message-preference is local-only.
-func chooseMember(t *tables.Tx, other mail.MemberID, spread mail.ContentID,
+// chooseMember returns a member in service that satisfies qualifies and isn't
+// other, or zero if there's none. It prefers a member at a different site from
+// other, or at the same site if shadow-message-preference is local-only.
+func chooseMember(t *tables.Tx, other mail.MemberID, contentID mail.ContentID,
 	qualifies func(tables.Member) bool) mail.MemberID {
 	settings := t.Settings()
 	prefersLocal := settings.Params.ShadowMessagePreference == params.LocalOnly
 
-	var best, second []mail.MemberID
+	var preferred, fallback []mail.MemberID
 	for _, m := range settings.Members {
 		isCandidate := m.ID != other && m.InService()
 		if !isCandidate || !qualifies(m) {
 			continue
 		}
 		if settings.SameSite(&m, other) == prefersLocal {
-			best = append(best, m.ID)
+			preferred = append(preferred, m.ID)
 		} else {
-			second = append(second, m.ID)
+			fallback = append(fallback, m.ID)
 		}
 	}
-	return cmp.Or(PickMember(best, spread), PickMember(second, spread))
+	return cmp.Or(PickMember(preferred, contentID), PickMember(fallback, contentID))
 }
 
-// PickMember returns one of equally good members, or zero if there is none. The ID of a content decides, so that the
-// work is spread, and all members make the same choice.
-func PickMember(members []mail.MemberID, spread mail.ContentID) mail.MemberID {
+// PickMember picks one of several equally suitable members, or returns zero if
+// the list is empty. The choice is derived from contentID, so it spreads the
+// load but is the same on every member.
+func PickMember(members []mail.MemberID, contentID mail.ContentID) mail.MemberID {
 	if len(members) == 0 {
 		return 0
 	}
-	return members[int(spread[len(spread)-1])%len(members)]
+	return members[int(contentID[len(contentID)-1])%len(members)]
 }
 
-// findShadow returns a new shadow server for a message, which has its content, or zero.
-func findShadow(t *tables.Tx, m *tables.Message) mail.MemberID {
-	return ChooseShadow(t, m.Primary, m.Content.ID, func(mb tables.Member) bool { return mb.Has(m) })
+// nextShadow returns a member that has m's content and can be its shadow
+// server, or zero if there isn't one.
+func nextShadow(t *tables.Tx, m *tables.Message) mail.MemberID {
+	return ChooseShadow(t, m.Primary, m.Content.ID, func(mb tables.Member) bool { return mb.HasContent(m) })
 }
 
-// replaceShadow gives an active message another shadow server. If no member can be the
-// shadow server now, the message has none until the periodic command Protect finds one.
+// replaceShadow assigns a new shadow server to an active message. If no member
+// qualifies, the message goes without one until a later Protect command finds
+// one.
 func replaceShadow(t *tables.Tx, m *tables.Message) {
-	was := m.Shadow
-	m.Shadow = findShadow(t, m)
-	if m.Shadow != was || m.Shadow == 0 {
-		NoteShadow(t, m)
+	previous := m.Shadow
+	m.Shadow = nextShadow(t, m)
+	if m.Shadow != previous || m.Shadow == 0 {
+		RecordShadow(t, m)
 	}
 }
 
-// NoteShadow adds the present shadow server to the history of a message, or that it has
-// none.
-func NoteShadow(t *tables.Tx, m *tables.Message) {
+// RecordShadow records m's current shadow server, or the absence of one, in its
+// history.
+func RecordShadow(t *tables.Tx, m *tables.Message) {
 	if m.Shadow == 0 {
-		m.NoteBy(m.Primary, t.Now(), tables.EventUnshadowed, "")
+		m.RecordEventBy(m.Primary, t.Now(), tables.EventUnshadowed, "")
 		return
 	}
-	// As in the message tracking of Exchange, one event is for sending the message, and one for receiving it.
-	m.NoteBy(m.Primary, t.Now(), tables.EventRedirect, "")
-	m.NoteBy(m.Shadow, t.Now(), tables.EventShadow, "")
+	// As in Exchange's message tracking log, the sender and receiver each get an event.
+	m.RecordEventBy(m.Primary, t.Now(), tables.EventHARedirect, "")
+	m.RecordEventBy(m.Shadow, t.Now(), tables.EventShadow, "")
 }

@@ -6,34 +6,39 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A submission is a received message that a member proposes with Accept. The member repeats Accept until
-// it knows the result, which must not create a second message. It may also give up and send the client a
-// temporary error, and after its Withdraw no late Accept may succeed. So the first answer to a submission
-// is stored under the id of its content, and never changes.
+// A member that has received a message proposes it, as a submission, with
+// Accept. It retries until it learns the result, and those retries must not
+// create a second message. It may also give up and send the client a temporary
+// error, in which case no late Accept may succeed after its Withdraw. To
+// guarantee both, we store a submission's first result under its content ID and
+// never change it.
 
-// notAfterMax limits how far ahead the not-after time of an upload may be, after which Accept refuses the upload.
-// Answers are deleted after SubmissionLife, and a late Accept could then create a second message. Because of this limit,
-// the not-after time has passed by then.
-const notAfterMax = tables.SubmissionLife / 2
+// maxNotAfter limits how far in the future an upload's not-after time can be.
+// Stored results may be deleted after SubmissionRetention, and a late Accept could
+// then create a second message. This limit ensures that the upload has expired
+// by then, so the Accept is rejected.
+const maxNotAfter = tables.SubmissionRetention / 2
 
-// findAnswer returns the answer to a submission, if it was answered before.
-func findAnswer(t *tables.Tx, id mail.ContentID) (command.Answer, bool) {
+// lookupResult returns the stored result for a submission, if it has one.
+func lookupResult(t *tables.Tx, id mail.ContentID) (command.Result, bool) {
 	s, ok := t.Submitted(id)
-	return command.Answer{ID: s.ID, Refused: s.Refused}, ok
+	return command.Result{ID: s.ID, Rejected: s.Rejection}, ok
 }
 
-// refuseSubmission stores the refusal of a submission, and returns it. An accepted submission needs no such call,
-// because the row of its content is the answer.
-func refuseSubmission(t *tables.Tx, id mail.ContentID, refusal *mail.Reply) command.Answer {
-	t.PutSubmitted(id, tables.Submitted{At: t.Now(), Refused: refusal})
-	return command.Answer{Refused: refusal}
+// rejectSubmission stores a rejection as the submission's result, and returns
+// it. There's no counterpart for accepted submissions, because their content
+// row serves as the result.
+func rejectSubmission(t *tables.Tx, id mail.ContentID, rejection *mail.Reply) command.Result {
+	t.PutSubmitted(id, tables.Submitted{At: t.Now(), Rejection: rejection})
+	return command.Result{Rejected: rejection}
 }
 
-// Withdraw applies the command Withdraw. If the submission has no answer yet, it is
-// refused for good. The result is the answer that counts.
-func Withdraw(t *tables.Tx, c command.Withdraw) command.Answer {
-	if a, ok := findAnswer(t, c.Content); ok {
+// Withdraw permanently rejects a submission that doesn't have a result yet. It
+// returns the submission's final result, which is a queue ID if Accept got
+// there first.
+func Withdraw(t *tables.Tx, c command.Withdraw) command.Result {
+	if a, ok := lookupResult(t, c.Content); ok {
 		return a
 	}
-	return refuseSubmission(t, c.Content, mail.Replyf(451, "4.3.0", "withdrawn"))
+	return rejectSubmission(t, c.Content, mail.Replyf(451, "4.3.0", "withdrawn"))
 }

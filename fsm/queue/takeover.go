@@ -10,32 +10,35 @@ import (
 
 // When a member fails, other members take over its mail:
 //
-//  1. The leader no longer renews the member's lease, its permission to deliver for a few seconds.
-//     When the last lease is over, the member cannot deliver anything, and MemberDown is proposed.
-//  2. Takeover is repeated until other members deliver its active messages (as primary server) and
-//     stand by for them (as shadow server). A message stays if no running member has its content.
-//     Each Takeover does a piece of the work. The progress is in the member's row, so another
-//     leader can continue.
-//  3. Only then MemberUp is accepted. So a member that returns knows all messages that it no
-//     longer owns before it delivers anything.
+//  1. The leader stops renewing the member's lease, which is its permission to
+//     deliver for a few seconds. Once the last lease has expired, the member
+//     can't deliver anything, and the leader proposes MemberDown.
+//  2. The leader repeats Takeover until it has replaced the member as the
+//     primary or shadow server of each active (unfinished) message. A message
+//     stays put if no running member has its content. Each command handles one
+//     batch and stores its progress in the member's row, so a new leader can
+//     continue.
+//  3. MemberUp is rejected until then, so a returning member learns which
+//     messages it has lost before it delivers anything.
 //
-// Active messages are those that are not finished yet. Finished ones stay with the member, unless an operator drains
-// it completely, or removes (retires) it. Then Takeover moves them, too: see drain.go. For a
-// retired member that is the last phase of its takeover, PhaseHolders.
+// Finished messages stay with the member unless it's fully drained or removed
+// (retired). In those cases Takeover moves them too; see drain.go. For a
+// retired member, that's the final phase of the takeover, PhaseHolders.
 
-// MemberDown applies the command MemberDown. It counts only in the term of the leader that
-// decided it, because the leader of another term may have granted the member a new lease.
-func MemberDown(t *tables.Tx, c command.MemberChange) command.Answer {
+// MemberDown marks a member as down and starts the takeover of its messages.
+// It's rejected unless it was decided in the entry's own Raft term, because
+// another term's leader may have granted the member a new lease.
+func MemberDown(t *tables.Tx, c command.MemberChange) command.Result {
 	m, ok := t.Member(c.Member)
 	if !ok {
-		return command.NoMember(c.Member)
+		return command.MemberNotFound(c.Member)
 	}
 	if c.Term != t.At.Term {
-		return command.Refuse(450, "4.3.2", "stale decision from term %d; the current term is %d", c.Term, t.At.Term)
+		return command.Reject(450, "4.3.2", "stale decision from term %d; the current term is %d", c.Term, t.At.Term)
 	}
 
 	if !m.Up {
-		return command.Answer{}
+		return command.Result{}
 	}
 
 	m.Up, m.Since = false, t.Now()
@@ -44,65 +47,68 @@ func MemberDown(t *tables.Tx, c command.MemberChange) command.Answer {
 	return command.Changed
 }
 
-// MemberUp applies the command MemberUp. It is refused until the takeover is finished.
-func MemberUp(t *tables.Tx, c command.MemberChange) command.Answer {
+// MemberUp marks a member as up, and updates its addresses, host and site if
+// the command includes them. It's rejected if the member has been removed or
+// its messages are still being taken over.
+func MemberUp(t *tables.Tx, c command.MemberChange) command.Result {
 	m, ok := t.Member(c.Member)
 	switch {
 	case !ok:
-		return command.NoMember(c.Member)
+		return command.MemberNotFound(c.Member)
 	case m.Retired != 0:
-		return command.Refuse(550, "5.5.0", "%s is a former member", m.Name)
+		return command.Reject(550, "5.5.0", "%s is a former member", m.Name)
 	case m.Phase != tables.PhaseDone:
-		return command.Refuse(450, "4.3.2", "the member's messages are still being taken over")
+		return command.Reject(450, "4.3.2", "the member's messages are still being taken over")
 	}
 
 	if !m.Up {
 		m.Up, m.Since = true, t.Now()
 	}
-	if c.Addr != "" { // the command includes the present configuration of the member
+	if c.Addr != "" {
 		m.Addr, m.SMTP, m.Host, m.Site = c.Addr, c.SMTP, c.Host, c.Site
 	}
 	t.PutMember(m)
 	return command.Changed
 }
 
-// Takeover applies the command Takeover: it does the next piece of work for a member that is
-// down, drained or removed.
-func Takeover(t *tables.Tx, c command.MemberChange) (a command.Answer) {
+// Takeover reassigns the next batch of up to c.Rows messages from a member
+// that's down, draining or removed. It does nothing if there's no work left.
+func Takeover(t *tables.Tx, c command.MemberChange) (a command.Result) {
 	m, ok := t.Member(c.Member)
 	isDraining := m.Draining && m.Drained == 0 && m.Retired == 0
 	switch {
 	case !ok:
-		return command.Answer{}
-	case !m.Up && m.Phase.MovesActive(): // the active messages of a failed member come first, because they must not wait
+		return command.Result{}
+	case !m.Up && m.Phase.MovesActive(): // a failed member's active messages are the most urgent
 		a = reassignMessages(t, &m, c.Rows)
 	case m.Phase == tables.PhaseHolders || isDraining:
 		a = drainMessages(t, &m, c.Rows)
 	default:
-		return command.Answer{}
+		return command.Result{}
 	}
 	t.PutMember(m)
 	DeleteRetired(t, m)
 	return a
 }
 
-// reassignMessages does the next piece of a failed member's takeover. In PhasePrimaries, the messages that
-// the member delivers get another primary server. In PhaseShadows, the messages for which it stands by get
-// another shadow server.
-func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
-	// TabOwner lists the active messages by their primary server, and TabShadow by their shadow server.
+// reassignMessages processes the next batch of a failed member's active
+// messages. It replaces m as the primary server in PhasePrimaries, and as the
+// shadow server in PhaseShadows. The caller must save m.
+func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Result {
+	// TabOwner indexes active messages by primary server, and TabShadow by
+	// shadow server.
 	table := byte(tables.TabOwner)
 	if m.Phase == tables.PhaseShadows {
 		table = tables.TabShadow
 	}
 	movesPrimaries := m.Phase == tables.PhasePrimaries
 	if movesPrimaries && m.TakeoverCursor == nil {
-		m.TakenOver = 0 // a new takeover begins; the number is for the event that reports it
+		m.TakenOver = 0 // restart the count reported in the takeover event
 	}
 
-	keys, last := t.NextKeys(tables.Tab(table).Mem(m.ID), m.TakeoverCursor, rows)
+	keys, last := t.NextKeys(tables.Tab(table).Member(m.ID), m.TakeoverCursor, rows)
 	for i, k := range keys {
-		if t.IsSpent() { // one entry may not do more work
+		if t.BudgetExhausted() { // this log entry has reached its work limit
 			keys, last = keys[:i], false
 			break
 		}
@@ -123,7 +129,7 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 		t.Save(e)
 	}
 
-	if last { // the next phase begins
+	if last { // advance to the next phase
 		m.TakeoverCursor = nil
 		switch {
 		case movesPrimaries:
@@ -134,67 +140,72 @@ func reassignMessages(t *tables.Tx, m *tables.Member, rows int) command.Answer {
 			m.Phase = tables.PhaseDone
 		}
 	}
-	return command.Answer{Count: len(keys), More: m.Phase.MovesActive()}
+	return command.Result{Count: len(keys), More: m.Phase.MovesActive()}
 }
 
-// replacePrimary moves an active message from its primary server to another member, and makes
-// its pending recipients due. If no running member has the content, the message waits.
+// replacePrimary moves an active message to a new primary server and makes its
+// pending recipients due. If no running member has the content, the message has
+// to wait.
 func replacePrimary(t *tables.Tx, m *tables.Message, from mail.MemberID) {
-	next := findPrimary(t, m, from, nil)
+	next := choosePrimary(t, m, from, nil)
 	if next == 0 {
-		m.Risks.NoOwner = true // the periodic command Protect tries again
+		m.Risks.NoOwner = true // Protect will retry periodically
 		return
 	}
 	setPrimary(t, m, next, "")
 }
 
-// setPrimary gives an active message to the member next. Its pending recipients in a queue become
-// due, or all of them if queue is empty.
+// setPrimary makes next the primary server for an active message. Pending
+// recipients in the given queue become due, or all of them if queue is empty.
 func setPrimary(t *tables.Tx, m *tables.Message, next mail.MemberID, queue mail.QueueKey) {
 	m.Risks.NoOwner = false
-	m.NoteBy(next, t.Now(), tables.EventTakeover, "from "+m.Primary.String())
+	m.RecordEventBy(next, t.Now(), tables.EventTakeover, "from "+m.Primary.String())
 	m.Primary = next
-	if m.Shadow == next || m.Shadow == 0 { // no other member stands by now
+	if m.Shadow == next || m.Shadow == 0 { // the message needs a new shadow server
 		m.Shadow = 0
 		replaceShadow(t, m)
 	}
 	retryPending(t, m, queue)
 }
 
-// findPrimary returns the member that takes over an active message from the member from, or zero if there is none. If
-// allowed is not empty, only these members qualify. A witness never does, because it cannot deliver mail.
-func findPrimary(t *tables.Tx, m *tables.Message, from mail.MemberID, allowed []mail.MemberID) mail.MemberID {
-	// The new primary server must have the content. But if the content is lost, a member that is drained or removed could
-	// never leave. So then the message goes to any member, and waits there for its content.
+// choosePrimary returns a member to replace from as an active message's primary
+// server, or zero if there isn't one. If allowed isn't empty, only those
+// members are considered. Witnesses are never chosen, because they can't
+// deliver mail.
+func choosePrimary(t *tables.Tx, m *tables.Message, from mail.MemberID, allowed []mail.MemberID) mail.MemberID {
+	// The new primary server normally needs the content. If that's been lost,
+	// though, a draining or removed member could never leave, so we let any
+	// member take the message and wait for the content to turn up.
 	owner, _ := t.Member(from)
 	isOwnerLeaving := owner.Draining || owner.Retired != 0
 	needsNoContent := isOwnerLeaving && t.IsContentMissing(m)
 	qualifies := func(mb tables.Member) bool {
 		isAllowed := len(allowed) == 0 || slices.Contains(allowed, mb.ID)
-		hasContent := needsNoContent || mb.Has(m)
+		hasContent := needsNoContent || mb.HasContent(m)
 		return isAllowed && !mb.Witness && hasContent
 	}
 
-	// The shadow server is the first choice.
+	// Prefer the shadow server.
 	shadow, ok := t.Member(m.Shadow)
 	shadowQualifies := ok && qualifies(shadow)
 	if shadowQualifies && shadow.InService() {
 		return shadow.ID
 	}
 
-	// Any other member in service is the second choice.
-	var up []mail.MemberID
+	// Otherwise use any member in service.
+	var candidates []mail.MemberID
 	for mb := range t.Members() {
 		isCandidate := mb.InService() && mb.ID != from
 		if isCandidate && qualifies(mb) {
-			up = append(up, mb.ID)
+			candidates = append(candidates, mb.ID)
 		}
 	}
-	if len(up) > 0 {
-		return up[int(m.ID[len(m.ID)-3])%len(up)] // a byte of the queue id spreads the messages, alike on all members
+	if len(candidates) > 0 {
+		return candidates[int(m.ID[len(m.ID)-3])%len(candidates)] // spread the load deterministically by queue ID
 	}
 
-	// A shadow server that is being drained is the last choice, if the message would otherwise not be delivered at all.
+	// As a last resort, use a draining shadow server if the message would
+	// otherwise go undelivered.
 	isShadowRunning := shadow.Up && shadow.Retired == 0
 	if shadowQualifies && isShadowRunning && !owner.Up {
 		return shadow.ID
@@ -202,8 +213,9 @@ func findPrimary(t *tables.Tx, m *tables.Message, from mail.MemberID, allowed []
 	return 0
 }
 
-// DeleteRetired deletes the row of a removed member when nothing refers to it any more: no message,
-// and not the configuration of Raft. It does nothing for other members.
+// DeleteRetired deletes a removed member's row once neither a message nor the
+// Raft configuration refers to it. It does nothing for a member that hasn't
+// been removed.
 func DeleteRetired(t *tables.Tx, m tables.Member) {
 	b, _ := t.Boundary()
 	if slices.Contains(b.Voters, m.ID) || slices.Contains(b.Learners, m.ID) {

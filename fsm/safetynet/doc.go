@@ -1,8 +1,22 @@
-// Package safetynet applies the commands about delivered mail. It removes mail after its
-// hold time (expire.go), and sends it again when a resubmit request asks for it.
+// Package safetynet implements the state machine commands for the Safety Net,
+// which retains delivered mail so that it can be delivered again (resubmitted)
+// if a mailbox server loses it.
 //
-// Start with resubmit.go, which has the steps of a request. Creating, changing and
-// replacing requests is in request_*.go, and dry runs are in plan.go.
+// The package has two jobs:
 //
-// The package does not decide which copy of a mailbox database is active.
+//   - Resubmission. A resubmit request (tables.Request) is created by an
+//     administrator, or by an activation, which makes another copy of a mailbox
+//     database the active one. Advance processes the request in batches, a Plan
+//     is a dry run of it, and a Shortfall describes the mail that an activation
+//     failed to restore.
+//   - Expiry. Expire removes mail once its hold time has passed and nothing
+//     needs it anymore. Purge removes it early.
+//
+// Start with resubmit.go, which follows a request from start to finish, and
+// expire.go. Throughout the package, a delivery is the arrival of one message
+// in one mailbox.
+//
+// Functions that take a *tables.Tx run while a log entry is being applied, and
+// must be deterministic. Those that take a tables.Tables only read the state.
+// Deciding which database copy is active is left to package failover.
 package safetynet

@@ -9,32 +9,38 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The Safety Net keeps delivered mail for a while, so that a resubmit request can send it again if a mailbox server loses
-// it. This file removes mail from the Safety Net. The leader proposes that as a command, so that all members remove the
-// same messages at the same point of the log.
+// This file removes delivered mail from the Safety Net. Expiry is a command
+// proposed by the leader, so every member removes the same messages at the same
+// point in the log.
 //
-// A message is removed when the hold time (the parameter safety-net-hold-time) has passed since its last
-// recipient got an outcome. There are four exceptions:
+// A message normally expires one hold time (safety-net-hold-time) after its
+// last recipient's outcome was recorded. There are four exceptions:
 //
-//  1. Nothing is removed for a while after an outage or a restore, because mailbox servers may have
-//     lost mail that has not been asked for yet (isPaused and PausedByRestore; see hold_time.go).
-//  2. An open resubmit request may still need the message. Then the message is pinned: it stays until the request has
-//     nothing more to send (pinned.go).
-//  3. A message stays longer if its shadow server has not confirmed the delivery (expireMessage).
-//  4. A delivery is retained if a failover couldn't restore it (unrestored.go), or if its database has had an
-//     outage (outage.go). It moves to the index TabRetained, so it doesn't hold up the expiry of other mail.
+//  1. Expiry is paused after a loss of quorum or a restore, because mailbox
+//     servers may have lost mail that nobody has requested yet. It's also
+//     paused after a clock step. See hold_time.go.
+//  2. A message that an open resubmit request needs is pinned until the request
+//     has nothing left to send. See pinned.go.
+//  3. A message is kept longer if its shadow server hasn't acknowledged the
+//     delivery. See expireMessage.
+//  4. A delivery is retained if a failover couldn't restore it (unrestored.go)
+//     or its database has had an outage (outage.go). It moves to the
+//     TabRetained index so that it doesn't hold up the expiry of other mail.
 
-// Expire applies Expire: it removes mail from the Safety Net after its hold time,
-// the oldest first, and at most c.Rows messages. The hold time begins with the
-// delivery to each recipient, even if others are still pending. Mail that an open
-// resubmit request needs is kept for it. Expire also removes old answers to
-// submissions, requests that ended long ago, and old events of the boundary.
-func Expire(t *tables.Tx, c command.Limit) command.Answer {
+// Expire applies a KindExpire command. It processes up to c.Rows messages that
+// have reached their hold time, oldest first, and removes those that are no
+// longer needed. Each delivery has its own hold time, which starts even if
+// other recipients are still pending. Expire also deletes old submission
+// results, ended requests and cluster events.
+//
+// The result's Count is the number of messages processed, and More is set if
+// there may be more to do.
+func Expire(t *tables.Tx, c command.Limit) command.Result {
 	limit := tables.LimitRows(c.Rows)
-	moreAnswers := t.DeleteSubmitted(t.Ago(tables.SubmissionLife), limit) == limit
+	moreSubmissions := t.DeleteSubmitted(t.Ago(tables.SubmissionRetention), limit) == limit
 	morePins := unpinMessages(t, limit)
 	if t.Settings().Boundary.Step.Pauses(t.Now()) {
-		return command.Answer{More: moreAnswers || morePins}
+		return command.Result{More: moreSubmissions || morePins}
 	}
 
 	due := expiredMessages(t, limit)
@@ -43,7 +49,7 @@ func Expire(t *tables.Tx, c command.Limit) command.Answer {
 	n := 0
 	for i, id := range due {
 		isRepeated := i > 0 && id == due[i-1]
-		if isRepeated || t.IsSpent() { // an entry is spent when it has done as much work as one entry may
+		if isRepeated || t.BudgetExhausted() { // each log entry may only do a limited amount of work
 			continue
 		}
 		if e := t.Open(id); e != nil {
@@ -53,27 +59,28 @@ func Expire(t *tables.Tx, c command.Limit) command.Answer {
 	}
 
 	moreRequests := removeOldRequests(t, limit)
-	moreEvents := t.DeleteExpiredEvents(t.Ago(tables.BoundaryEventLife), limit) == limit
+	moreEvents := t.DeleteExpiredEvents(t.Ago(tables.BoundaryEventRetention), limit) == limit
 
-	moreMessages := morePins || len(due) == limit || t.IsSpent()
-	moreRecords := moreAnswers || moreRequests || moreEvents
-	return command.Answer{Count: n, More: moreMessages || moreRecords}
+	moreMessages := morePins || len(due) == limit || t.BudgetExhausted()
+	moreRecords := moreSubmissions || moreRequests || moreEvents
+	return command.Result{Count: n, More: moreMessages || moreRecords}
 }
 
-// expiredMessages returns at most limit messages of which a delivery, or the message itself, has outlived
-// its hold time. The same message may be there several times in a row. Nothing expires for a while after
-// an outage or a restore.
+// expiredMessages returns up to limit IDs of messages that are past their hold
+// time, or have a delivery that is. An ID may appear several times in a row. It
+// returns nil while expiry is paused after a loss of quorum or a restore.
 func expiredMessages(t *tables.Tx, limit int) (due []mail.ID) {
-	if _, kept := t.PausedByRestore(t.Now()); kept || isPaused(t) {
+	if _, kept := t.PausedByRestore(t.Now()); kept || checkExpiryPause(t) {
 		return nil
 	}
-	for _, k := range t.Before(tables.TabExpiry, t.Ago(t.Params().SafetyNetHoldTime), limit) {
+	for _, k := range t.KeysBefore(tables.TabExpiry, t.Ago(t.Params().SafetyNetHoldTime), limit) {
 		due = append(due, tables.LastID(k))
 	}
 	return append(due, releasedMessages(t.Tables, t.Now(), limit-len(due))...)
 }
 
-// releasedMessages returns up to limit messages with a delivery whose retention has ended.
+// releasedMessages returns up to limit IDs of messages with a retained delivery
+// that no longer needs to be retained.
 func releasedMessages(t tables.Tables, now mail.Time, limit int) (ids []mail.ID) {
 	for _, r := range t.Retainers() {
 		end := r.Prefix().End()
@@ -94,14 +101,15 @@ func releasedMessages(t tables.Tables, now mail.Time, limit int) (ids []mail.ID)
 	return ids
 }
 
-// Expirable reports whether Expire would have something to do at the given time.
+// Expirable reports whether Expire has any work to do as of now. The leader
+// uses it to avoid proposing needless commands.
 func Expirable(t tables.Tables, now mail.Time) bool {
 	hasOlder := func(table byte, age time.Duration) bool {
-		cut := max(now.Add(-age), 0) // a negative time would sort after all keys
-		return t.FirstKey(tables.Tab(table), tables.Tab(table).Time(cut)) != nil
+		cutoff := max(now.Add(-age), 0) // a negative time would sort after all keys
+		return t.FirstKey(tables.Tab(table), tables.Tab(table).Time(cutoff)) != nil
 	}
 
-	if hasOlder(tables.TabSubmitted, tables.SubmissionLife+time.Minute) || len(obsoletePins(t)) > 0 {
+	if hasOlder(tables.TabSubmitted, tables.SubmissionRetention+time.Minute) || len(requestsWithStalePins(t)) > 0 {
 		return true
 	}
 	if t.Settings().Boundary.Step.Pauses(now) {
@@ -109,33 +117,37 @@ func Expirable(t tables.Tables, now mail.Time) bool {
 	}
 
 	p := t.Params()
-	_, isPausedByOutage := FindPause(t, now)
+	_, isPausedByQuorumLoss := PausedByQuorumLoss(t, now)
 	_, isPausedByRestore := t.PausedByRestore(now)
-	mayMailExpire := !isPausedByOutage && !isPausedByRestore
+	mayMailExpire := !isPausedByQuorumLoss && !isPausedByRestore
 
 	return mayMailExpire && hasOlder(tables.TabExpiry, p.SafetyNetHoldTime) || // delivered mail
 		mayMailExpire && len(releasedMessages(t, now, 1)) > 0 ||
-		hasOlder(tables.TabRequestEnded, p.RequestRetention) || // requests that have ended
-		t.HasExpiredEvents(now.Add(-tables.BoundaryEventLife))
+		hasOlder(tables.TabRequestEnded, p.RequestRetention) || // ended requests
+		t.HasExpiredEvents(now.Add(-tables.BoundaryEventRetention))
 }
 
-// expireMessage removes the expired deliveries of a message from the Safety Net, and then the message itself if
-// its own hold time is over. If one of the open requests needs the message, it is pinned instead.
+// expireMessage removes a message's expired deliveries from the Safety Net,
+// then deletes the message if its own hold time has passed too. If one of the
+// open requests needs the message, it's pinned instead. Deliveries that an
+// activation in retaining failed to restore are retained, as are those affected
+// by a database outage.
 func expireMessage(t *tables.Tx, e *tables.Edit, requests []tables.Request, retaining []*activation) {
-	e.KeptForRequest = findPinning(t.Tables, e.Message, requests)
+	e.KeptForRequest = pinningRequest(t.Tables, e.Message, requests)
 	if e.KeptForRequest != 0 {
 		t.Save(e)
 		return
 	}
 
 	p := t.Params()
-	cut := t.Ago(p.SafetyNetHoldTime)
+	cutoff := t.Ago(p.SafetyNetHoldTime)
 	for i := range e.Recipients {
-		// Each delivery that is still in the Safety Net (Held) has its own hold time, which begins at Done. But if only
-		// the shadow server still keeps the message, the deliveries stay until the message is removed.
+		// Each delivery's hold time starts at Done. Once only the shadow server
+		// has the message, though, its deliveries remain in the Safety Net
+		// until the whole message is deleted.
 		r := &e.Recipients[i]
 		r.Retained, r.RetainedFor = false, 0
-		if !r.Held() || r.Done >= cut {
+		if !r.InSafetyNet() || r.Done >= cutoff {
 			continue
 		}
 
@@ -144,20 +156,22 @@ func expireMessage(t *tables.Tx, e *tables.Edit, requests []tables.Request, reta
 				r.RetainedFor = a.request.ID
 			}
 		}
-		r.Retained = r.RetainedFor != 0 || r.Done >= extendForOutage(t.Tables, r.Database, cut, t.Now())
+		r.Retained = r.RetainedFor != 0 || r.Done >= extendForOutage(t.Tables, r.Database, cutoff, t.Now())
 		r.LeftSafetyNet = !r.Retained && e.Status != tables.StatusShadowOnly
 	}
 
 	switch {
 	case e.IsRetained():
-	case e.Active() || max(e.Finished, e.ShadowHoldStart) >= cut:
-		// The message stays, because it has pending recipients, or its own hold time is not over. That time begins at
-		// Finished, and once more at ShadowHoldStart, which is zero until the next case sets it.
+	case e.Active() || max(e.Finished, e.ShadowHoldStart) >= cutoff:
+		// Keep the message: it has pending recipients, or its own hold time
+		// hasn't passed. That time starts at Finished, and restarts at
+		// ShadowHoldStart if the next case has set it.
 	case e.Shadow != 0 && e.Status == tables.StatusFinished:
-		// The message expires on the member that delivered it. The shadow server has not confirmed the delivery,
-		// so it counts the message as queued until message-expiration-timeout is over. Only then does the
-		// hold time of the shadow server begin, and it covers all deliveries again.
-		e.NoteBy(e.Primary, t.Now(), tables.EventExpire, "")
+		// The message has expired on its primary server, but the shadow server
+		// never acknowledged the delivery. The shadow server considers it
+		// queued until message-expiration-timeout passes, and only then starts
+		// its own hold time, which covers all the deliveries again.
+		e.RecordEventBy(e.Primary, t.Now(), tables.EventExpire, "")
 		e.Status = tables.StatusShadowOnly
 		e.ShadowHoldStart = e.Finished.Add(p.MessageExpirationTimeout)
 		for i := range e.Recipients {

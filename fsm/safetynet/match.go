@@ -9,12 +9,14 @@ import (
 	"mailraft/internal/mail"
 )
 
-// These searches explain why a request would select less mail than expected.
-// Each gives up once stop returns true, and finds nothing for an invalid command.
+// These read-only searches help explain why a resubmit request would select
+// less mail than the administrator expects. They find nothing if the command is
+// invalid. They also end early once stop returns true, in which case they may
+// miss a match.
 
-// HasMatch reports whether RequestAdd would select any delivery.
+// HasMatch reports whether the request described by c would select any delivery.
 func HasMatch(t tables.Tables, c command.RequestAdd, now mail.Time, stop func() bool) bool {
-	if r, refusal := parseRequest(t, c, now); refusal == nil {
+	if r, rejection := parseRequest(t, c, now); rejection == nil {
 		for range matchingDeliveries(t, r, stop) {
 			return true
 		}
@@ -22,17 +24,18 @@ func HasMatch(t tables.Tables, c command.RequestAdd, now mail.Time, stop func() 
 	return false
 }
 
-// UnmatchedRecipients returns the recipients in c for which no delivery was found.
+// UnmatchedRecipients returns the recipients in c that match no delivery, in
+// normalized form.
 func UnmatchedRecipients(t tables.Tables, c command.RequestAdd, now mail.Time, stop func() bool) []string {
-	r, refusal := parseRequest(t, c, now)
-	if refusal != nil || len(r.Recipients) == 0 {
+	r, rejection := parseRequest(t, c, now)
+	if rejection != nil || len(r.Recipients) == 0 {
 		return nil
 	}
 
 	unmatched := slices.Clone(r.Recipients)
 	for m, i := range matchingDeliveries(t, r, stop) {
-		names := r.NamesFor(t, &m.Recipients[i])
-		unmatched = slices.DeleteFunc(unmatched, func(address string) bool { return slices.Contains(names, address) })
+		addresses := r.FilterValues(t, &m.Recipients[i])
+		unmatched = slices.DeleteFunc(unmatched, func(address string) bool { return slices.Contains(addresses, address) })
 		if len(unmatched) == 0 {
 			break
 		}
@@ -40,15 +43,15 @@ func UnmatchedRecipients(t tables.Tables, c command.RequestAdd, now mail.Time, s
 	return unmatched
 }
 
-// HasRelayedMatch reports whether the filter in c fits mail that was relayed to
-// another mail system. Such mail is kept, but never resubmitted.
+// HasRelayedMatch reports whether the filter in c matches any mail that was
+// relayed to another mail system. Relayed mail is kept, but never resubmitted.
 func HasRelayedMatch(t tables.Tables, c command.RequestAdd, now mail.Time, stop func() bool) bool {
-	r, refusal := parseRequest(t, c, now)
-	if refusal != nil || r.Database != "" {
+	r, rejection := parseRequest(t, c, now)
+	if rejection != nil || r.Database != "" {
 		return false
 	}
 
-	messages := t.Messages(mail.ID{}) // relayed mail has no index
+	messages := t.Messages(mail.ID{}) // relayed mail isn't indexed, so default to a full scan
 	switch {
 	case len(r.IDs) > 0:
 		messages = tables.LoadEach(slices.Values(r.IDs), t.Message)
@@ -69,12 +72,12 @@ func HasRelayedMatch(t tables.Tables, c command.RequestAdd, now mail.Time, stop 
 	return false
 }
 
-// matchingDeliveries yields the message and recipient index of each delivery
-// that the rest of a request's scan would select.
+// matchingDeliveries iterates over the deliveries that match r, starting at its
+// cursor. It yields the message and the recipient's index.
 func matchingDeliveries(t tables.Tables, r tables.Request, stop func() bool) iter.Seq2[*tables.Message, int] {
 	return func(yield func(*tables.Message, int) bool) {
 		for !r.Scanned && !stop() {
-			for _, m := range readMessages(t, nextDeliveries(t, &r, planRows)) {
+			for _, m := range readMessages(t, nextDeliveries(t, &r, planBatchSize)) {
 				for i := 0; m != nil && i < len(m.Recipients); i++ {
 					if matches(t, &r, m, i) && !yield(m, i) {
 						return

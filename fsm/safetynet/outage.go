@@ -9,27 +9,30 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A database that is down or suspended may come back from a backup, and will
-// then need the mail delivered before the outage. That mail is retained during
-// the outage and for one hold time afterwards, because an empty server can look
-// healthy long before the restore has finished.
+// A mailbox database that's down or suspended may be restored from a backup,
+// and will then need the mail delivered before the outage. We retain that mail
+// past its hold time during the outage. After a long outage we keep it for one
+// more hold time, because an empty server can look healthy well before the
+// restore has finished.
 
-// maxOutageRetention is how long outages can keep a delivery past its hold time.
+// maxOutageRetention limits how long outages can keep a delivery past its hold time.
 const maxOutageRetention = 14 * params.Day
 
 // TrackOutages records the start and end of database outages. It must run after
-// each command that changes a suspension, an active copy or its health.
+// every command that can suspend or resume a database's queue, change its
+// active copy, or change that copy's health.
 func TrackOutages(t *tables.Tx) {
 	for _, d := range slices.Collect(t.Databases()) {
 		health := t.HealthOf(d, d.Active)
 		isDown := health.Since != 0 && !health.Healthy
-		isOut := isDown || t.Settings().IsSuspended(mail.QueueDatabase.Key(d.Name))
+		isUnavailable := isDown || t.Settings().IsSuspended(mail.QueueDatabase.Key(d.Name))
 
 		switch o := &d.Outage; {
-		case isOut && o.Since == 0:
-			// Retain from the start, since we can't know yet how long this will last.
+		case isUnavailable && o.Since == 0:
+			// Start retaining immediately, since we don't know how long the
+			// outage will last.
 			o.Since, o.HeldFrom = t.Now(), HeldSince(t.Tables, d.Name, t.Now())
-		case !isOut && o.Since != 0:
+		case !isUnavailable && o.Since != 0:
 			if IsLongOutage(*o, t.Params(), t.Now()) {
 				o.RetainUntil = t.Now().Add(t.Params().SafetyNetHoldTime)
 			}
@@ -52,14 +55,15 @@ func ExtendRetention(t *tables.Tx, increase time.Duration) {
 	}
 }
 
-// IsLongOutage reports whether the current outage has lasted an hour. The
-// threshold shrinks in proportion for hold times of less than a day.
+// IsLongOutage reports whether an outage is in progress and has lasted at least
+// an hour, or 1/24 of the hold time if that's shorter.
 func IsLongOutage(o tables.Outage, p params.Params, now mail.Time) bool {
 	return o.Since != 0 && now.Sub(o.Since) >= min(time.Hour, p.SafetyNetHoldTime/24)
 }
 
-// extendForOutage moves cutoff, the time before which deliveries normally
-// expire, back by as much as an outage of the database retains.
+// extendForOutage returns the time before which a database's deliveries expire,
+// given the normal cutoff. The result is earlier than cutoff if an outage is
+// retaining the database's mail.
 func extendForOutage(t tables.Tables, database string, cutoff, now mail.Time) mail.Time {
 	if d, _ := t.SharedDatabase(database); d.Outage.Retains(now) {
 		return min(cutoff, max(d.Outage.HeldFrom, cutoff.Add(-maxOutageRetention)))

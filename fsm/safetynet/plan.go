@@ -12,20 +12,24 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// Plan is the result of a dry run. It shows an operator how much delivered mail a resubmit request would send again,
-// and what would be missing (the gaps), before the request is made. A dry run makes the same decisions as the command
-// Advance does for a real request (see decider), but only counts them. It assumes that no time passes and that no
-// member comes up. Its requests are not stored, so they have no numbers.
+// Plan is the result of a dry run of a resubmit request. It shows an
+// administrator how much mail the request would send, and which periods would
+// be missing (its gaps).
 //
-// Mail that a shadow server would send in place of an unavailable member is counted separately, in one shadow request
-// for each unavailable member.
+// A dry run makes the same decisions as Advance, but only counts them. It
+// assumes that no time passes and no member comes back up. Its requests aren't
+// stored, so their IDs are zero.
+//
+// Mail that shadow servers would send on behalf of an unavailable member is
+// counted separately, in one shadow request per member.
 type Plan struct {
-	Request tables.Request   // with its counts, gaps, and the members that would serve it or be waited for
-	Shadows []tables.Request // shadow servers would send these parts in place of an unavailable member
-	Rate    int              // the request would send at most this many messages per second
+	Request tables.Request   // includes counts, gaps, and the members it would use or wait for
+	Shadows []tables.Request // mail that would be sent on behalf of unavailable members
+	Rate    int              // maximum messages per second
 }
 
-// Messages returns how many messages would be created.
+// Messages returns the number of messages that the request and its shadow
+// requests would create.
 func (p *Plan) Messages() (n int) {
 	n = p.Request.Counts.Messages
 	for _, s := range p.Shadows {
@@ -34,31 +38,33 @@ func (p *Plan) Messages() (n int) {
 	return n
 }
 
-// Time returns how long this would take at the rate.
-func (p *Plan) Time() time.Duration {
+// Duration returns how long resubmission would take at p.Rate.
+func (p *Plan) Duration() time.Duration {
 	return time.Duration(p.Messages()) * time.Second / time.Duration(max(p.Rate, 1))
 }
 
-// PlanRequest does a dry run of the request that RequestAdd would create. If stop
-// returns true, the plan ends there, and its request is not Scanned.
+// PlanRequest performs a dry run of the request that RequestAdd would create
+// for c, or returns a rejection if c is invalid. If stop returns true, the dry
+// run ends early and Plan.Request.Scanned is false.
 func PlanRequest(t tables.Tables, c command.RequestAdd, now mail.Time, stop func() bool) (Plan, *mail.Reply) {
-	r, refusal := parseRequest(t, c, now)
-	if refusal != nil {
-		return Plan{}, refusal
+	r, rejection := parseRequest(t, c, now)
+	if rejection != nil {
+		return Plan{}, rejection
 	}
 	return planRequest(t, r, now, stop)
 }
 
-// PlanActivation is like PlanRequest, for the result of RequestOfActivation.
+// PlanActivation is like PlanRequest, but for a request returned by
+// NewActivationRequest.
 func PlanActivation(t tables.Tables, r tables.Request, now mail.Time, stop func() bool) (Plan, *mail.Reply) {
 	return planRequest(t, r, now, stop)
 }
 
-// planRequest does the dry run of a request that was checked, but is not stored.
+// planRequest performs a dry run of a request that has been validated but not stored.
 func planRequest(t tables.Tables, r tables.Request, now mail.Time, stop func() bool) (Plan, *mail.Reply) {
-	d, refusal := newDecider(t, &r, now)
-	if refusal != nil {
-		return Plan{}, refusal
+	d, rejection := newDecider(t, &r, now)
+	if rejection != nil {
+		return Plan{}, rejection
 	}
 	d.planned = &plannedSends{recipients: map[uint64]struct{}{}, envelopes: map[mail.ID][]string{}}
 
@@ -68,13 +74,14 @@ func planRequest(t tables.Tables, r tables.Request, now mail.Time, stop func() b
 		p.Rate = min(p.Rate, r.Rate)
 	}
 
-	// A member that was removed without handing over its delivered mail has a shadow request from the start.
+	// Like addRequest, start with a shadow request for each member that was
+	// removed without handing over its delivered mail.
 	for _, part := range lostParts(t, r, now) {
 		p.Shadows = append(p.Shadows, shadowRequest(&r, part))
 	}
 
 	for !r.Scanned && !stop() {
-		found := nextDeliveries(t, &r, planRows)
+		found := nextDeliveries(t, &r, planBatchSize)
 		for i, m := range readMessages(t, found) {
 			if m != nil {
 				p.add(d, d.decide(m, found[i].recipients))
@@ -85,32 +92,34 @@ func planRequest(t tables.Tables, r tables.Request, now mail.Time, stop func() b
 	return p, nil
 }
 
-// planRows is how many deliveries are looked at between two calls of stop.
-const planRows = 500
+// planBatchSize is the number of deliveries to scan between calls to stop.
+const planBatchSize = 500
 
-// add counts a choice, the decision about the deliveries of one message, as Advance would when it carries it out. It also notes
-// the recipients in d.planned, so that a later choice does not count them again.
+// add counts the choice made for one message, just as Advance would when
+// carrying it out. It also records the recipients in d.planned so that later
+// choices don't count them again.
 func (p *Plan) add(d *decider, c choice) {
 	r := d.request
 	switch {
-	case len(c.matched) == 0: // the request asks for no delivery of this message
+	case len(c.matched) == 0:
 		return
 	case c.source.waits():
 		countSkipped(r, c)
 		countWaiting(r, c, d.now)
 		return
 	}
-	if c.source.onBehalf != 0 { // a shadow server sends the message in place of that member
+	if c.source.onBehalf != 0 { // a shadow server would send it instead
 		r = p.shadowRequestFor(r, c)
 	}
 
-	count(r, c)
+	countChoice(r, c)
 	countPlanned(r, c, len(c.recipients))
 	if c.mayRecur() {
 		d.planned.add(c.origin, c.recipients)
 	}
 
-	// Advance would leave large groups of recipients to later entries, so they are expanded here.
+	// Advance leaves large groups for later log entries to expand. A dry run
+	// has none, so expand them here.
 	for groups := c.groups; len(groups) > 0; {
 		var next []directory.Resolved
 		wasSent := func(addressKey string) bool { return d.wasSentKey(&c, addressKey) }
@@ -125,24 +134,25 @@ func (p *Plan) add(d *decider, c choice) {
 		d.planned.add(c.origin, recipients)
 	}
 
-	// If the original envelope was looked up in the directory again, a later choice must not repeat that.
+	// Keep later choices from resolving the same envelope recipients again.
 	if c.resolvedAgain && c.sends() {
 		d.planned.envelopes[c.origin] = append(d.planned.envelopes[c.origin], c.envelope...)
 	}
 }
 
-// countPlanned counts a message to n recipients that would be created.
+// countPlanned counts a would-be message with n recipients. It does nothing if
+// n is zero.
 func countPlanned(r *tables.Request, c choice, n int) {
 	if n > 0 {
 		r.Counts.Messages++
 		r.Counts.Sent += n
-		r.CountServed(c.source.member, n)
+		r.AddServed(c.source.member, n)
 		r.Counts.Bytes += c.message.Content.Size
 	}
 }
 
-// shadowRequestFor returns the shadow request that counts a choice. It is added if
-// needed.
+// shadowRequestFor returns the shadow request of r in which c should be
+// counted, adding it to the plan if necessary.
 func (p *Plan) shadowRequestFor(r *tables.Request, c choice) *tables.Request {
 	i := slices.IndexFunc(p.Shadows, func(s tables.Request) bool { return s.OnBehalfOf == c.source.onBehalf })
 	if i < 0 {
@@ -153,18 +163,19 @@ func (p *Plan) shadowRequestFor(r *tables.Request, c choice) *tables.Request {
 	return &p.Shadows[i]
 }
 
-// mayRecur reports whether a later choice of the plan can be about the same original message. That is not so for
-// most mail, which has one delivery. The plan does not remember such mail, so that its memory does not grow with it.
+// mayRecur reports whether the dry run could encounter the same original
+// message again. Most mail has a single delivery and can't recur, so we save
+// memory by not tracking it.
 func (c *choice) mayRecur() bool {
 	isOnlyDelivery := c.origin == c.message.ID && len(c.message.Recipients) == 1
 	return !isOnlyDelivery || c.resolvedAgain || c.sent.exists
 }
 
-// plannedSends stands in for the messages that a plan does not create: later
-// choices of the same plan must not send to the same recipients again.
+// plannedSends records what a dry run would have sent, so that it doesn't count
+// a recipient twice. A real request gets this from the messages it has created.
 type plannedSends struct {
-	recipients map[uint64]struct{}  // see hashSend; a collision would only make a count too small by one
-	envelopes  map[mail.ID][]string // envelope recipients that were resolved again
+	recipients map[uint64]struct{}  // keyed by hashSend; a collision only undercounts by one
+	envelopes  map[mail.ID][]string // envelope recipients already resolved again, by original message
 }
 
 func hashSend(origin mail.ID, addressKey string) uint64 {
@@ -177,6 +188,8 @@ func (s *plannedSends) add(origin mail.ID, recipients []tables.Recipient) {
 	}
 }
 
+// has reports whether the message origin would already have been sent to
+// addressKey. It returns false if s is nil.
 func (s *plannedSends) has(origin mail.ID, addressKey string) bool {
 	if s == nil {
 		return false

@@ -7,12 +7,13 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// readMessages reads the messages that the dry run of a resubmit request has found, and returns them in
-// the same order. A message that was removed meanwhile is nil. An operator waits for the dry run, which
-// spends nearly all of its time on reading. So the rows are read in the order in which they are stored,
-// and by several goroutines.
+// readMessages loads the messages in found and returns them in the same order.
+// A message that has since been deleted is nil.
+//
+// A dry run spends nearly all its time here while an administrator waits, so we
+// read the rows in storage order, using several goroutines.
 func readMessages(t tables.Tables, found []foundMessage) []*tables.Message {
-	byID := make([]int, len(found)) // positions in found, sorted by message ID
+	byID := make([]int, len(found)) // indexes into found, sorted by message ID
 	for i := range byID {
 		byID[i] = i
 	}
@@ -21,14 +22,14 @@ func readMessages(t tables.Tables, found []foundMessage) []*tables.Message {
 	messages := make([]*tables.Message, len(found))
 
 	var readers sync.WaitGroup
-	for part := range slices.Chunk(byID, len(byID)/messageReaders+1) {
+	for batch := range slices.Chunk(byID, len(byID)/messageReaders+1) {
 		readers.Go(func() {
 			var keys [][]byte
-			for _, at := range part {
-				keys = append(keys, tables.Tab(tables.TabMessage).Id(found[at].id))
+			for _, at := range batch {
+				keys = append(keys, tables.Tab(tables.TabMessage).ID(found[at].id))
 			}
 			for i, b := range t.GetAll(keys) {
-				messages[part[i]] = t.MessageOf(keys[i], b)
+				messages[batch[i]] = t.DecodeMessage(keys[i], b)
 			}
 		})
 	}
@@ -36,5 +37,5 @@ func readMessages(t tables.Tables, found []foundMessage) []*tables.Message {
 	return messages
 }
 
-// messageReaders is how many goroutines read rows.
+// messageReaders is the number of goroutines that readMessages uses.
 const messageReaders = 2

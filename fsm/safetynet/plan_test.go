@@ -7,7 +7,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-func TestPlanRemembersOnlyMailThatItMayMeetAgain(t *testing.T) {
+func TestPlanTracksOnlyPossibleDuplicates(t *testing.T) {
 	id, other := mail.NewID(1e12, 5, 0), mail.NewID(1e12, 6, 0)
 	for name, c := range map[string]struct {
 		choice     choice
@@ -17,7 +17,7 @@ func TestPlanRemembersOnlyMailThatItMayMeetAgain(t *testing.T) {
 		"one delivery":     {choice: choice{origin: id}, recipients: 1},
 		"two deliveries":   {choice: choice{origin: id}, recipients: 2, remembered: 1},
 		"a resubmission":   {choice: choice{origin: other}, recipients: 1, remembered: 1},
-		"resubmitted once": {choice: choice{origin: id, sent: sentBefore{exists: true}}, recipients: 1, remembered: 1},
+		"resubmitted once": {choice: choice{origin: id, sent: priorSends{exists: true}}, recipients: 1, remembered: 1},
 	} {
 		d := &decider{request: &tables.Request{}, planned: &plannedSends{recipients: map[uint64]struct{}{}}}
 		c.choice.message = &tables.Message{ID: id, Recipients: make([]tables.Recipient, c.recipients)}

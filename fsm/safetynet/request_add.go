@@ -12,36 +12,41 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// A resubmit request sends delivered mail again from the Safety Net, where members keep it for a while. An operator
-// creates a request, or an activation does: the switch of a mailbox database to another of its copies. This file
-// checks and stores a new request; resubmit.go then does the work.
+// This file validates and stores new resubmit requests, which redeliver mail
+// from the Safety Net. See resubmit.go for how they're processed.
 //
-// Normally the member that delivered a message sends it again, from its Primary Safety Net. Two exceptions are
-// noted from the start, so that the operator sees them:
+// Two kinds of problem are recorded up front, so that the administrator sees
+// them immediately:
 //
-//  1. The mail at the beginning of the requested interval may have expired, or an operator may have purged
-//     mail. Such a part is a gap (findGaps).
-//  2. A member may have been removed without handing over its mail (lostParts). Shadow servers then send that mail from
-//     their Shadow Safety Nets. A shadow request, a child of the request, counts this mail.
+//  1. Some mail in the requested interval may have expired or been purged. Each
+//     such period is a gap (computeGaps).
+//  2. A member may have been removed without handing over its Primary Safety
+//     Net (lostParts). Shadow servers will send that mail instead, and it's
+//     counted in a child request called a shadow request.
 
-// RequestAdd applies RequestAdd. Answer.Text is the number of the request.
-func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
-	if r, ok := requestByKey(t.Tables, c.IdempotencyKey); ok {
-		return command.Answer{Count: 1, Text: r.Name()}
+// RequestAdd applies a command.RequestAdd. The result's Text is the request's
+// ID. If a recent request has the same idempotency key, RequestAdd returns its
+// ID instead of creating another.
+//
+// The command is rejected with a 5xx reply if it's invalid, or with 452 if too
+// many requests are open.
+func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Result {
+	if r, ok := requestByIdempotencyKey(t.Tables, c.IdempotencyKey); ok {
+		return command.Result{Count: 1, Text: r.Name()}
 	}
 
-	r, refusal := parseRequest(t.Tables, c, t.Now())
-	if refusal != nil {
-		return command.Answer{Refused: refusal}
+	r, rejection := parseRequest(t.Tables, c, t.Now())
+	if rejection != nil {
+		return command.Result{Rejected: rejection}
 	}
 
 	open := len(slices.Collect(t.OpenIDs()))
-	limit := requestsOpenMax
-	if r.OwnMail { // the request comes from a helpdesk, which may only restore the mail of one mailbox
-		limit = ownMailOpenMax
+	limit := maxRequestsOpen
+	if r.OwnMail { // a helpdesk request, restricted to one mailbox
+		limit = maxOwnMailOpen
 	}
 	if open >= limit {
-		return command.Refuse(452, "4.3.1", "too many open resubmit requests (%d); cancel some or wait for them to finish", open)
+		return command.Reject(452, "4.3.1", "too many open resubmit requests (%d); cancel some or wait for them to finish", open)
 	}
 
 	r = addRequest(t, r)
@@ -50,17 +55,17 @@ func RequestAdd(t *tables.Tx, c command.RequestAdd) command.Answer {
 		Object: ops.Request,
 		Name:   r.Name(),
 		To:     describeSelection(c),
-		By:     tables.Short(r.By),
-		Reason: tables.Short(r.Reason),
+		By:     tables.Sanitize(r.By),
+		Reason: tables.Sanitize(r.Reason),
 	})
 
-	return command.Answer{Count: 1, Text: r.Name()}
+	return command.Result{Count: 1, Text: r.Name()}
 }
 
-// describeSelection returns the properties of the deliveries that a request sends again.
+// describeSelection summarizes c's filter for the event log.
 func describeSelection(c command.RequestAdd) string {
 	text := ""
-	if c.Returned {
+	if c.Bounced {
 		text = "bounced"
 	}
 	if c.Unrestored != 0 {
@@ -80,27 +85,27 @@ func describeSelection(c command.RequestAdd) string {
 	for _, id := range c.IDs {
 		text += " id=" + id.String()
 	}
-	return tables.Short(strings.TrimSpace(text))
+	return tables.Sanitize(strings.TrimSpace(text))
 }
 
-// Limits of requests.
+// Limits on resubmit requests.
 const (
-	requestsOpenMax = 1000 // each expiry checks all open requests
-	ownMailOpenMax  = 100  // leaves room for administrators, because a helpdesk cannot cancel its requests
-	requestTextMax  = 1024 // length of each text in a request
-	requestListMax  = 1000 // each change of a request rewrites its queue ids and recipients
+	maxRequestsOpen = 1000 // Expire has to check every open request
+	maxOwnMailOpen  = 100  // leaves slots for administrators, since a helpdesk can't cancel its requests
+	maxRequestText  = 1024 // bytes per text field
+	maxRequestList  = 1000 // queue IDs or recipients; both lists are rewritten on every update
 )
 
-// requestByKey finds the request that a command with the same key has created. Only
-// the latest requests are checked, because a command with an unknown outcome is
-// repeated at once.
-func requestByKey(t tables.Tables, key string) (r tables.Request, ok bool) {
-	const latest = 64 // including shadow requests
+// requestByIdempotencyKey returns the request that was created with key, if
+// any. It only checks the most recent requests, because a command with an
+// unknown outcome is retried immediately.
+func requestByIdempotencyKey(t tables.Tables, key string) (r tables.Request, ok bool) {
+	const maxLookback = 64 // includes shadow requests
 	if key == "" {
 		return tables.Request{}, false
 	}
 	last := t.Settings().Boundary.LastRequest
-	for n := range min(last, latest) {
+	for n := range min(last, maxLookback) {
 		if r, ok := t.Request(last - n); ok && r.IdempotencyKey == key {
 			return r, true
 		}
@@ -108,23 +113,24 @@ func requestByKey(t tables.Tables, key string) (r tables.Request, ok bool) {
 	return tables.Request{}, false
 }
 
-// parseRequest checks a command and returns the request that it asks for, with its gaps.
-func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r tables.Request, refusal *mail.Reply) {
+// parseRequest validates c and converts it to a request, including its gaps. It
+// doesn't store the request.
+func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r tables.Request, rejection *mail.Reply) {
 	r = tables.Request{
-		IDs:            slices.Compact(slices.SortedFunc(slices.Values(c.IDs), mail.ID.Compare)),
-		Database:       c.Database,
-		MessageID:      c.MessageID,
-		OwnMail:        c.OwnMail,
-		Returned:       c.Returned,
-		Unrestored:     c.Unrestored,
-		Start:          t.Settings().Boundary.Step.Rewind(c.Start),
-		End:            now + 1, // includes deliveries of the current millisecond
-		Correlation:    c.Correlation,
-		Rate:           c.Rate,
-		Again:          c.Again,
-		Reason:         c.Reason,
-		By:             c.By,
-		IdempotencyKey: c.IdempotencyKey,
+		IDs:             slices.Compact(slices.SortedFunc(slices.Values(c.IDs), mail.ID.Compare)),
+		Database:        c.Database,
+		MessageID:       c.MessageID,
+		OwnMail:         c.OwnMail,
+		Returned:        c.Bounced,
+		Unrestored:      c.Unrestored,
+		Start:           t.Settings().Boundary.Step.Rewind(c.Start),
+		End:             now + 1, // exclusive, so this includes the current millisecond
+		Correlation:     c.Correlation,
+		Rate:            c.Rate,
+		AllowDuplicates: c.AllowDuplicates,
+		Reason:          c.Reason,
+		By:              c.By,
+		IdempotencyKey:  c.IdempotencyKey,
 	}
 	if c.End != 0 {
 		r.End = min(c.End, r.End)
@@ -135,20 +141,20 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		c.Unresponsive, c.Correlation, c.Reason, c.By, c.IdempotencyKey,
 	}
 	for _, s := range append(texts, c.Recipients...) {
-		if len(s) > requestTextMax {
-			return r, mail.Replyf(501, "5.5.4", "text too long: %d bytes (maximum %d)", len(s), requestTextMax)
+		if len(s) > maxRequestText {
+			return r, mail.Replyf(501, "5.5.4", "text too long: %d bytes (maximum %d)", len(s), maxRequestText)
 		}
 	}
 
-	hasFilter := c.Database != "" || len(c.Recipients) > 0 || c.Sender != "" || r.NamesMessages() || c.Unrestored != 0
+	hasFilter := c.Database != "" || len(c.Recipients) > 0 || c.Sender != "" || r.SelectsByID() || c.Unrestored != 0
 	hasNegativeValue := c.Rate < 0 || c.Start < 0 || c.End < 0
 	switch {
 	case !hasFilter:
 		return r, mail.Replyf(501, "5.5.4", "specify a database, recipient, sender, Message-ID or queue IDs")
-	case len(c.IDs) > requestListMax:
-		return r, mail.Replyf(501, "5.5.4", "too many queue IDs: %d (maximum %d per request)", len(c.IDs), requestListMax)
-	case len(c.Recipients) > requestListMax:
-		return r, mail.Replyf(501, "5.5.4", "too many recipients: %d (maximum %d)", len(c.Recipients), requestListMax)
+	case len(c.IDs) > maxRequestList:
+		return r, mail.Replyf(501, "5.5.4", "too many queue IDs: %d (maximum %d per request)", len(c.IDs), maxRequestList)
+	case len(c.Recipients) > maxRequestList:
+		return r, mail.Replyf(501, "5.5.4", "too many recipients: %d (maximum %d)", len(c.Recipients), maxRequestList)
 	case hasNegativeValue:
 		return r, mail.Replyf(501, "5.5.4", "times and rates must not be negative")
 	case r.Start >= r.End:
@@ -163,11 +169,11 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		r.Database = d.Name
 	}
 
-	if refusal = parseAddresses(t, c, &r); refusal != nil {
-		return r, refusal
+	if rejection = parseAddresses(t, c, &r); rejection != nil {
+		return r, rejection
 	}
 
-	if c.Unresponsive != "" { // the operator names a member that the request must not wait for
+	if c.Unresponsive != "" { // a member that the request shouldn't wait for
 		m, ok := t.MemberNamed(c.Unresponsive)
 		if !ok {
 			return r, mail.Replyf(550, "5.1.0", "member %s not found", c.Unresponsive)
@@ -175,17 +181,17 @@ func parseRequest(t tables.Tables, c command.RequestAdd, now mail.Time) (r table
 		r.Unresponsive = []mail.MemberID{m.ID}
 	}
 
-	if r.Unrestored != 0 { // this mail is retained, so the expiry of other mail leaves no gap
-		refusal = limitToUnrestored(t, &r)
-		return r, refusal
+	if r.Unrestored != 0 { // unrestored mail is retained past the hold time, so there are no gaps to compute
+		rejection = limitToUnrestored(t, &r)
+		return r, rejection
 	}
 
-	r.Gaps = findGaps(t, r, now)
+	r.Gaps = computeGaps(t, r, now)
 	return r, nil
 }
 
-// parseAddresses sets the addresses of the request, in the form in which they are
-// compared.
+// parseAddresses validates the addresses in c and sets them in r. The
+// recipients and sender are normalized for comparison.
 func parseAddresses(t tables.Tables, c command.RequestAdd, r *tables.Request) *mail.Reply {
 	for _, recipient := range c.Recipients {
 		a, err := mail.ParseAddress(recipient)
@@ -207,16 +213,18 @@ func parseAddresses(t tables.Tables, c command.RequestAdd, r *tables.Request) *m
 	}
 
 	if c.ResubmitTo != "" {
-		if _, refusal := resolveResubmitTo(t, c.ResubmitTo); refusal != nil {
-			return refusal
+		if _, rejection := resolveResubmitTo(t, c.ResubmitTo); rejection != nil {
+			return rejection
 		}
 		r.ResubmitTo = c.ResubmitTo
 	}
 	return nil
 }
 
-// resolveResubmitTo returns the one mailbox that a request sends everything to.
-func resolveResubmitTo(t tables.Tables, address string) (to directory.Resolved, refusal *mail.Reply) {
+// resolveResubmitTo looks up the address to which a request redirects all its
+// mail. It returns a rejection unless the address resolves to a single local
+// mailbox.
+func resolveResubmitTo(t tables.Tables, address string) (to directory.Resolved, rejection *mail.Reply) {
 	switch found, ok := directory.ResolveOne(t, address); {
 	case !ok:
 		return to, mail.Replyf(550, "5.1.1", "cannot resubmit to group %s; specify a single mailbox", address)
@@ -229,7 +237,8 @@ func resolveResubmitTo(t tables.Tables, address string) (to directory.Resolved, 
 	}
 }
 
-// addRequest numbers and stores a request that was checked before, together with its shadow requests.
+// addRequest assigns an ID to a validated request, stores it along with its
+// initial shadow requests, and returns it.
 func addRequest(t *tables.Tx, r tables.Request) tables.Request {
 	r.Created, r.State = t.Now(), tables.RequestRunning
 	e := t.NewRequest(r)
@@ -239,7 +248,7 @@ func addRequest(t *tables.Tx, r tables.Request) tables.Request {
 	return *e.Request
 }
 
-// addShadowRequest stores a shadow request of r.
+// addShadowRequest creates and stores a shadow request as a child of r.
 func addShadowRequest(t *tables.Tx, r *tables.RequestEdit, part lostPart) *tables.RequestEdit {
 	s := shadowRequest(r.Request, part)
 	s.Created = t.Now()
@@ -248,46 +257,49 @@ func addShadowRequest(t *tables.Tx, r *tables.RequestEdit, part lostPart) *table
 	return e
 }
 
-// shadowRequest returns the shadow request that counts the messages sent by Shadow
-// Safety Nets in place of a lost Primary Safety Net.
+// shadowRequest builds a child of r that counts the mail sent from Shadow
+// Safety Nets on behalf of part.member.
 func shadowRequest(r *tables.Request, part lostPart) tables.Request {
 	return tables.Request{
-		Parent:      r.ID,
-		OnBehalfOf:  part.member,
-		IDs:         r.IDs,
-		Database:    r.Database,
-		Recipients:  r.Recipients,
-		OwnMail:     r.OwnMail,
-		Returned:    r.Returned,
-		Unrestored:  r.Unrestored,
-		Sender:      r.Sender,
-		MessageID:   r.MessageID,
-		Start:       part.start,
-		End:         part.end,
-		ResubmitTo:  r.ResubmitTo,
-		Activation:  r.Activation,
-		Again:       r.Again,
-		Correlation: r.Correlation,
-		Reason:      r.Reason,
-		By:          r.By,
-		State:       tables.RequestRunning,
+		Parent:          r.ID,
+		OnBehalfOf:      part.member,
+		IDs:             r.IDs,
+		Database:        r.Database,
+		Recipients:      r.Recipients,
+		OwnMail:         r.OwnMail,
+		Returned:        r.Returned,
+		Unrestored:      r.Unrestored,
+		Sender:          r.Sender,
+		MessageID:       r.MessageID,
+		Start:           part.start,
+		End:             part.end,
+		ResubmitTo:      r.ResubmitTo,
+		Activation:      r.Activation,
+		AllowDuplicates: r.AllowDuplicates,
+		Correlation:     r.Correlation,
+		Reason:          r.Reason,
+		By:              r.By,
+		State:           tables.RequestRunning,
 	}
 }
 
-// lostPart is a part of a request's interval in which a member delivered mail that it cannot send again, for example
-// because it was removed together with its Primary Safety Net.
+// lostPart is a period within a request's interval for which a member can't
+// resubmit the mail it delivered, for example because it was removed along with
+// its Primary Safety Net.
 type lostPart struct {
-	member     mail.MemberID // this member had the Safety Net
+	member     mail.MemberID // owner of the unavailable Primary Safety Net
 	start, end mail.Time
 }
 
-// lostParts returns one part of a request's interval for each former member that was removed without handing over
-// its Primary Safety Net. The part is the time in which it was a member. Parts whose mail has expired are left out.
+// lostParts returns a lostPart for each former member that was removed without
+// handing over its Primary Safety Net. Each covers the overlap between r's
+// interval and that member's time in the cluster. Parts whose mail has all
+// expired are omitted.
 func lostParts(t tables.Tables, r tables.Request, now mail.Time) (parts []lostPart) {
-	held := HeldSinceFor(t, r.Database, r.Recipients, now)
-	for f := range t.Formers() {
+	heldSince := HeldSinceFor(t, r.Database, r.Recipients, now)
+	for f := range t.FormerMembers() {
 		start, end := max(r.Start, f.Joined), min(r.End, f.At) // f.At is when the member left
-		isStillHeld := start < end && end > held
+		isStillHeld := start < end && end > heldSince
 		if f.SafetyNetLost && isStillHeld {
 			parts = append(parts, lostPart{member: f.ID, start: start, end: end})
 		}
@@ -295,14 +307,15 @@ func lostParts(t tables.Tables, r tables.Request, now mail.Time) (parts []lostPa
 	return parts
 }
 
-// findGaps returns the parts of a request's interval whose mail the Safety Net does not hold any more, because it has
-// expired or was purged. A request without a start asks for all that has not expired, so expiry makes no gap in it.
-func findGaps(t tables.Tables, r tables.Request, now mail.Time) (gaps []tables.RequestGap) {
-	held := HeldSinceFor(t, r.Database, r.Recipients, now)
+// computeGaps returns the parts of r's interval for which mail has expired or
+// been purged. A request with no start time only covers unexpired mail, so
+// expiry doesn't cause a gap in it.
+func computeGaps(t tables.Tables, r tables.Request, now mail.Time) (gaps []tables.RequestGap) {
+	heldSince := HeldSinceFor(t, r.Database, r.Recipients, now)
 	start := max(r.Start, t.Settings().Boundary.Created)
-	end := min(held, r.End)
+	end := min(heldSince, r.End)
 	if r.Start != 0 && start < end {
 		gaps = append(gaps, tables.RequestGap{Start: start, End: end})
 	}
-	return append(gaps, purgedGaps(t, r, held)...)
+	return append(gaps, purgedGaps(t, r, heldSince)...)
 }

@@ -9,115 +9,128 @@ import (
 	"mailraft/internal/mail"
 )
 
-// When another copy of a mailbox database becomes active, a resubmit request sends it the delivered mail
-// that it lacks. If a further copy is activated before that request has sent everything, this copy may
-// lack the rest, too. So the new request takes over the rest, and a database has at most one such request
-// that still scans.
+// Activating a database copy creates a resubmit request for the mail that the
+// copy is missing. If yet another copy is activated before that request has
+// sent everything, it may be missing the remainder too. The new request
+// therefore takes over the unsent mail, and each database has at most one
+// activation request that's still scanning.
 //
-// A request goes through the deliveries of an interval in the order of their times (its scan). Its mail is unsent if
+// A request scans its interval in order of delivery time. A delivery is unsent
+// if:
 //
-//  1. the scan has not reached the delivery, or
-//  2. the delivery waits for a member that is not available, or
-//  3. the delivery is in a known gap.
+//  1. the scan hasn't reached it,
+//  2. it's waiting for an unavailable member, or
+//  3. it's in a known gap of the request or one of its shadow requests.
 //
-// A gap is a part of the interval whose mail cannot be sent. In a known gap (Count > 0), the request has found the
-// deliveries, but no member had their content; a later request may have more luck. In any other gap, the mail is gone
-// for good. The gaps of a request's Children, which count what shadow servers send, count as well.
+// A gap is a period for which mail couldn't be sent. In a known gap (Count >
+// 0), the deliveries were found but no member had their content, so a later
+// request may still succeed. In any other gap, the mail is gone for good.
 
-// RequestOfActivation returns the request that the next activation of a database creates, for all mail that was delivered
-// from start until now. It takes over the unsent mail of earlier activations' requests, so it may begin before start.
-// spared names the mailboxes that are known to have the older part of this mail, and may be nil.
-func RequestOfActivation(t tables.Tables, d tables.Database, start mail.Time, spared *tables.Spared, now mail.Time) tables.Request {
-	r := tables.Request{Database: d.Name, Activation: d.Activation + 1, Start: start, End: now + 1, Spared: spared}
-	r.Gaps = findGaps(t, r, now)
+// NewActivationRequest builds, but doesn't store, the request for d's next
+// activation. It covers the mail delivered from start to now, and starts
+// earlier if it takes over unsent mail from previous activations. exemption, which
+// may be nil, describes the mailboxes that are known to have the older part of
+// that mail.
+func NewActivationRequest(t tables.Tables, d tables.Database, start mail.Time, exemption *tables.Exemption, now mail.Time) tables.Request {
+	r := tables.Request{Database: d.Name, Activation: d.Activation + 1, Start: start, End: now + 1, Exemption: exemption}
+	r.Gaps = computeGaps(t, r, now)
 	for _, old := range unsentRequests(t, d.Name) {
-		extend(t, &r, &old.Request, old.from, now)
+		takeOverUnsent(t, &r, &old.Request, old.from, now)
 
-		// No mailbox is spared the unsent mail, because the copy may lack it in any mailbox. Only deliveries before
-		// Spared.Before are skipped, so that time is lowered, in a copy of the caller's value.
-		if r.Spared != nil {
-			r.Spared = new(*r.Spared)
-			r.Spared.Before = min(r.Spared.Before, old.from)
+		// Any mailbox could be missing the unsent mail, so none may skip it.
+		// Only deliveries before Exemption.Before are skipped, so move that time
+		// back. Work on a copy to leave the caller's value unchanged.
+		if r.Exemption != nil {
+			r.Exemption = new(*r.Exemption)
+			r.Exemption.Before = min(r.Exemption.Before, old.from)
 		}
 	}
 	return r
 }
 
-// AddActivationRequest stores the result of RequestOfActivation, and ends the requests whose unsent mail it takes over.
-// A request that has sent everything continues until its mail is delivered, because queued mail follows the active copy
-// by itself.
+// AddActivationRequest stores a request built by NewActivationRequest and
+// returns it with its ID. It cancels the requests whose unsent mail r takes
+// over. A request that has already sent everything remains open until its mail
+// is delivered, since queued mail automatically follows the active copy.
 func AddActivationRequest(t *tables.Tx, r tables.Request) tables.Request {
 	reason := fmt.Sprintf("taken over by request %d", t.Settings().Boundary.LastRequest+1)
 	for _, old := range unsentRequests(t.Tables, r.Database) {
 		e := t.EditRequest(old.ID)
 		endRequest(t, e, tables.RequestCancelled, reason, "")
-		e.UnsentFrom = 0 // the new request is responsible for that mail
+		e.UnsentFrom = 0 // the new request is now responsible for that mail
 	}
-	r.RetryCursor = tables.Tab(tables.TabDue) // begin with the mail that is still queued; see retryQueuedMail
+	r.RetryCursor = tables.Tab(tables.TabDue) // start by retrying queued mail; see retryQueuedMail
 	return addRequest(t, r)
 }
 
-// AddDatabaseRequest stores a request that repeats the deliveries of an interval to the active copy of a database.
+// AddDatabaseRequest computes r's gaps and stores it. It's for requests that
+// mailraft creates to redeliver an interval to a database's current active
+// copy, and doesn't validate r.
 func AddDatabaseRequest(t *tables.Tx, r tables.Request) {
-	r.Gaps = findGaps(t.Tables, r, t.Now())
+	r.Gaps = computeGaps(t.Tables, r, t.Now())
 	addRequest(t, r)
 }
 
-// extend makes the request next cover the unsent mail of the request old, which begins at the time unsent.
+// takeOverUnsent extends next to cover old's unsent mail, which starts at
+// unsentFrom.
 //
-// It also corrects the gaps of next. They were computed from the hold time, but old has kept (pinned) the mail that it
-// still needed beyond that time. Without the correction, next would report mail as lost that is still there.
-func extend(t tables.Tables, next, old *tables.Request, unsent, now mail.Time) {
-	next.Start = min(next.Start, unsent)
+// It also corrects next's gaps. They were computed from the hold time, but old
+// has pinned the mail it still needed for longer than that. Without the
+// correction, next would report mail as lost when it's still available.
+func takeOverUnsent(t tables.Tables, next, old *tables.Request, unsentFrom, now mail.Time) {
+	next.Start = min(next.Start, unsentFrom)
 	addGap := func(g tables.RequestGap) {
-		next.Gaps = append(cutGaps(next.Gaps, g.Start, g.End), g)
+		next.Gaps = append(subtractInterval(next.Gaps, g.Start, g.End), g)
 		slices.SortFunc(next.Gaps, func(a, b tables.RequestGap) int { return cmp.Compare(a.Start, b.Start) })
 	}
 
-	// A request does not pin all the mail that its scan has passed. If some of that mail is unsent, and old is older than
-	// the hold time, the mail may have expired. Then all gaps that follow from the hold time count.
-	hasPassedUnsentMail := unsent < old.Position()
+	// A request doesn't pin all the mail that its scan has passed. If some of
+	// that mail is unsent and old predates the hold time, the mail may have
+	// expired, so the usual gaps apply.
+	hasPassedUnsentMail := unsentFrom < old.Position()
 	if hasPassedUnsentMail && old.Created < HeldSince(t, old.Database, now) {
-		for _, g := range findGaps(t, tables.Request{Database: old.Database, Start: unsent, End: old.End}, now) {
+		for _, g := range computeGaps(t, tables.Request{Database: old.Database, Start: unsentFrom, End: old.End}, now) {
 			addGap(g)
 		}
 		return
 	}
 
-	// Otherwise the unsent mail is still there, except in the gaps that old has found itself. Known gaps are not taken
-	// over, because next tries their deliveries again.
-	next.Gaps = cutGaps(next.Gaps, unsent, old.End)
+	// Otherwise the unsent mail is still available, except in old's own gaps.
+	// Known gaps aren't inherited, because next will retry those deliveries.
+	next.Gaps = subtractInterval(next.Gaps, unsentFrom, old.End)
 	for _, g := range old.Gaps {
-		g.Start = max(g.Start, unsent)
+		g.Start = max(g.Start, unsentFrom)
 		isKnown := g.Count != 0
 		if !isKnown && g.Start < g.End {
 			addGap(g)
 		}
 	}
 
-	// An operator may have purged mail that the scan of old had passed, because that mail was not pinned any more.
-	passed := tables.Request{Database: old.Database, Start: unsent, End: old.Position()}
+	// Mail behind old's scan was no longer pinned, so it may have been purged.
+	passed := tables.Request{Database: old.Database, Start: unsentFrom, End: old.Position()}
 	for _, g := range purgedGaps(t, passed, HeldSince(t, old.Database, now)) {
 		addGap(g)
 	}
 }
 
-// cutGaps returns the gaps without the interval [from, to).
-func cutGaps(gaps []tables.RequestGap, from, to mail.Time) (left []tables.RequestGap) {
+// subtractInterval returns gaps with the interval [from, to) removed, splitting
+// a gap if necessary.
+func subtractInterval(gaps []tables.RequestGap, from, to mail.Time) (remaining []tables.RequestGap) {
 	for _, g := range gaps {
 		before, after := g, g
 		before.End, after.Start = min(g.End, from), max(g.Start, to)
 		for _, part := range []tables.RequestGap{before, after} {
 			if part.Start < part.End {
-				left = append(left, part)
+				remaining = append(remaining, part)
 			}
 		}
 	}
-	return left
+	return remaining
 }
 
-// SentThrough returns the earliest delivery time that the requests of activations have not sent to the active copy of
-// a database, but at most the present time. That copy is complete at most up to there.
+// SentThrough returns the time of the earliest delivery that a database's open
+// activation requests have yet to resubmit, or the current time if there is
+// none. The active copy can't be considered complete beyond that time.
 func SentThrough(t *tables.Tx, database string) mail.Time {
 	through := t.Now()
 	for _, r := range unsentRequests(t.Tables, database) {
@@ -126,43 +139,44 @@ func SentThrough(t *tables.Tx, database string) mail.Time {
 	return through
 }
 
-// unsentRequest is a request that has not sent everything.
+// unsentRequest is a request that still has unsent mail.
 type unsentRequest struct {
 	tables.Request
-	from mail.Time // the earliest unsent mail was delivered at this time
+	from mail.Time // time of the earliest unsent delivery
 }
 
-// unsentRequests returns the open requests of a database's activations that have
-// not sent everything.
+// unsentRequests returns a database's open activation requests that still have
+// unsent mail.
 func unsentRequests(t tables.Tables, database string) (rs []unsentRequest) {
 	for r := range t.OpenRequests() {
-		isOfActivation := r.Activation != 0 && r.Parent == 0 && tables.SameName(r.Database, database)
-		if !isOfActivation {
+		isActivationRequest := r.Activation != 0 && r.Parent == 0 && tables.SameName(r.Database, database)
+		if !isActivationRequest {
 			continue
 		}
-		if from, ok := findUnsent(t, &r); ok {
+		if from, ok := earliestUnsent(t, &r); ok {
 			rs = append(rs, unsentRequest{Request: r, from: from})
 		}
 	}
 	return rs
 }
 
-// findUnsent returns the earliest delivery time that a request has not sent, or could not send. It returns false if the
-// request has sent everything.
-func findUnsent(t tables.Tables, r *tables.Request) (first mail.Time, ok bool) {
-	// The numbers are those of the three cases at the top of this file. Position is the delivery time that the scan has reached.
-	// Pins is true while an open request scans or has waiting deliveries, so it sets ok for case 2 as well.
-	first, ok = r.Position(), Pins(r) // 1. the scan has not reached the delivery
+// earliestUnsent returns the time of the earliest delivery that r hasn't sent
+// or couldn't send. ok is false if r has sent everything.
+func earliestUnsent(t tables.Tables, r *tables.Request) (first mail.Time, ok bool) {
+	// The numbers refer to the cases at the top of this file. MayStillSend is
+	// also true while deliveries are waiting, so it sets ok for both 1 and 2.
+	first, ok = r.Position(), MayStillSend(r) // 1. Deliveries that the scan hasn't reached.
 
-	// 2. The delivery waits. The keys of a wait are sorted by time, so its first key is enough.
+	//  2. Waiting deliveries. Their keys are sorted by time, so we only need
+	//     the first of each wait.
 	for _, w := range r.Waiting {
 		for k := range t.ScanPrefix(tables.WaitingKey(r.ID, w)) {
-			first = min(first, tables.DeliveryOf(k).At)
+			first = min(first, tables.ParseDelivery(k).At)
 			break
 		}
 	}
 
-	// 3. The delivery is in a known gap.
+	//  3. Deliveries in known gaps.
 	gaps := slices.Clone(r.Gaps)
 	for _, id := range r.Children {
 		child, _ := t.Request(id)

@@ -10,95 +10,101 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A resubmit request sends mail again that was delivered before, for example because the database copy that received it was lost.
-// Two members keep each delivered message for that: its primary server, which delivered it, in its Primary Safety Net, and
-// its shadow server in its Shadow Safety Net. The shadow server sends the message only if the primary server cannot.
+// A resubmit request redelivers mail, for example because the database copy
+// that received it was lost. To make that possible, each delivered message is
+// kept in the Primary Safety Net of the member that delivered it (its primary
+// server), and in the Shadow Safety Net of its shadow server. The shadow server
+// only resubmits the message if the primary server can't.
 //
-// The operator sees such mail in a shadow request: a child of the request that does no work, and only counts the messages
-// that are sent in place of one unavailable member. Mail that no member has any more is a gap of the request.
+// Mail sent on behalf of an unavailable member is counted in a shadow request,
+// a child request that does no work of its own. Mail that no member has anymore
+// is reported as a gap.
 //
-// This is what happens to a request, from beginning to end:
+// A request goes through these steps:
 //
-//  1. RequestAdd or Activate stores it (request_add.go). Nothing is sent yet.
-//  2. The leader (package resubmit) proposes one Advance after the other. Each does
-//     a small piece of the work, so that new mail is not delayed, and stores how
-//     far it got, so that another leader can continue from there.
-//  3. Advance scans the Safety Net by delivery time (resubmit_scan.go). For each
-//     message that matches, it decides who gets it again and which member sends it
-//     (resubmit_decide.go). Then it creates a new message with the same content,
+//  1. RequestAdd or an activation stores it (request_add.go). Nothing is sent
+//     yet.
+//  2. The leader (package resubmit) proposes a series of Advance commands. Each
+//     handles a small batch to avoid delaying new mail, and saves its progress
+//     so that another leader can continue.
+//  3. Advance scans the Safety Net by delivery time (resubmit_scan.go). For
+//     each matching message, it chooses the recipients and the sending member
+//     (resubmit_decide.go). It then queues a new message with the same content,
 //     which is delivered like any other.
-//  4. If a delivery can only be served by a member that is not available, it waits
-//     for that member while the scan continues (resubmit_waiting.go).
-//  5. The request ends when the scan is finished, nothing waits, and every new
-//     message was delivered or has failed (request_state.go).
+//  4. A delivery that only an unavailable member can send waits for that member
+//     while the scan continues (resubmit_waiting.go).
+//  5. The request ends when the scan is finished, nothing is waiting, and every
+//     new message has been delivered or has failed (request_state.go).
 
-// Advance applies Advance. Answer.Count is the number of messages created, and
-// Answer.More reports whether another Advance has something to do already.
-func Advance(t *tables.Tx, c command.Advance) command.Answer {
+// Advance applies a command.Advance, which processes the next batch of a
+// resubmit request. The result's Count is the number of messages created, and
+// More is set if another batch is ready. The command is rejected if the request
+// doesn't exist.
+func Advance(t *tables.Tx, c command.Advance) command.Result {
 	r := t.EditRequest(c.Request)
 	if r == nil {
-		return command.Refuse(550, "5.1.0", "resubmit request %d not found", c.Request)
+		return command.Reject(550, "5.1.0", "resubmit request %d not found", c.Request)
 	}
 	if !CanAdvance(t.Tables, r.Request, t.Now()) {
-		return command.Answer{}
+		return command.Result{}
 	}
 
 	rows := tables.LimitRows(c.Rows)
 
-	// If the request was made because another database copy became active (an activation), it begins with the mail
-	// that is still queued for the database, which no copy has got yet. RetryCursor is set until that is done.
+	// An activation's request starts by retrying the database's queued mail,
+	// which hasn't reached any copy yet. RetryCursor is set until that's done.
 	if r.RetryCursor != nil {
 		retryQueuedMail(t, r, rows)
-		return command.Answer{More: CanAdvance(t.Tables, r.Request, t.Now())}
+		return command.Result{More: CanAdvance(t.Tables, r.Request, t.Now())}
 	}
 
-	d, refusal := newDecider(t.Tables, r.Request, t.Now())
-	if refusal != nil { // the mailbox of ResubmitTo, or the request Unrestored, has since been removed
-		endRequest(t, r, tables.RequestFailed, refusal.String(), "")
-		return command.Answer{}
+	d, rejection := newDecider(t.Tables, r.Request, t.Now())
+	if rejection != nil { // the ResubmitTo mailbox or the Unrestored request no longer exists
+		endRequest(t, r, tables.RequestFailed, rejection.String(), "")
+		return command.Result{}
 	}
-	d.silent = c.Silent // members that do not answer the leader are avoided, even if they do not count as down yet
+	d.unresponsive = c.Unresponsive // avoid these members even if they aren't marked as down yet
 
-	// Deliveries that waited for a member go before the rest of the scan.
-	if w, ok := nextServable(t.Tables, r.Request, t.Now()); ok {
+	// Deliveries that have finished waiting take priority over the rest of the scan.
+	if w, ok := nextFinishedWait(t.Tables, r.Request, t.Now()); ok {
 		resumeWaiting(t, r, d, w, rows)
 	} else {
 		continueScan(t, r, d, rows)
 	}
-	return command.Answer{Count: t.MessagesCreated, More: CanAdvance(t.Tables, r.Request, t.Now())}
+	return command.Result{Count: t.MessagesCreated, More: CanAdvance(t.Tables, r.Request, t.Now())}
 }
 
-// Limits of a single Advance, however many rows it asks for. They are checked
-// between the steps of the scan, so the last step may exceed them.
+// Limits on a single Advance, regardless of its Rows. They're checked between
+// steps of the scan, so the last step may exceed them.
 const (
-	messagesMax = 200  // messages created
-	resolvedMax = 2000 // recipients looked up in the directory again
+	maxMessages = 200  // messages created
+	maxResolved = 2000 // recipients resolved again in the directory
 
-	resolvedMessagesMax = 8 // waiting deliveries that are looked up again; each may lead to many recipients
+	maxResolvedMessages = 8 // waiting deliveries resolved again; each may have many recipients
 )
 
-// CanAdvance reports whether Advance would do something for the request at the given time.
+// CanAdvance reports whether Advance has any work to do for r as of now.
 func CanAdvance(t tables.Tables, r *tables.Request, now mail.Time) bool {
 	switch {
 	case !r.Open() || r.State == tables.RequestSuspended:
 		return false
-	case r.Parent != 0: // a shadow request has no work of its own, because its parent does the work of both
+	case r.Parent != 0: // a shadow request's work is done by its parent
 		return false
-	case r.RetryCursor != nil || !r.Scanned: // queued mail must be retried, or the scan must continue
+	case r.RetryCursor != nil || !r.Scanned: // queued mail to retry, or more to scan
 		return true
 	}
 
-	// Only deliveries that wait for a member are left.
-	_, ok := nextServable(t, r, now)
+	// Only waiting deliveries remain.
+	_, ok := nextFinishedWait(t, r, now)
 	return ok
 }
 
-// retryQueuedMail makes queued mail for the request's database due now, at most
-// limit messages of it. The previous copy may have been unreachable, so their next
-// attempts may be far away; the new copy should not have to wait for them.
+// retryQueuedMail makes up to limit of the messages queued for r's database due
+// immediately. If the previous copy was unreachable they may have built up a
+// long backoff, which shouldn't delay delivery to the new one.
 func retryQueuedMail(t *tables.Tx, r *tables.RequestEdit, limit int) {
 	var ids []mail.ID
-	ids, r.RetryCursor = delayedMail(t, r.Database, r.RetryCursor, limit)
+	ids, r.RetryCursor = deferredMail(t, r.Database, r.RetryCursor, limit)
 	for _, id := range ids {
 		e := t.Open(id)
 		if e == nil {
@@ -113,15 +119,16 @@ func retryQueuedMail(t *tables.Tx, r *tables.RequestEdit, limit int) {
 	}
 }
 
-// delayedMail returns messages to the database whose next attempt is in the future,
-// beginning after cursor. It returns the new cursor, or nil if there are no more
-// messages. A message that is deferred again meanwhile may be returned twice, but
-// not without end, because the cursor only moves forward.
-func delayedMail(t *tables.Tx, database string, cursor tables.Key, limit int) (ids []mail.ID, next tables.Key) {
-	// The index TabDue is sorted by member, then by queue, then by the time of the next attempt.
+// deferredMail returns up to limit messages for database whose next attempt is
+// in the future, starting after cursor. next is the new cursor, or nil if there
+// are no more. A message that's deferred again between calls may be returned
+// again, but the iteration still terminates because the cursor only moves
+// forward.
+func deferredMail(t *tables.Tx, database string, cursor tables.Key, limit int) (ids []mail.ID, next tables.Key) {
+	// TabDue is sorted by member, then queue, then time of the next attempt.
 	for _, m := range t.Settings().Members {
 		for _, queue := range mail.DatabaseQueues(database) {
-			base := tables.Tab(tables.TabDue).Mem(m.ID).Queue(queue)
+			base := tables.Tab(tables.TabDue).Member(m.ID).Queue(queue)
 			from := slices.Clone(base).Time(t.Now() + 1)
 			if bytes.Compare(cursor, from) >= 0 {
 				from = tables.KeyAfter(cursor)
@@ -138,24 +145,26 @@ func delayedMail(t *tables.Tx, database string, cursor tables.Key, limit int) (i
 	return ids, nil
 }
 
-// resumeWaiting takes up to rows deliveries out of the wait w, which is over, and decides about them anew. They may be sent, wait
-// again, or become a gap.
+// resumeWaiting removes up to rows deliveries from the finished wait w and
+// reevaluates them. Each may be sent, wait again, or become a gap.
 func resumeWaiting(t *tables.Tx, r *tables.RequestEdit, d *decider, w tables.RequestWait, rows int) {
 	if d.resolveAgain {
-		// The original envelopes are looked up in the directory again, and each may lead to many recipients.
-		rows = min(rows, resolvedMessagesMax)
+		// Resolving the original envelopes can produce many recipients per
+		// message, so use a smaller batch.
+		rows = min(rows, maxResolvedMessages)
 	}
 
-	keys, _ := t.NextKeys(tables.WaitingKey(r.ID, w), nil, min(rows, messagesMax))
+	keys, _ := t.NextKeys(tables.WaitingKey(r.ID, w), nil, min(rows, maxMessages))
 	var found []foundMessage
 	for _, k := range keys {
 		t.Delete(k)
-		found = appendDelivery(found, tables.DeliveryOf(k))
+		found = appendDelivery(found, tables.ParseDelivery(k))
 	}
 	r.ReduceWaiting(w, len(keys))
 
-	// A running member has until the deadline to fetch content that it lacks. While awaitFetch is true, deliveries whose content
-	// is still missing wait again. After that they can become a gap.
+	// Give a running member until the deadline to fetch missing content. Until
+	// then, deliveries without content go back to waiting. After that they can
+	// become a gap.
 	s := t.Settings()
 	m := s.Member(w.Member)
 	isRunning := m != nil && m.Up
@@ -168,14 +177,13 @@ func resumeWaiting(t *tables.Tx, r *tables.RequestEdit, d *decider, w tables.Req
 	}
 }
 
-// continueScan resubmits the next deliveries that the scan finds, up to rows of
-// them.
+// continueScan scans up to rows more deliveries and resubmits those that match.
 func continueScan(t *tables.Tx, r *tables.RequestEdit, d *decider, rows int) {
-	hasRoom := func() bool { return t.MessagesCreated < messagesMax && d.resolved < resolvedMax }
-	for rows > 0 && !r.Scanned && hasRoom() {
-		n := min(rows, messagesMax)
+	hasCapacity := func() bool { return t.MessagesCreated < maxMessages && d.resolved < maxResolved }
+	for rows > 0 && !r.Scanned && hasCapacity() {
+		n := min(rows, maxMessages)
 		if d.resolveAgain {
-			n = 1 // a single message may lead to as many recipients as one entry can take
+			n = 1 // a single message may resolve to enough recipients to fill the log entry
 		}
 		for _, f := range nextDeliveries(t.Tables, r.Request, n) {
 			resubmit(t, r, d, f)
@@ -184,8 +192,9 @@ func continueScan(t *tables.Tx, r *tables.RequestEdit, d *decider, rows int) {
 	}
 }
 
-// resubmit handles the deliveries of one message that the scan has found. They are
-// skipped, wait for a member, are counted as a gap, or are sent again.
+// resubmit processes the deliveries that the scan found for one message. Each
+// is skipped, set aside to wait for a member, counted in a gap, or queued for
+// redelivery.
 func resubmit(t *tables.Tx, r *tables.RequestEdit, d *decider, f foundMessage) {
 	m, ok := t.Message(f.id)
 	if !ok {
@@ -194,33 +203,35 @@ func resubmit(t *tables.Tx, r *tables.RequestEdit, d *decider, f foundMessage) {
 
 	c := d.decide(m, f.recipients)
 	switch {
-	case len(c.matched) == 0: // the request asks for no delivery of this message
+	case len(c.matched) == 0:
 		return
 	case c.source.waits():
 		addWaiting(t, r, c)
 		return
 	}
 
-	if c.source.onBehalf != 0 { // another member sends the message in place of that one
+	if c.source.onBehalf != 0 { // sent from a Shadow Safety Net, or lost
 		r = shadowRequestFor(t, r, c)
 	}
 
-	count(r.Request, c)
+	countChoice(r.Request, c)
 	if c.sends() {
 		createResubmission(t, r, c)
 	}
 }
 
-// shadowRequestFor returns the shadow request of r that counts a choice, and creates it if needed. There is one for each
-// member that cannot send its mail.
+// shadowRequestFor returns the shadow request of r in which c should be
+// counted, creating it if necessary. There is one for each member that can't
+// send its own mail.
 func shadowRequestFor(t *tables.Tx, r *tables.RequestEdit, c choice) *tables.RequestEdit {
 	for _, s := range t.EditChildren(r) {
 		if s.OnBehalfOf != c.source.onBehalf {
 			continue
 		}
 
-		// The shadow request may cover only the time in which the unavailable member belonged to the boundary. But the
-		// member may have kept older mail too, so the interval grows to include these deliveries.
+		// The shadow request may only cover the member's time in the cluster.
+		// The member could have held older mail too, so widen the interval to
+		// include these deliveries.
 		for _, i := range c.matched {
 			done := c.message.Recipients[i].Done
 			s.Start, s.End = min(s.Start, done), max(s.End, done+1)
@@ -232,9 +243,9 @@ func shadowRequestFor(t *tables.Tx, r *tables.RequestEdit, c choice) *tables.Req
 	return addShadowRequest(t, r, wholeInterval)
 }
 
-// createResubmission creates the message that sends the selected deliveries again.
-// It shares the stored content of the original, and copies only the fields that are
-// needed to deliver it, and to resubmit it later.
+// createResubmission queues a new message that redelivers c's selected
+// deliveries. It shares the original's stored content, and copies only the
+// fields needed to deliver it and to resubmit it again later.
 func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	old := c.message
 	e := t.CreateFrom(old)
@@ -246,30 +257,32 @@ func createResubmission(t *tables.Tx, r *tables.RequestEdit, c choice) {
 	}
 	e.Trace, e.Fields, e.Overlay = old.Trace, old.Fields, old.Overlay
 	e.Request, e.Origin = r.ID, c.origin
-	e.Recategorized = c.resolvedAgain // the recipients come from looking up the original envelope again
+	e.Recategorized = c.resolvedAgain // recipients come from resolving the original envelope again
 	e.Recipients = c.recipients
 	e.Shard, e.ContentLost = old.Shard, old.ContentLost
 
-	// The new message needs a primary server, a shadow server and holders, the members that have its content.
+	// Assign the primary server, the shadow server and the holders (the members
+	// that have the content).
 	e.Primary = c.source.member
 	queue.ReopenDrain(t, e.Primary)
-	e.Shadow = queue.ChooseShadow(t, e.Primary, old.Content.ID, func(m tables.Member) bool { return m.Has(old) })
+	e.Shadow = queue.ChooseShadow(t, e.Primary, old.Content.ID, func(m tables.Member) bool { return m.HasContent(old) })
 	s := t.Settings()
 	for i := range s.Members {
-		if m := &s.Members[i]; m.Retired == 0 && m.Has(old) {
+		if m := &s.Members[i]; m.Retired == 0 && m.HasContent(old) {
 			e.Holders = append(e.Holders, m.ID)
 		}
 	}
 	e.Risks.FewHolders = !s.HasEnoughHolders(e.Shard, func(id mail.MemberID) bool { return slices.Contains(e.Holders, id) })
 
-	// The event needs no text: the row has the request and the original message.
-	e.NoteBy(e.Primary, t.Now(), tables.EventResubmit, "")
-	queue.NoteShadow(t, e.Message)
+	// The event needs no text, since the row already identifies the request and
+	// the original message.
+	e.RecordEventBy(e.Primary, t.Now(), tables.EventResubmit, "")
+	queue.RecordShadow(t, e.Message)
 
-	// Large groups are expanded by later entries.
+	// Large groups are expanded by later log entries.
 	if len(c.groups) > 0 {
 		queue.BeginExpansion(t, e.Message, c.groups)
-		// The expansion must skip recipients that have the message already.
+		// Make the expansion skip recipients covered by an earlier resubmission.
 		for k := range c.sent.recipients {
 			t.MarkReached(e.ID, k)
 		}

@@ -7,23 +7,27 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A resubmit request sends delivered mail again. It counts what it does with each delivery that it finds, so that
-// the operator can see what was sent again, what was skipped and why, and what is lost. Real requests and dry runs
-// both count with these functions, so their numbers agree.
+// This file maintains a resubmit request's counts, which show the administrator
+// what was resubmitted, what was skipped and why, and what was lost. Real
+// requests and dry runs share these functions so that their numbers agree.
 //
-// A choice is the decision about the deliveries of one message. Its deliveries are counted like this:
+// The input is a choice, which holds the decisions for one message's
+// deliveries:
 //
-//  1. c.matched lists all deliveries that the request asks for. Each of them is either skipped or selected.
-//  2. For the skipped ones, the choice only has a number for each reason (countSkipped).
-//  3. c.selected lists the rest, which are to be sent again. If no member has the content any more (contentLost), they
-//     are counted as lost instead (countLost).
+//  1. c.matched lists the deliveries that match the request. Each is either
+//     skipped or selected.
+//  2. Skipped deliveries are only tallied by reason (countSkipped).
+//  3. c.selected lists the ones to resubmit. If no member has the content
+//     anymore, they're counted as lost (countLost).
 //
-// Counts.Matched, which the operator sees, is the sum of the skipped and the selected deliveries. Deliveries that
-// must wait for a member are added to it only when the wait is over, so the callers also use countSkipped alone.
+// Counts.Matched is the sum of the skipped and selected deliveries. A delivery
+// that has to wait for a member isn't included until the wait is over, which is
+// why countSkipped is also called on its own.
 
-// count adds a choice to the counts of a request, and widens First and Last, the range of the matched delivery
-// times. The outcomes of the new message are counted later, whenever that message is saved.
-func count(r *tables.Request, c choice) {
+// countChoice adds c to r's counts, and extends r.First and r.Last to cover the
+// matched deliveries. The new message's outcomes are counted separately, each
+// time it's saved.
+func countChoice(r *tables.Request, c choice) {
 	countSkipped(r, c)
 	r.Counts.Matched += len(c.selected)
 	for _, i := range c.matched {
@@ -33,21 +37,22 @@ func count(r *tables.Request, c choice) {
 		}
 		r.Last = max(r.Last, at)
 		if c.source.state == contentLost && slices.Contains(c.selected, i) {
-			countLost(r, at, c.source.onBehalf) // onBehalf is the member that should have had the message
+			countLost(r, at, c.source.onBehalf) // onBehalf is the member that should have had the content
 		}
 	}
 }
 
-// countSkipped adds the deliveries that a choice skips.
+// countSkipped adds c's skipped deliveries to r's counts, and records skipped
+// aliases in r.Aliases.
 func countSkipped(r *tables.Request, c choice) {
 	n := &r.Counts
-	n.Matched += c.already + c.moved + c.gone + c.aliased
-	n.AlreadySent += c.already // this request has sent the message to the mailbox, or another one is sending it
-	n.Underway += c.underway   // the part of c.already that another request is sending
-	n.Moved += c.moved         // the mailbox is in another database now
-	n.Removed += c.gone        // the mailbox was removed
-	n.Outside += c.outside     // addresses that lead to other mail systems now; no part of Matched
-	n.Aliased += c.aliased     // the address is an alias now
+	n.Matched += c.alreadySent + c.moved + c.removed + c.aliased
+	n.AlreadySent += c.alreadySent
+	n.Underway += c.underway // a subset of AlreadySent
+	n.Moved += c.moved
+	n.Removed += c.removed
+	n.Outside += c.outside // external addresses aren't included in Matched
+	n.Aliased += c.aliased
 
 	for _, rc := range c.aliases {
 		i := slices.IndexFunc(r.Aliases, func(a tables.RequestAlias) bool { return a.Address == rc.Address })
@@ -55,15 +60,16 @@ func countSkipped(r *tables.Request, c choice) {
 		case i >= 0:
 			a := &r.Aliases[i]
 			a.First, a.Last = min(a.First, rc.Done), max(a.Last, rc.Done)
-		case len(r.Aliases) < tables.NamedMax:
+		case len(r.Aliases) < tables.MaxNamed:
 			r.Aliases = append(r.Aliases, tables.RequestAlias{Address: rc.Address, First: rc.Done, Last: rc.Done})
 		}
 	}
 }
 
-// countLost notes a delivery whose message no member has. The request has one gap, an interval with missing mail,
-// for each member that should have had such a message. The gap grows to cover the delivery. Gaps with a Count of
-// zero are left alone, because they stand for expired mail, whose amount is unknown.
+// countLost records a delivery whose content no member has. r has one gap for
+// each member that should have had such content, and that gap is extended to
+// cover the delivery. Gaps with a zero Count are left alone, because they
+// represent an unknown amount of expired or purged mail.
 func countLost(r *tables.Request, at mail.Time, member mail.MemberID) {
 	for i := range r.Gaps {
 		if g := &r.Gaps[i]; g.Member == member && g.Count > 0 {

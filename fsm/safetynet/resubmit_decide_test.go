@@ -17,7 +17,8 @@ const (
 
 var begin = mail.At(time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC))
 
-// The message was delivered by m1 and shadowed by m2, and all members have its content.
+// Each case starts with a message that m1 delivered and m2 shadowed. All
+// members have its content.
 func TestChooseSource(t *testing.T) {
 	const timeout = time.Hour
 	now := begin.Add(24 * time.Hour)

@@ -9,22 +9,25 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The scan finds the deliveries that a resubmit request must send again. A delivery is the arrival of one message in one
-// mailbox. The scan goes through the index of the Safety Net, which lists the deliveries that can still be repeated: one
-// mailbox database after the other, each in order of delivery time. A request with a Message-ID goes through the index of
-// Message-IDs instead, and a request with queue ids through its own list.
+// A resubmit request scans an index to find the deliveries that it should
+// repeat. A delivery is the arrival of one message in one mailbox. The scan
+// normally walks the Safety Net index one mailbox database at a time, in order
+// of delivery time. A request for a Message-ID uses the Message-ID index
+// instead, and a request for queue IDs walks its own list.
 //
-// One log entry scans only a little. Request.Cursor is the last key that the scan has passed, and it moves
-// in the entry that creates the new messages, so a crash neither skips nor repeats a delivery.
+// Each log entry scans one small batch. Request.Cursor holds the last key
+// scanned, and is updated by the same entry that creates the new messages, so a
+// crash can't skip or repeat a delivery.
 
-// foundMessage is a message that the scan has found. Deliveries of one message that
-// are neighbours in the index are resubmitted together.
+// foundMessage is a message found by the scan. Deliveries of the same message
+// that are adjacent in the index are resubmitted together.
 type foundMessage struct {
 	id         mail.ID
-	recipients []int // positions of the recipients whose deliveries were found; nil stands for all recipients
+	recipients []int // indexes of the recipients found; nil means all
 }
 
-// appendDelivery adds a delivery to the last message found, or as a new one.
+// appendDelivery adds d to found, merging it into the last element if it's for
+// the same message.
 func appendDelivery(found []foundMessage, d tables.Delivery) []foundMessage {
 	if n := len(found); n > 0 && found[n-1].id == d.ID {
 		found[n-1].recipients = append(found[n-1].recipients, d.Recipient)
@@ -33,8 +36,9 @@ func appendDelivery(found []foundMessage, d tables.Delivery) []foundMessage {
 	return append(found, foundMessage{id: d.ID, recipients: []int{d.Recipient}})
 }
 
-// nextDeliveries continues the scan by up to limit deliveries, and moves the cursor. It exceeds the limit only to
-// complete the deliveries of the last message. At the end of the scan it sets r.Scanned.
+// nextDeliveries scans up to limit more deliveries and advances r.Cursor. It
+// only exceeds limit to finish the last message's deliveries. It sets r.Scanned
+// on reaching the end.
 func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessage {
 	switch {
 	case len(r.IDs) > 0:
@@ -44,12 +48,12 @@ func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessag
 	}
 
 	var found []foundMessage
-	start := indexOf(r)
+	start := scanIndex(r)
 	if r.Cursor != nil {
 		start = tables.KeyAfter(r.Cursor)
 	}
 
-	// database is not a name, but the prefix that all index keys of one database share.
+	// database is the prefix of a database's index keys, rather than its name.
 	database := nextDatabase(t, r, start)
 	for database != nil && limit > 0 {
 		from, to := tables.DeliveredBetween(database, r.Start, r.End)
@@ -58,8 +62,8 @@ func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessag
 		}
 
 		for k := range t.Scan(from, to) {
-			d := tables.DeliveryOf(k)
-			if limit <= 0 && d.ID != found[len(found)-1].id { // the limit is reached, and the last message is complete
+			d := tables.ParseDelivery(k)
+			if limit <= 0 && d.ID != found[len(found)-1].id { // at the limit, and the last message is complete
 				return found
 			}
 			found = appendDelivery(found, d)
@@ -67,26 +71,28 @@ func nextDeliveries(t tables.Tables, r *tables.Request, limit int) []foundMessag
 			limit--
 		}
 
-		// Continue with the next database.
+		// Move on to the next database.
 		start = database.End()
-		r.Cursor = start // no key is equal to it, so none is skipped
+		r.Cursor = start // not an actual key, so resuming after it skips nothing
 		database = nextDatabase(t, r, start)
-		limit-- // a database without deliveries costs a lookup, too
+		limit-- // even an empty database costs a lookup
 	}
 
 	r.Scanned = database == nil
 	return found
 }
 
-// indexOf returns the index that a request scans. Returned mail has its own index, so that it never counts as delivered.
-func indexOf(r *tables.Request) tables.Key {
+// scanIndex returns the prefix of the index that r scans. Bounced mail has a
+// separate index so that it's never mistaken for delivered mail.
+func scanIndex(r *tables.Request) tables.Key {
 	if r.Returned {
 		return tables.Tab(tables.TabReturned)
 	}
 	return tables.Tab(tables.TabSafetyNet)
 }
 
-// nextByID is nextDeliveries for a request with queue ids. Its cursor is the last id that the scan has passed.
+// nextByID implements nextDeliveries for a request with queue IDs. The cursor
+// is the last ID scanned.
 func nextByID(t tables.Tables, r *tables.Request, limit int) (found []foundMessage) {
 	for _, id := range r.IDs {
 		if bytes.Compare(id[:], r.Cursor) <= 0 {
@@ -105,8 +111,9 @@ func nextByID(t tables.Tables, r *tables.Request, limit int) (found []foundMessa
 	return found
 }
 
-// nextByMessageID is nextDeliveries for a request with a Message-ID. The index has
-// one key for each message, so all its recipients are found at once.
+// nextByMessageID implements nextDeliveries for a request with a Message-ID.
+// The index has one key per message, so all of a message's recipients are found
+// together.
 func nextByMessageID(t tables.Tables, r *tables.Request, limit int) (found []foundMessage) {
 	base := tables.MessageIDPrefix(r.MessageID)
 	start := base
@@ -126,32 +133,32 @@ func nextByMessageID(t tables.Tables, r *tables.Request, limit int) (found []fou
 }
 
 // nextDatabase returns the index prefix of the first database at or after start
-// that the request asks for, or nil if there is none.
+// that matches r, or nil if there is none.
 func nextDatabase(t tables.Tables, r *tables.Request, start tables.Key) tables.Key {
 	if r.Database != "" {
-		prefix := indexOf(r).Str(strings.ToLower(r.Database))
+		prefix := scanIndex(r).Str(strings.ToLower(r.Database))
 		if bytes.Compare(start, prefix.End()) >= 0 {
 			return nil
 		}
 		return prefix
 	}
-	for k := range t.Scan(start, indexOf(r).End()) {
-		nameEnd := 2 + bytes.IndexByte(k[2:], 0) // after the two bytes of the table, the name ends with a zero byte
+	for k := range t.Scan(start, scanIndex(r).End()) {
+		nameEnd := 2 + bytes.IndexByte(k[2:], 0) // the NUL-terminated name follows the two-byte table prefix
 		return slices.Clone(k[:nameEnd+1])
 	}
 	return nil
 }
 
-// ScanProgress counts the deliveries in the request's interval that the scan has
-// passed, and those ahead of it, whether the request asks for them or not. It
-// returns false if there are more than limit, if the scan is finished, or if the
-// request names its messages and therefore has no interval to go through.
+// ScanProgress counts the deliveries in r's interval that the scan has passed
+// and those still ahead of it, including ones that don't match r's filter. ok
+// is false if the total exceeds limit, if the scan has finished, or if r
+// selects messages by ID and so doesn't scan an interval.
 func ScanProgress(t tables.Tables, r *tables.Request, limit int) (passed, ahead int, ok bool) {
-	if r.Scanned || r.NamesMessages() {
+	if r.Scanned || r.SelectsByID() {
 		return 0, 0, false
 	}
 
-	database := nextDatabase(t, r, indexOf(r))
+	database := nextDatabase(t, r, scanIndex(r))
 	for database != nil {
 		for k := range t.Scan(tables.DeliveredBetween(database, r.Start, r.End)) {
 			switch {
@@ -168,27 +175,26 @@ func ScanProgress(t tables.Tables, r *tables.Request, limit int) (passed, ahead 
 	return passed, ahead, true
 }
 
-// isAhead reports whether the scan has not reached the delivery of a message to its i-th recipient yet.
+// isAhead reports whether r's scan has yet to reach the delivery to m's i-th recipient.
 func isAhead(r *tables.Request, m *tables.Message, i int) bool {
 	switch {
 	case r.Scanned:
 		return false
-	case r.Cursor == nil: // the scan has not begun
+	case r.Cursor == nil: // the scan hasn't started
 		return true
 	}
 
-	k := indexOf(r).Bytes(m.DeliverySuffix(i))
+	k := scanIndex(r).Bytes(m.DeliverySuffix(i))
 	switch {
 	case len(r.IDs) > 0:
 		k = m.ID[:]
 	case r.MessageID != "":
-		k = tables.MessageIDPrefix(r.MessageID).Id(m.ID)
+		k = tables.MessageIDPrefix(r.MessageID).ID(m.ID)
 	}
 	return bytes.Compare(k, r.Cursor) > 0
 }
 
-// matches reports whether the request asks for the delivery of a message to its
-// i-th recipient.
+// matches reports whether r applies to the delivery to m's i-th recipient.
 func matches(t tables.Tables, r *tables.Request, m *tables.Message, i int) bool {
 	if i >= len(m.Recipients) {
 		return false
@@ -198,13 +204,13 @@ func matches(t tables.Tables, r *tables.Request, m *tables.Message, i int) bool 
 	switch {
 	case r.Returned && !rc.IsReturned():
 		return false
-	case !r.Returned && !rc.Held(): // the recipient is not in the Safety Net, for example because its delivery has expired
+	case !r.Returned && !rc.InSafetyNet(): // for example, the delivery has expired
 		return false
 	}
 	return passesFilter(t, r, m, rc)
 }
 
-// passesFilter is like matches, but ignores the outcome of the delivery.
+// passesFilter is like matches, but ignores the delivery's outcome.
 func passesFilter(t tables.Tables, r *tables.Request, m *tables.Message, rc *tables.Recipient) bool {
 	switch {
 	case rc.Done < r.Start || rc.Done >= r.End:
@@ -220,11 +226,13 @@ func passesFilter(t tables.Tables, r *tables.Request, m *tables.Message, rc *tab
 	case !r.SelectsRecipient(t, rc):
 		return false
 	case r.OwnMail && m.Suspension != nil:
-		// The new message would not be suspended, so a helpdesk could release mail that an administrator holds back.
+		// The new message wouldn't be suspended, so a helpdesk could use it to
+		// release mail that an administrator is holding back.
 		return false
 	case r.Activation != 0 && rc.Activation >= r.Activation:
-		// The request was made when another copy of the database became active, and has the number of that
-		// activation. The delivery went to that copy or to a later one, so the copy does not lack it.
+		// An activation's request only needs deliveries from before that
+		// activation. This one went to the activated copy or a later one, so it
+		// isn't missing.
 		return false
 	}
 	return true

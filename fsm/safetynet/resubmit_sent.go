@@ -10,49 +10,56 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A resubmit request sends delivered mail again. This file keeps it from causing duplicates. The rules are:
+// This file keeps resubmit requests from creating duplicates. The rules are:
 //
-//  1. A request sends a message to each recipient only once.
-//  2. It skips a recipient to whom another request is sending the message right now, unless the operator has asked
-//     for the mail in any case (Request.Again). The request of a helpdesk (Request.OwnMail) always skips such a
-//     recipient, because an administrator may have suspended the other message.
-//  3. A finished delivery of another request is no reason to skip, because the mailbox may have lost the message since.
+//  1. A request sends each message to each recipient only once.
+//  2. It skips a recipient that another request is currently sending the
+//     message to, unless Request.AllowDuplicates is set. A helpdesk request
+//     (Request.OwnMail) always skips such a recipient, because an administrator
+//     may have suspended the other message.
+//  3. It doesn't skip a recipient just because another request has delivered
+//     the message, since the mailbox may have lost it again.
 //
-// There is no separate record of this. The messages that requests have created (resubmissions) are the record, and
-// each names the original message as its origin. A dry run creates no messages, and has decider.planned instead.
+// There's no separate table for this. We look at the messages that requests
+// have created (resubmissions), each of which refers to the original message as
+// its origin. A dry run creates no messages, so it uses decider.planned
+// instead.
 
-// sentBefore lists the recipients that must be skipped, because of an earlier
-// resubmission of the message.
-type sentBefore struct {
-	exists     bool                 // the message has resubmissions
-	recipients map[string]sendState // by directory.AddressKey
-	// envelope lists the original envelope recipients for which this request has sent the message already. It is
-	// only used if requests look these up in the directory again, instead of repeating the old deliveries.
+// priorSends lists the recipients to skip because of a message's earlier resubmissions.
+type priorSends struct {
+	exists     bool                 // the message has been resubmitted before
+	recipients map[string]sendState // keyed by directory.AddressKey
+	// envelope lists the original envelope recipients that this request has
+	// already handled. It's only used when the request resolves envelopes again
+	// instead of reusing the previous recipients.
 	envelope []string
 }
 
-// sendState says how far a resubmission to a recipient is. Zero means that there is
-// none.
+// sendState is the status of an earlier resubmission to a recipient. Zero means
+// there is none.
 type sendState uint8
 
 const (
-	sentPending sendState = 1 // by another request, which has no outcome yet and may still fail
-	sentDone    sendState = 2 // by this request, whatever the outcome is or will be
+	sentPending sendState = 1 // sent by another request; has no outcome yet and may still fail
+	sentDone    sendState = 2 // sent by this request, regardless of the outcome
 )
 
-// add notes a recipient. Of several resubmissions to it, the most certain counts.
-func (s *sentBefore) add(address string, state sendState) {
+// add records a resubmission to address. If there are several, sentDone takes
+// precedence.
+func (s *priorSends) add(address string, state sendState) {
 	k := directory.AddressKey(address)
 	s.recipients[k] = max(s.recipients[k], state)
 }
 
-// hasEnvelopeOf reports whether this request has sent the message for the envelope address that led to a recipient.
-func (s *sentBefore) hasEnvelopeOf(rc *tables.Recipient) bool {
+// hasEnvelopeOf reports whether this request has already handled the envelope
+// address that resolved to rc.
+func (s *priorSends) hasEnvelopeOf(rc *tables.Recipient) bool {
 	return slices.Contains(s.envelope, cmp.Or(rc.Original, rc.Address))
 }
 
-// findSentBefore returns the recipients that rules 1 and 2 exclude for the original message origin.
-func (d *decider) findSentBefore(origin mail.ID) (s sentBefore) {
+// loadPriorSends returns the recipients that rules 1 and 2 above exclude.
+// origin is the ID of the original message.
+func (d *decider) loadPriorSends(origin mail.ID) (s priorSends) {
 	if d.planned != nil {
 		s.envelope = slices.Clone(d.planned.envelopes[origin])
 	}
@@ -61,12 +68,12 @@ func (d *decider) findSentBefore(origin mail.ID) (s sentBefore) {
 		return s
 	}
 
-	skipsPending := !d.request.Again || d.request.OwnMail
+	skipsPending := !d.request.AllowDuplicates || d.request.OwnMail
 	s.recipients = map[string]sendState{}
 	for m := range d.Resubmissions(origin) {
-		// The Children of a request are its parts, and count as the request itself.
+		// A request also owns the messages of its shadow requests.
 		own := d.request.Owns(m)
-		if own && m.Recategorized { // the recipients of m come from looking up the envelope again
+		if own && m.Recategorized { // m's recipients came from resolving the envelope again
 			s.envelope = append(s.envelope, m.Envelope.Recipients...)
 		}
 
@@ -83,37 +90,37 @@ func (d *decider) findSentBefore(origin mail.ID) (s sentBefore) {
 	return s
 }
 
-// wasSent reports whether an address must not be sent the message again.
+// wasSent reports whether address should be skipped because of an earlier resubmission.
 func (d *decider) wasSent(c *choice, address string) bool {
 	if len(c.sent.recipients) == 0 && d.planned == nil {
-		return false // the usual case; AddressKey is expensive
+		return false // common case; avoids the expensive AddressKey
 	}
 	return d.wasSentKey(c, directory.AddressKey(address))
 }
 
-// wasSentKey is wasSent for the directory.AddressKey of an address.
+// wasSentKey is like wasSent, but takes the result of directory.AddressKey.
 func (d *decider) wasSentKey(c *choice, addressKey string) bool {
 	return c.sent.recipients[addressKey] != 0 || d.planned.has(c.origin, addressKey)
 }
 
-// resubmittedIDs answers quickly whether a message was resubmitted before. The scan
-// asks for messages mostly in the order of their IDs, and most were never
-// resubmitted. So one index lookup finds the next message that was, and answers for
-// all before it.
+// resubmittedIDs is a cache for checking whether a message has been resubmitted
+// before. The scan visits messages mostly in ID order, and few have been
+// resubmitted. A single index seek finds the next one that has, and so rules
+// out every ID before it.
 type resubmittedIDs struct {
-	last mail.ID // the scan has last asked for this message
-	next mail.ID // the first resubmitted message at or after last, when it was looked up
+	last mail.ID // most recently queried ID
+	next mail.ID // first resubmitted ID at or after last, as of the latest seek
 }
 
-// contains reports whether a message was resubmitted before. It looks the same
-// message up again when asked twice, because it may have been resubmitted in
-// between.
+// contains reports whether the message id has been resubmitted before. Querying
+// the same ID twice repeats the seek, because the message may have been
+// resubmitted in between.
 func (s *resubmittedIDs) contains(t tables.Tables, id mail.ID) bool {
 	isKnownAbsent := s.last.Compare(id) < 0 && id.Compare(s.next) < 0
 	if !isKnownAbsent {
-		s.next = mail.ID(bytes.Repeat([]byte{0xff}, len(id))) // after all IDs, in case no resubmitted message follows
-		for k := range t.Scan(tables.Tab(tables.TabOrigin).Id(id), tables.Tab(tables.TabOrigin).End()) {
-			copy(s.next[:], k[2:]) // the ID of the original message follows the two bytes of the table
+		s.next = mail.ID(bytes.Repeat([]byte{0xff}, len(id))) // sorts after all IDs, in case the scan finds nothing
+		for k := range t.Scan(tables.Tab(tables.TabOrigin).ID(id), tables.Tab(tables.TabOrigin).End()) {
+			copy(s.next[:], k[2:]) // the origin ID follows the two-byte table prefix
 			break
 		}
 	}

@@ -10,69 +10,78 @@ import (
 )
 
 const (
-	// overdueAfter is how long an activation's request may take before its remaining mail counts as missing.
+	// overdueAfter is how long an activation's request may take before its
+	// remaining mail counts as missing.
 	overdueAfter = time.Hour
-	// maxShortfallRows limits the deliveries that FindShortfall reads from each index.
+	// maxShortfallRows limits the number of deliveries that ComputeShortfall
+	// reads from each index.
 	maxShortfallRows = 5000
 )
 
-// Shortfall is the mail that users may lack after an activation, because its request could not restore it. No sender learns of
-// that, so the status must tell the operator. Mail that the copy was known to have is no part of it (tables.Copied).
+// Shortfall describes the mail that users may be missing after a database copy
+// was activated, because the activation's resubmit request couldn't restore it.
+// Senders don't get a bounce for this mail, so the status has to alert the
+// administrator. Mail that the copy was known to have (tables.Copied) is
+// excluded.
 type Shortfall struct {
-	Refused int // deliveries that have failed, and that no later request has repeated
+	Failed  int // failed resubmissions that no later request has delivered
 	Unsent  int // deliveries that a stalled or ended request hasn't resubmitted
-	Queued  int // resubmissions that are overdue
+	Queued  int // resubmissions still queued after overdueAfter
 	Gaps    []tables.RequestGap
 	Aliases []tables.RequestAlias
 
-	Mailboxes []string    // recipients of the refused and unsent mail still in the Safety Net, sorted
-	Reply     *mail.Reply // one of the refusals, or nil
+	Mailboxes []string    // sorted recipients of the failed and unsent mail that's still in the Safety Net
+	Reply     *mail.Reply // reply to one of the failed resubmissions, or nil
 	IsPartial bool        // there was too much unsent mail to check, so Unsent is a lower bound
 }
 
 // Exists reports whether any mail may be missing.
 func (s Shortfall) Exists() bool {
-	return s.IsPartial || s.Refused+s.Unsent+s.Queued+len(s.Gaps)+len(s.Aliases) > 0
+	return s.IsPartial || s.Failed+s.Unsent+s.Queued+len(s.Gaps)+len(s.Aliases) > 0
 }
 
-// FindShortfall sums up the request of an activation and its shadow requests. It returns the zero value for any other
-// request, and for one that was dismissed. An open request counts too, because one full mailbox keeps it open for days.
-func FindShortfall(t tables.Tables, root tables.Request, now mail.Time) (s Shortfall) {
+// ComputeShortfall returns the combined shortfall of an activation's request
+// and its shadow requests. It returns the zero value for any other kind of
+// request, or if the warning has been dismissed. Open requests are included,
+// because a single full mailbox can keep one open for days.
+func ComputeShortfall(t tables.Tables, root tables.Request, now mail.Time) (s Shortfall) {
 	if root.Activation == 0 || root.Parent != 0 || root.Dismissed {
 		return s
 	}
 
 	isOverdue := now.Sub(root.Created) >= overdueAfter
 	mailboxes := map[string]bool{}
-	for _, r := range partsOf(t, root) {
-		s.Refused += r.Counts.Unrestored
-		s.Gaps = append(s.Gaps, cutGaps(r.Gaps, 0, root.Copied.Before)...)
+	for _, r := range withChildren(t, root) {
+		s.Failed += r.Counts.Unrestored
+		s.Gaps = append(s.Gaps, subtractInterval(r.Gaps, 0, root.Copied.Before)...)
 		s.Aliases = append(s.Aliases, r.Aliases...)
 		if isOverdue {
 			s.Queued += r.Counts.Awaited
 		}
 		if r.Counts.Unrestored > 0 {
-			s.readRefused(t, r.ID, mailboxes)
+			s.addFailed(t, r.ID, mailboxes)
 		}
 	}
 
-	// Judge a stalled request as if it had ended now.
-	if Pins(&root) && (isOverdue || root.State == tables.RequestSuspended) {
-		root.UnsentFrom, _ = findUnsent(t, &root)
+	// Evaluate a stalled request as if it had just ended.
+	if MayStillSend(&root) && (isOverdue || root.State == tables.RequestSuspended) {
+		root.UnsentFrom, _ = earliestUnsent(t, &root)
 	}
 	if root.UnsentFrom != 0 {
-		s.readUnsent(loadActivation(t, root, now), mailboxes)
+		s.addUnsent(loadActivation(t, root, now), mailboxes)
 	}
 
 	s.Mailboxes = slices.Sorted(maps.Keys(mailboxes))
 	return s
 }
 
-func (s *Shortfall) readRefused(t tables.Tables, request uint64, mailboxes map[string]bool) {
+// addFailed adds the recipients of a request's failed resubmissions to
+// mailboxes, and sets s.Reply.
+func (s *Shortfall) addFailed(t tables.Tables, request uint64, mailboxes map[string]bool) {
 	rows := 0
 	for m := range t.Unrestored(request) {
 		for _, rc := range m.Recipients {
-			if rc.Unrestored && rc.Held() {
+			if rc.Unrestored && rc.InSafetyNet() {
 				mailboxes[rc.Address], s.Reply = true, rc.Reply
 			}
 		}
@@ -82,7 +91,9 @@ func (s *Shortfall) readRefused(t tables.Tables, request uint64, mailboxes map[s
 	}
 }
 
-func (s *Shortfall) readUnsent(a *activation, mailboxes map[string]bool) {
+// addUnsent counts the missing deliveries that the activation's request left
+// unsent, and adds their recipients to mailboxes.
+func (s *Shortfall) addUnsent(a *activation, mailboxes map[string]bool) {
 	r := *a.request
 	r.Start, r.Cursor, r.Scanned = min(max(r.UnsentFrom, r.Copied.Before), r.End), nil, false
 	found := nextDeliveries(a.Tables, &r, maxShortfallRows)

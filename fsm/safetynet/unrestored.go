@@ -11,42 +11,46 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file decides which deliveries a failover has left unrestored. The warning
-// in the status, the retention of that mail and "resubmit add --unrestored" all
-// use the same test, so they can't disagree.
+// This file determines which deliveries are unrestored, meaning that users may
+// still be missing them after a failover. The status warning, the retention of
+// that mail and "resubmit add --unrestored" all use the same check, so they
+// can't disagree.
 
-// maxUnrestoredRetention is how long unrestored mail is kept after its request has ended.
+// maxUnrestoredRetention limits how long unrestored mail is kept after its
+// request has ended.
 const maxUnrestoredRetention = 30 * params.Day
 
-// activation checks deliveries against the request that an activation created.
+// An activation wraps the resubmit request created by activating a database
+// copy, and checks which deliveries that request failed to restore.
 type activation struct {
 	*decider
 	hasAliases bool // the request skipped addresses that have become aliases
 
-	// wasResubmitted caches its answers for one message, so a large row isn't decoded once per recipient.
-	origin   mail.ID
-	repeated map[string]bool // by lowercase address
+	// wasResubmitted caches its results for one original message, so that a
+	// large row isn't decoded once per recipient.
+	origin      mail.ID
+	redelivered map[string]bool // keyed by lowercase address
 }
 
 func loadActivation(t tables.Tables, root tables.Request, now mail.Time) *activation {
-	d, _ := newDecider(t, &root, now) // only ResubmitTo can be refused, and activations don't set it
-	hasAliases := slices.ContainsFunc(partsOf(t, root), func(r tables.Request) bool { return len(r.Aliases) > 0 })
+	d, _ := newDecider(t, &root, now) // can only fail for ResubmitTo or Unrestored, which activations don't set
+	hasAliases := slices.ContainsFunc(withChildren(t, root), func(r tables.Request) bool { return len(r.Aliases) > 0 })
 	return &activation{decider: d, hasAliases: hasAliases}
 }
 
-// partsOf returns a request followed by its shadow requests.
-func partsOf(t tables.Tables, root tables.Request) []tables.Request {
+// withChildren returns root followed by its shadow requests.
+func withChildren(t tables.Tables, root tables.Request) []tables.Request {
 	return slices.AppendSeq([]tables.Request{root}, tables.LoadEach(slices.Values(root.Children), t.Request))
 }
 
-// isMissing reports whether the i-th recipient of m may lack the message, with
-// no further attempt to come from the activation's request.
+// isMissing reports whether m's i-th recipient may be missing the message, and
+// the activation's request won't make another attempt.
 func (a *activation) isMissing(m *tables.Message, i int) bool {
 	r, rc := a.request, &m.Recipients[i]
 	if r.Owns(m) {
-		return rc.Unrestored && rc.Held()
+		return rc.Unrestored && rc.InSafetyNet()
 	}
-	if !matches(a.Tables, r, m, i) || a.isSpared(rc) || a.isCopied(rc) {
+	if !matches(a.Tables, r, m, i) || a.isExempt(rc) || a.isReplicated(rc) {
 		return false
 	}
 
@@ -54,26 +58,26 @@ func (a *activation) isMissing(m *tables.Message, i int) bool {
 	if directory.IsAlias(a, rc.Address) {
 		return (isUnsent || a.hasAliases) && !a.wasResubmitted(m, rc)
 	}
-	database, _ := directory.FindDatabase(a, rc.Address)
+	database, _ := directory.MailboxDatabase(a, rc.Address)
 	return isUnsent && tables.SameName(database, rc.Database) && !a.wasResubmitted(m, rc)
 }
 
-// wasResubmitted reports whether any request has repeated a delivery since the
-// activation. The activation's own attempts always count, because their
-// failures are tracked by Recipient.Unrestored.
+// wasResubmitted reports whether any request has redelivered m to rc since the
+// activation. The activation's own attempts count even if they failed, because
+// Recipient.Unrestored tracks those failures.
 func (a *activation) wasResubmitted(m *tables.Message, rc *tables.Recipient) bool {
 	if origin := tables.OriginOf(m); origin != a.origin {
-		a.origin, a.repeated = origin, map[string]bool{}
-		for again := range a.Resubmissions(origin) {
-			for _, other := range again.Recipients {
+		a.origin, a.redelivered = origin, map[string]bool{}
+		for resubmission := range a.Resubmissions(origin) {
+			for _, other := range resubmission.Recipients {
 				hasArrived := other.State == tables.Delivered && other.Activation >= a.request.Activation
-				if hasArrived || a.request.Owns(again) {
-					a.repeated[strings.ToLower(other.Address)] = true
+				if hasArrived || a.request.Owns(resubmission) {
+					a.redelivered[strings.ToLower(other.Address)] = true
 				}
 			}
 		}
 	}
-	return a.repeated[strings.ToLower(rc.Address)]
+	return a.redelivered[strings.ToLower(rc.Address)]
 }
 
 // retainingActivations returns the activations whose unrestored mail must not expire.
@@ -86,8 +90,9 @@ func retainingActivations(t tables.Tables, now mail.Time) (all []*activation) {
 	return all
 }
 
-// UnrestoredFilter returns a function that reports whether a failover has left
-// any recipient without a message, ignoring dismissed warnings.
+// UnrestoredFilter returns a function that reports whether a failover may have
+// left any of a message's recipients without it. Failovers are ignored once
+// their warning has been dismissed or their retention has ended.
 func UnrestoredFilter(t tables.Tables, now mail.Time) func(*tables.Message) bool {
 	retaining := retainingActivations(t, now)
 	return func(m *tables.Message) bool {
@@ -100,12 +105,16 @@ func UnrestoredFilter(t tables.Tables, now mail.Time) func(*tables.Message) bool
 	}
 }
 
-// RetainedUntil returns when the unrestored mail of an ended request is released.
+// RetainedUntil returns the time at which an ended request's unrestored mail
+// can expire.
 func RetainedUntil(p params.Params, r *tables.Request) mail.Time {
 	return r.Ended.Add(min(p.RequestRetention, maxUnrestoredRetention))
 }
 
-// limitToUnrestored narrows a new request to the interval that holds the mail of r.Unrestored.
+// limitToUnrestored narrows a new request's interval to the period that can
+// contain the mail left unrestored by request r.Unrestored. It returns a
+// rejection if that isn't an activation's request, or if the resulting interval
+// is empty.
 func limitToUnrestored(t tables.Tables, r *tables.Request) *mail.Reply {
 	root, _ := t.Request(r.Unrestored)
 	if root.Activation == 0 || root.Parent != 0 {
@@ -114,8 +123,8 @@ func limitToUnrestored(t tables.Tables, r *tables.Request) *mail.Reply {
 	}
 
 	r.Start = max(r.Start, root.Start)
-	if root.Done() != 0 {
-		r.End = min(r.End, root.Done()+1)
+	if root.CompletedAt() != 0 {
+		r.End = min(r.End, root.CompletedAt()+1)
 	}
 	if r.Start >= r.End {
 		return mail.Replyf(501, "5.5.4", "request %d has no mail in this interval; omit --start and --end", root.ID)
@@ -123,23 +132,25 @@ func limitToUnrestored(t tables.Tables, r *tables.Request) *mail.Reply {
 	return nil
 }
 
-// settleUnsent is called when r has completed. If r covered everything that an
-// activation left unsent, nobody needs to check those deliveries one by one anymore,
-// and replicas of the active copy can count as complete again.
-func settleUnsent(t *tables.Tx, r *tables.Request) {
-	isFiltered := len(r.Recipients) > 0 || r.Sender != "" || r.NamesMessages() || r.Returned || r.ResubmitTo != ""
+// clearUnsent is called when r completes successfully. If r covered all the
+// mail that an earlier activation left unsent, it clears that activation's
+// UnsentFrom. Those deliveries then no longer need to be checked individually,
+// and replicas of the active copy can be considered complete again.
+func clearUnsent(t *tables.Tx, r *tables.Request) {
+	isFiltered := len(r.Recipients) > 0 || r.Sender != "" || r.SelectsByID() || r.Returned || r.ResubmitTo != ""
 	hasSkipped := func(part tables.Request) bool { return part.Counts.Underway+part.Counts.Aliased > 0 }
-	if r.Parent != 0 || r.Spared != nil || isFiltered || slices.ContainsFunc(partsOf(t.Tables, *r), hasSkipped) {
+	if r.Parent != 0 || r.Exemption != nil || isFiltered || slices.ContainsFunc(withChildren(t.Tables, *r), hasSkipped) {
 		return
 	}
 
 	for old := range tables.LoadEach(t.IncompleteIDs(), t.Request) {
-		selectsIt := cmp.Or(r.Unrestored, old.ID) == old.ID && tables.SameName(cmp.Or(r.Database, old.Database), old.Database)
-		// While old was open, --unrestored didn't select its unsent mail.
+		selectsOld := cmp.Or(r.Unrestored, old.ID) == old.ID && tables.SameName(cmp.Or(r.Database, old.Database), old.Database)
+		// An --unrestored request created while old was open didn't select
+		// old's unsent mail.
 		if r.Unrestored != 0 && r.Created <= old.Ended {
 			continue
 		}
-		if selectsIt && r.ID > old.ID && r.Start <= old.UnsentFrom && r.End >= old.End {
+		if selectsOld && r.ID > old.ID && r.Start <= old.UnsentFrom && r.End >= old.End {
 			t.EditRequest(old.ID).UnsentFrom = 0
 			if d, _ := t.Database(old.Database); d.Request == old.ID {
 				d.MissingFrom = 0

@@ -6,99 +6,119 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Boundary is the row about the boundary, the cluster of members, as a whole. It has the facts of which there is only one.
-// Commands read them from here, because the result of a command may depend on nothing but the state.
+// Boundary is the single row that holds cluster-wide state. A command's result
+// must depend only on the replicated state, so commands read things like the
+// current leader and voters from here instead of querying Raft.
 type Boundary struct {
-	// The identity of the boundary, and the certificate authority (CA) that signs the certificates of its members.
+	// The cluster's identity, and the certificate authority (CA) that signs
+	// member certificates.
 
-	Boundary   string    `cbor:"1,keyasint"` // a random text that identifies the boundary; empty means that it is not founded yet
+	Boundary   string    `cbor:"1,keyasint"` // random cluster ID; empty until the cluster is created
 	Name       string    `cbor:"2,keyasint"`
-	Generation uint64    `cbor:"3,keyasint"` // grows by one when the boundary is recovered without a majority
+	Generation uint64    `cbor:"3,keyasint"` // incremented by each recovery from a lost majority
 	CA         []byte    `cbor:"4,keyasint"`
-	CAKey      []byte    `cbor:"5,keyasint"` // private key, encrypted
+	CAKey      []byte    `cbor:"5,keyasint"` // encrypted private key
 	Created    mail.Time `cbor:"6,keyasint"`
 
-	// The leader and the voters of Raft.
+	// Raft leadership and membership.
 
-	// Opened is set once the number of voters has reached the parameter min-voters. Before that, no mail is accepted.
+	// Opened is set once the cluster has reached min-voters. It doesn't accept
+	// mail until then.
 	Opened      bool            `cbor:"7,keyasint,omitempty"`
 	Term        uint64          `cbor:"8,keyasint,omitempty"`
-	Leader      mail.MemberID   `cbor:"9,keyasint,omitempty"` // leader of Term
+	Leader      mail.MemberID   `cbor:"9,keyasint,omitempty"` // the leader elected in Term
 	Voters      []mail.MemberID `cbor:"10,keyasint,omitempty"`
-	Learners    []mail.MemberID `cbor:"11,keyasint,omitempty"` // these members get the log, but do not vote yet
+	Learners    []mail.MemberID `cbor:"11,keyasint,omitempty"` // non-voters, which only receive the log
 	Config      []byte          `cbor:"12,keyasint,omitempty"` // encoded raft.Configuration
 	ConfigIndex uint64          `cbor:"13,keyasint,omitempty"` // log index of Config
 
-	// Values that a command must remember from one log entry to the next.
+	// State that commands carry over between log entries.
 
-	// LastGroupVersion numbers the versions of the groups (mailing lists) in the directory.
+	// LastGroupVersion is the most recently assigned version number. All groups
+	// (mailing lists) share this counter.
 	LastGroupVersion uint64 `cbor:"14,keyasint,omitempty"`
-	// ProtectCursor is where the command Protect continues. That command goes through the queued messages that too few
-	// members have stored, or that lack a member to deliver them or to stand by.
+	// ProtectCursor is where the next Protect command resumes its scan of
+	// queued messages that need more holders, an owner or a shadow server.
 	ProtectCursor []byte `cbor:"15,keyasint,omitempty"`
-	// PreviousSpan is the value of shadow-resubmit-time-span before its last change, which was at SpanChanged.
-	// LongestSpan explains the parameter, and why its old value matters.
+	// PreviousSpan is the value that shadow-resubmit-time-span had until it was
+	// changed at SpanChanged. See Tables.LongestSpan.
 	PreviousSpan mail.Duration `cbor:"16,keyasint,omitempty"`
 	SpanChanged  mail.Time     `cbor:"17,keyasint,omitempty"`
-	LastRequest  uint64        `cbor:"21,keyasint,omitempty"` // the newest resubmit request has this number
+	LastRequest  uint64        `cbor:"21,keyasint,omitempty"` // number of the newest resubmit request
 
-	// The age of mail. Queued mail is returned to its sender when it is too old, and delivered mail is deleted after the
-	// hold time. After an outage or a jump of the clocks, all mail is old at once. These times keep that from harming mail.
+	// Expiry. Queued mail eventually bounces, and delivered mail is deleted
+	// after the hold time. These fields keep an outage or a clock jump from
+	// expiring everything at once.
 
-	// QuorumReturned is when the last outage ended, and QuorumLost is when it began. From QuorumReturned on, no delivered
-	// mail is deleted until the mailbox databases are healthy again, because a failover may need that mail.
+	// QuorumLost and QuorumReturned are the start and end of a recent outage.
+	// No delivered mail expires while they're set, in case a pending failover
+	// needs it. They're cleared once the mailbox databases are healthy again,
+	// or one hold time after QuorumReturned at the latest.
 	QuorumReturned mail.Time `cbor:"22,keyasint,omitempty"`
 	QuorumLost     mail.Time `cbor:"23,keyasint,omitempty"`
-	// GraceFrom is the end of an outage. Mail that was queued then could not be tried during the outage, so it is not
-	// returned to its sender before GraceUntil: an hour later, or message-expiration-timeout after a ClockStep.
+	// GraceFrom is the end of the outage that started the latest grace period.
+	// Mail accepted before then couldn't be retried during the outage, so it
+	// won't bounce until GraceUntil. That's an hour later, or
+	// message-expiration-timeout after a ClockStep.
 	GraceFrom  mail.Time `cbor:"40,keyasint,omitempty"`
 	GraceUntil mail.Time `cbor:"41,keyasint,omitempty"`
-	// FollowJumpAt is set when the clocks of the members jump ahead, say by a year. That may be a mistake, so the time in
-	// the log entries follows only at FollowJumpAt, if the jump lasts until then. It is zero without a jump.
+	// FollowJumpAt is when log time will catch up with member clocks that have
+	// jumped ahead, provided they're still ahead then. It's zero if no jump is
+	// pending. The delay allows time to correct a mistake, such as a wrong
+	// year.
 	FollowJumpAt mail.Time `cbor:"42,keyasint,omitempty"`
-	// StartedAheadAt is when the pending jump was noticed, if members started with it. Step is the last one adopted.
+	// StartedAheadAt is when the pending jump was detected, if the clocks were
+	// already ahead when the members started. Step records the last such jump
+	// that log time followed.
 	StartedAheadAt mail.Time `cbor:"43,keyasint,omitempty"`
 	Step           ClockStep `cbor:"44,keyasint,omitzero"`
-	// Resumed lists the queues that were resumed recently.
+	// Resumed lists recently resumed queues, whose mail gets a grace period.
 	Resumed []QueueGrace `cbor:"45,keyasint,omitempty"`
-	// HeldFrom is set when the hold time is made longer, which brings no deleted mail back. Mail that was delivered before
-	// HeldFrom may be gone, although it is younger than the new hold time.
+	// HeldFrom is how far back the Safety Net reached when the hold time was
+	// last raised. Mail delivered earlier may already have been deleted, even
+	// if it's within the new hold time.
 	HeldFrom mail.Time `cbor:"24,keyasint,omitempty"`
 
-	// Disasters and rare operations. Each pointer is nil unless its event has happened.
+	// Disaster recovery and other rare operations. Each pointer is nil unless
+	// it applies.
 
-	Recovery *Recovery   `cbor:"25,keyasint,omitempty"` // a majority was lost for good, and one survivor has continued
-	Rotation *CARotation `cbor:"26,keyasint,omitempty"` // the CA is being replaced
-	Restored *Restored   `cbor:"27,keyasint,omitempty"` // all members were lost, and this boundary was made from a backup
-	Rollback *Rollback   `cbor:"29,keyasint,omitempty"` // a majority has continued with older disks, so mail may be missing
-	Format   uint64      `cbor:"28,keyasint,omitempty"` // newest format of log entries that upgrades have enabled; zero means 1
-	Theft    *Theft      `cbor:"50,keyasint,omitempty"` // a thief has the key of a CA that is still trusted
+	Recovery *Recovery   `cbor:"25,keyasint,omitempty"` // the cluster was recovered from one survivor after losing its majority
+	Rotation *CARotation `cbor:"26,keyasint,omitempty"` // a CA rotation is in progress
+	Restored *Restored   `cbor:"27,keyasint,omitempty"` // the cluster was restored from a backup after losing all members
+	Rollback *Rollback   `cbor:"29,keyasint,omitempty"` // a majority was rolled back to older disks, so mail may be missing
+	Format   uint64      `cbor:"28,keyasint,omitempty"` // newest log entry format enabled by an upgrade; zero means 1
+	Theft    *Theft      `cbor:"50,keyasint,omitempty"` // an attacker has the key of a CA that's still trusted
 
-	// NextFormat is a newer format that all members know, or zero. The leader begins to use it at NextFormatAt.
+	// NextFormat is a newer format that all members support, or zero. The
+	// leader enables it at NextFormatAt.
 	NextFormat   uint64    `cbor:"70,keyasint,omitempty"`
 	NextFormatAt mail.Time `cbor:"71,keyasint,omitempty"`
 }
 
-// Theft records that a member was stolen. Its disk has the key of the CA, so the thief can make certificates until the CA
-// is replaced. A replacement (rotation) that was under way at the theft does not help, because the disk has the key of
-// that new CA too. Only a rotation that begins after the removal of the member ends the theft.
+// Theft records that a member was stolen or compromised. Its disk holds the CA
+// key, so an attacker can issue certificates until the CA is replaced.
+//
+// Only a rotation that starts after the member's removal clears the record. If
+// one was already in progress, the disk holds the new CA's key as well.
 type Theft struct {
-	Member string `cbor:"1,keyasint"` // the stolen member had this name
-	// KnownPin is the hash of the new CA's public key, if a rotation was under way. Otherwise it is empty.
+	Member string `cbor:"1,keyasint"` // name of the compromised member
+	// KnownPin is the public key hash of the new CA if a rotation was in
+	// progress, and empty otherwise. That CA is compromised too.
 	KnownPin string `cbor:"2,keyasint,omitempty"`
 }
 
-// Boundary returns the row about the boundary. ok is false before the boundary was
-// created.
+// Boundary returns the cluster-wide row. It returns false if the cluster hasn't
+// been created yet.
 func (t Tables) Boundary() (Boundary, bool) {
 	return load[Boundary](t, BoundaryKey)
 }
 
-// PutBoundary writes the row about the boundary.
+// PutBoundary writes the cluster-wide row.
 func (t *Tx) PutBoundary(b Boundary) { t.Put(BoundaryKey, b) }
 
-// GraceFor returns the time before which a message is not returned to its sender, however old it is. It returns zero for
-// a message that was accepted after the last outage.
+// GraceFor returns the end of the grace period for a message accepted at the
+// given time. The message won't expire before then, however old it is. The
+// result is zero for mail accepted after the outage.
 func (b *Boundary) GraceFor(accepted mail.Time) mail.Time {
 	if accepted >= b.GraceFrom {
 		return 0
@@ -106,68 +126,77 @@ func (b *Boundary) GraceFor(accepted mail.Time) mail.Time {
 	return b.GraceUntil
 }
 
-// Uses reports whether entries of the given format may be in the log.
+// Uses reports whether the given log entry format has been enabled.
 func (b *Boundary) Uses(format uint64) bool { return format <= max(b.Format, 1) }
 
-// SpanMemory is for how long after a change of shadow-resubmit-time-span LongestSpan still considers the old value.
-// It is measured in the time of the log entries, and includes a safety margin.
-const SpanMemory = 30 * time.Second
+// PreviousSpanTTL is how long LongestSpan takes the old value into account
+// after shadow-resubmit-time-span changes. It's measured in log time and
+// includes a safety margin.
+const PreviousSpanTTL = 30 * time.Second
 
-// LongestSpan returns how long a member must be unreachable before other members may take over its mail. Normally
-// that is the parameter shadow-resubmit-time-span. A member delivers only while it has a lease, a permission from
-// the leader that ends within this span. Shortly after the parameter was lowered, a lease from before may still be
-// valid. Then the old value counts, so that two members never deliver the same mail at once.
+// LongestSpan returns how long a member must be unreachable before its mail can
+// be taken over. This is normally shadow-resubmit-time-span, because the lease
+// that allows a member to deliver expires within that time.
+//
+// Just after the parameter is lowered, a lease granted under the old value may
+// still be valid. LongestSpan returns the old value during that period, so that
+// two members can't deliver the same message concurrently.
 func (t Tables) LongestSpan() time.Duration {
 	span := t.Params().ShadowResubmitTimeSpan
 	b, _ := t.Boundary()
-	if t.Applied().Time < b.SpanChanged.Add(SpanMemory) {
+	if t.Applied().Time < b.SpanChanged.Add(PreviousSpanTTL) {
 		span = max(span, b.PreviousSpan.Std())
 	}
 	return span
 }
 
-// Recovery describes how the present generation of the boundary began, after a
-// majority of the voters was lost.
+// Recovery describes the recovery that started the cluster's current generation
+// after a majority of the voters was lost.
 type Recovery struct {
 	Generation uint64    `cbor:"1,keyasint" json:"generation"`
 	At         mail.Time `cbor:"2,keyasint" json:"at"`
-	Index      uint64    `cbor:"3,keyasint" json:"index"` // the recovery has this log index
-	// CertainIndex is the last entry that is known to be committed. Later ones may have been only in the log of the survivor.
+	Index      uint64    `cbor:"3,keyasint" json:"index"` // log index of the recovery
+	// The last log index known to be committed. Later entries may have existed
+	// only in the survivor's log.
 	CertainIndex uint64        `cbor:"4,keyasint" json:"certain_index"`
-	Survivor     mail.MemberID `cbor:"5,keyasint" json:"survivor"` // the boundary has continued from the disk of this member
+	Survivor     mail.MemberID `cbor:"5,keyasint" json:"survivor"` // the member whose disk the cluster was recovered from
 	By           string        `cbor:"6,keyasint,omitempty" json:"by,omitempty"`
 	Reason       string        `cbor:"7,keyasint,omitempty" json:"reason,omitempty"`
-	Config       []byte        `cbor:"8,keyasint,omitempty" json:"-"` // encoded raft.Configuration before the recovery
+	Config       []byte        `cbor:"8,keyasint,omitempty" json:"-"` // encoded raft.Configuration from before the recovery
 }
 
-// Rollback describes the time whose mail may be missing, because a majority of the members was rolled
-// back to older disks.
+// Rollback describes a period from which mail may be missing because a majority
+// of the members was rolled back to older disks.
 type Rollback struct {
 	From      mail.Time `cbor:"1,keyasint" json:"from"`
 	Until     mail.Time `cbor:"2,keyasint" json:"until"`
-	Confirmed mail.Time `cbor:"3,keyasint,omitempty" json:"confirmed,omitzero"` // when an operator has confirmed it; zero: not yet
+	Confirmed mail.Time `cbor:"3,keyasint,omitempty" json:"confirmed,omitzero"` // when an administrator confirmed the rollback, if one has
 	By        string    `cbor:"4,keyasint,omitempty" json:"by,omitempty"`
 	Reason    string    `cbor:"5,keyasint,omitempty" json:"reason,omitempty"`
 }
 
-// Restored describes the backup from which a boundary was restored.
+// Restored describes the backup that the cluster was restored from.
 type Restored struct {
-	PreviousID string    `cbor:"1,keyasint" json:"previous_id"`                // identity of the boundary in the backup
+	PreviousID string    `cbor:"1,keyasint" json:"previous_id"`                // ID of the cluster that was backed up
 	Index      uint64    `cbor:"2,keyasint" json:"index"`                      // last log index in the backup
-	BackupTime mail.Time `cbor:"3,keyasint" json:"backup_time"`                // time of the backup; later events are unknown
-	Resumed    mail.Time `cbor:"4,keyasint,omitempty" json:"resumed,omitzero"` // when an operator resumed delivery; zero: not yet
+	BackupTime mail.Time `cbor:"3,keyasint" json:"backup_time"`                // when the backup was taken; anything later is unknown
+	Resumed    mail.Time `cbor:"4,keyasint,omitempty" json:"resumed,omitzero"` // when an administrator resumed delivery, if one has
 	By         string    `cbor:"5,keyasint,omitempty" json:"by,omitempty"`
 	Reason     string    `cbor:"6,keyasint,omitempty" json:"reason,omitempty"`
 }
 
-// Suspended reports whether the boundary was restored from a backup, and no operator
-// has resumed delivery yet. Until then no automatic decisions are made. It is false
-// for nil.
+// Suspended reports whether a restored cluster is still waiting for an
+// administrator to resume delivery. The cluster makes no automatic decisions
+// until then. Suspended returns false if r is nil.
 func (r *Restored) Suspended() bool { return r != nil && r.Resumed == 0 }
 
-// PausedByRestore reports whether no delivered mail may expire, because the boundary was restored from a backup.
-// Normally members keep such mail for safety-net-hold-time. After a restore they keep all of it until that time has
-// passed since delivery was resumed. So the operator can find out what the mailbox servers lack, and send it again.
+// PausedByRestore reports whether Safety Net expiry is paused because the
+// cluster was restored from a backup. The pause lasts until
+// safety-net-hold-time after delivery resumes, which gives the administrator
+// time to work out what the mailbox servers are missing and resubmit it.
+//
+// r describes the restore, even if the pause is over. It's nil if the cluster
+// was never restored.
 func (t Tables) PausedByRestore(now mail.Time) (r *Restored, ok bool) {
 	s := t.Settings()
 	r = s.Boundary.Restored

@@ -10,92 +10,100 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// This file stores the audit trail of the boundary, in which operators look up events, and changes with their
-// authors. Each log entry has at most one row. Rows are kept for a year. An unstable network can cause very many events,
-// so rows that have only such events are also limited by number.
+// This file stores the cluster's audit log, which records what happened and who
+// changed what. Each Raft log entry adds at most one row, and rows are kept for
+// a year. A flapping network can generate a flood of events, so the number of
+// rows containing only such events is also capped.
 
-// BoundaryEvent is something that happened to the boundary, or an object that an administrator has
-// changed. It has names instead of IDs, because it is kept for longer than members and databases.
+// BoundaryEvent is a cluster event or an administrator's change to an object.
+// It refers to members and databases by name instead of ID because it can
+// outlive them.
 type BoundaryEvent struct {
-	// Kind is empty if an administrator has changed the object.
+	// Kind is empty for an administrator's change to an object.
 	Kind   BoundaryEventKind `cbor:"1,keyasint,omitempty"`
-	Object ops.Object        `cbor:"2,keyasint,omitempty"` // kind of the object, such as "member"
-	Name   string            `cbor:"3,keyasint,omitempty"` // name of the object
-	Action ops.Op            `cbor:"4,keyasint,omitempty"` // how an administrator has changed it
-	From   string            `cbor:"5,keyasint,omitempty"` // value before
-	To     string            `cbor:"6,keyasint,omitempty"` // value after
-	// Count is the number of messages for BoundaryTakeover, and the number of the resubmit request for
-	// BoundaryActivate.
+	Object ops.Object        `cbor:"2,keyasint,omitempty"` // object type, such as "member"
+	Name   string            `cbor:"3,keyasint,omitempty"` // object name
+	Action ops.Op            `cbor:"4,keyasint,omitempty"` // the administrator's operation
+	From   string            `cbor:"5,keyasint,omitempty"` // old value
+	To     string            `cbor:"6,keyasint,omitempty"` // new value
+	// Count depends on Kind. For example, it's the number of messages for
+	// BoundaryTakeover, the resubmit request number for BoundaryActivate, and
+	// the duration in seconds for BoundaryOutage.
 	Count  int    `cbor:"7,keyasint,omitempty"`
 	By     string `cbor:"8,keyasint,omitempty"`
 	Reason string `cbor:"9,keyasint,omitempty"`
-	// Detail explains for BoundaryActivate from which time mail is sent again.
+	// Detail explains the resubmission's start time for BoundaryActivate.
 	Detail string `cbor:"10,keyasint,omitempty"`
-	// Failover marks an activation that the Active Manager has decided.
+	// Failover is set if the Active Manager initiated the activation.
 	Failover bool `cbor:"11,keyasint,omitempty"`
 }
 
-// BoundaryEventKind is what has happened to a boundary.
+// BoundaryEventKind identifies the type of a cluster event.
 type BoundaryEventKind string
 
-// The kinds of events. The names are stored and are part of the API: never change them.
+// Cluster event kinds. These values are stored and exposed in the API, so they
+// must never change.
 const (
-	BoundaryLeader        BoundaryEventKind = "leader"         // a member has become the leader
-	BoundaryOutage        BoundaryEventKind = "outage"         // the boundary works again after a time without a quorum
-	BoundaryVoters        BoundaryEventKind = "voters"         // other members vote
-	BoundaryMemberJoined  BoundaryEventKind = "member-joined"  // by the administrator who has created its token
-	BoundaryMemberDown    BoundaryEventKind = "member-down"    // a member does not answer
-	BoundaryMemberUp      BoundaryEventKind = "member-up"      // a member is in service again
-	BoundaryMemberAddress BoundaryEventKind = "member-address" // a member has another cluster address
-	BoundaryMemberDrained BoundaryEventKind = "member-drained" // no message needs a member any more
+	BoundaryLeader        BoundaryEventKind = "leader"         // a member became the leader
+	BoundaryOutage        BoundaryEventKind = "outage"         // the cluster regained its quorum
+	BoundaryVoters        BoundaryEventKind = "voters"         // the set of voters changed
+	BoundaryMemberJoined  BoundaryEventKind = "member-joined"  // attributed to the administrator who created the token
+	BoundaryMemberDown    BoundaryEventKind = "member-down"    // a member stopped responding
+	BoundaryMemberUp      BoundaryEventKind = "member-up"      // a member is back in service
+	BoundaryMemberAddress BoundaryEventKind = "member-address" // a member's cluster address changed
+	BoundaryMemberDrained BoundaryEventKind = "member-drained" // no message depends on the member any more
 	BoundaryMemberLeft    BoundaryEventKind = "member-left"    // a member was removed, replaced or lost
-	BoundaryClientJoined  BoundaryEventKind = "client-joined"  // a client of the API got a certificate
-	BoundaryTakeover      BoundaryEventKind = "takeover"       // the queue of a member that is down has other owners
-	BoundaryCopyDown      BoundaryEventKind = "copy-down"      // a majority of the members cannot reach a database copy
+	BoundaryClientJoined  BoundaryEventKind = "client-joined"  // an API client was issued a certificate
+	BoundaryTakeover      BoundaryEventKind = "takeover"       // a failed member's messages were reassigned
+	BoundaryCopyDown      BoundaryEventKind = "copy-down"      // a majority of the members can't reach a database copy
 	BoundaryCopyUp        BoundaryEventKind = "copy-up"
-	BoundaryActivate      BoundaryEventKind = "activate" // another copy of a database became the active one
-	BoundaryRequest       BoundaryEventKind = "request"  // an administrator sends delivered mail again
-	BoundaryToken         BoundaryEventKind = "token"    // an administrator has created a token with which hosts can join
-	BoundaryCA            BoundaryEventKind = "ca"       // a step of the rotation of the CA
+	BoundaryActivate      BoundaryEventKind = "activate" // a different database copy became active
+	BoundaryRequest       BoundaryEventKind = "request"  // an administrator created a resubmit request
+	BoundaryToken         BoundaryEventKind = "token"    // an administrator created a join token
+	BoundaryCA            BoundaryEventKind = "ca"       // a CA rotation step
 	BoundaryRecovered     BoundaryEventKind = "recovered"
 	BoundaryRestored      BoundaryEventKind = "restored"
-	BoundaryRollback      BoundaryEventKind = "rollback" // a majority of the members continued with older disks
+	BoundaryRollback      BoundaryEventKind = "rollback" // a majority of the members was rolled back to older disks
 )
 
-// frequentKinds are the events that an unreliable network or server can cause again and again.
+// frequentKinds are the events that a flapping network or server can generate
+// repeatedly.
 var frequentKinds = []BoundaryEventKind{
 	BoundaryLeader, BoundaryOutage, BoundaryMemberDown, BoundaryMemberUp, BoundaryTakeover, BoundaryCopyDown, BoundaryCopyUp,
 }
 
 const (
-	// BoundaryEventLife is for how long events are kept.
-	BoundaryEventLife = 365 * 24 * time.Hour
-	// FrequentEventsMax limits the log entries whose events all have a frequent kind. The oldest
-	// ones are deleted first.
-	FrequentEventsMax = 10_000
+	// BoundaryEventRetention is how long events are kept.
+	BoundaryEventRetention = 365 * 24 * time.Hour
+	// MaxFrequentEvents is the maximum number of rows that contain only
+	// frequent events, such as leader changes. The oldest are deleted first.
+	MaxFrequentEvents = 10_000
 )
 
-// BoundaryEvents are the events that one log entry has caused.
+// BoundaryEvents is a row of the audit log. It holds the events caused by one
+// Raft log entry.
 type BoundaryEvents struct {
-	Index   uint64          `cbor:"-"` // of the log entry; it is in the key
+	Index   uint64          `cbor:"-"` // log index, stored in the key
 	At      mail.Time       `cbor:"1,keyasint"`
-	By      string          `cbor:"2,keyasint,omitempty"` // administrator who has proposed the entry, if any
+	By      string          `cbor:"2,keyasint,omitempty"` // the administrator who proposed the entry, if any
 	Reason  string          `cbor:"3,keyasint,omitempty"`
 	Events  []BoundaryEvent `cbor:"4,keyasint,omitempty"`
-	Omitted int             `cbor:"5,keyasint,omitempty"` // changed objects that are not in Events
-	// Nonce is a random number that identifies the administrator's command, so that a repeated log entry is
-	// recorded only once. It is zero if no administrator has proposed the entry.
+	Omitted int             `cbor:"5,keyasint,omitempty"` // number of changed objects left out of Events
+	// Nonce is a random ID for the administrator's command, so that a retried
+	// entry is only recorded once. It's zero if the entry didn't come from an
+	// administrator.
 	Nonce uint64 `cbor:"6,keyasint,omitempty"`
 }
 
-// isFrequent reports whether the row counts against FrequentEventsMax: no administrator has caused it, and all its
-// events are of frequentKinds.
+// isFrequent reports whether the row counts toward MaxFrequentEvents. Rows
+// caused by an administrator never do.
 func (e *BoundaryEvents) isFrequent() bool {
 	isRare := func(event BoundaryEvent) bool { return !slices.Contains(frequentKinds, event.Kind) }
 	return e.Nonce == 0 && !slices.ContainsFunc(e.Events, isRare)
 }
 
-// BoundaryEvents iterates over the events of log entries after the given index, the newest first.
+// BoundaryEvents iterates over the rows with a log index greater than after,
+// newest first.
 func (t Tables) BoundaryEvents(after uint64) iter.Seq[BoundaryEvents] {
 	return convertRows(t.ScanBack(KeyAfter(Tab(tabEvents).U64(after)), Tab(tabEvents).End()), func(k, b []byte) BoundaryEvents {
 		e := BoundaryEvents{Index: LastU64(k)}
@@ -104,7 +112,7 @@ func (t Tables) BoundaryEvents(after uint64) iter.Seq[BoundaryEvents] {
 	})
 }
 
-// HasExpiredEvents reports whether there are events from before the given time.
+// HasExpiredEvents reports whether any events are older than before.
 func (t Tables) HasExpiredEvents(before mail.Time) bool {
 	for e := range Rows[BoundaryEvents](t, Tab(tabEvents)) {
 		return e.At < before
@@ -112,11 +120,12 @@ func (t Tables) HasExpiredEvents(before mail.Time) bool {
 	return false
 }
 
-// AddEvent adds an event to those of the present entry.
+// AddEvent records an event for the entry being applied.
 func (t *Tx) AddEvent(e BoundaryEvent) { t.Events = append(t.Events, e) }
 
-// PutBoundaryEvents writes the events of one log entry. Rows of frequent events are numbered in an index,
-// so that the row to delete is found without counting them.
+// PutBoundaryEvents writes the events for one log entry, evicting the oldest
+// row of frequent events if there are more than MaxFrequentEvents. An index
+// numbers those rows sequentially, so we don't have to count them.
 func (t *Tx) PutBoundaryEvents(e BoundaryEvents) {
 	t.Put(Tab(tabEvents).U64(e.Index), e)
 	if !e.isFrequent() {
@@ -128,18 +137,18 @@ func (t *Tx) PutBoundaryEvents(e BoundaryEvents) {
 		break
 	}
 	t.Set(Tab(tabFrequent).U64(number).U64(e.Index), nil)
-	if number < FrequentEventsMax {
+	if number < MaxFrequentEvents {
 		return
 	}
-	oldest, _ := t.NextKeys(Tab(tabFrequent).U64(number-FrequentEventsMax), nil, 1)
+	oldest, _ := t.NextKeys(Tab(tabFrequent).U64(number-MaxFrequentEvents), nil, 1)
 	for _, k := range oldest {
 		t.Delete(k)
-		t.Delete(Tab(tabEvents).U64(LastU64(k))) // it may have expired already
+		t.Delete(Tab(tabEvents).U64(LastU64(k))) // may already have expired
 	}
 }
 
-// DeleteExpiredEvents deletes the events from before the given time, the oldest first, and of at most
-// limit log entries. It returns their number.
+// DeleteExpiredEvents deletes up to limit rows that are older than before,
+// oldest first. It returns the number deleted.
 func (t *Tx) DeleteExpiredEvents(before mail.Time, limit int) int {
 	var old []Key
 	for k, b := range t.ScanPrefix(Tab(tabEvents)) {

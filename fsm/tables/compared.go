@@ -7,41 +7,54 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The time in a report comes from the clock of a mailbox server, and may rest on a mere look at files. So an activation
-// subtracts the slack, and sends minutes of mail that the copy nearly always has. A switchover has better evidence: the replication
-// names the mailboxes that it has really compared, each with a time of the log that it had read before. A delivery is recorded
-// with a time of the same log, after it has ended. So the comparison has seen each earlier delivery, whatever the clocks say.
+// This file lets a switchover skip mail that the new active copy already has.
+//
+// A replication report's time comes from the mailbox server's clock, and may be
+// based only on a quick check of the files. To be safe, an activation subtracts
+// the replication slack, which resubmits several minutes of mail that the copy
+// almost always has.
+//
+// A switchover has better evidence. The replication service lists the mailboxes
+// that it actually compared, each with a log time read before the comparison.
+// Deliveries are stamped with log time after they finish, so a comparison has
+// seen every delivery with an earlier time, regardless of clock skew.
 
-// Compared lists the mailboxes that the replication has last found equal on both copies.
+// Compared lists the mailboxes that were identical on both copies when the
+// replication service last compared them.
 type Compared struct {
 	Mailboxes []ComparedMailbox `cbor:"1,keyasint,omitempty" json:"mailboxes"` // sorted by name
-	// how the mailbox server finds the name of a mailbox from an address
+	// how the mailbox server maps addresses to mailbox names
 	Naming mail.Naming `cbor:"2,keyasint,omitempty" json:"naming,omitzero"`
 }
 
-// ComparedMailbox is the last comparison of one mailbox.
+// ComparedMailbox records the most recent comparison of a mailbox.
 type ComparedMailbox struct {
-	Mailbox string    `cbor:"1,keyasint" json:"mailbox"`
-	After   mail.Time `cbor:"2,keyasint" json:"after"` // log_time of the roles that were read before the comparison began
+	Mailbox string `cbor:"1,keyasint" json:"mailbox"`
+	// The log_time in the roles that were fetched before the comparison started.
+	After mail.Time `cbor:"2,keyasint" json:"after"`
 }
 
-// ComparedMax limits Compared.Mailboxes, and so the size of a report.
-const ComparedMax = 2000
+// MaxCompared is the maximum length of Compared.Mailboxes. It bounds the size
+// of a report.
+const MaxCompared = 2000
 
-// Covers reports whether the mailbox of an address was compared after a time of the log. An unsorted list can only miss names.
+// Covers reports whether the mailbox for address was compared after the log
+// time at. An unsorted list can cause false negatives, but never false
+// positives.
 func (c Compared) Covers(address mail.Address, at mail.Time) bool {
 	byName := func(m ComparedMailbox, name string) int { return strings.Compare(m.Mailbox, name) }
-	i, isListed := slices.BinarySearchFunc(c.Mailboxes, c.Naming.NameOf(address), byName)
+	i, isListed := slices.BinarySearchFunc(c.Mailboxes, c.Naming.Username(address), byName)
 	return isListed && !c.Naming.IsUnknown && at < c.Mailboxes[i].After
 }
 
-// Compared returns the list from the last report about a copy that has answered a switchover.
+// Compared returns the mailboxes that were compared for the copy's last
+// switchover. The list is empty if none were reported.
 func (t Tables) Compared(database, copy string) (c Compared) {
 	t.Load(comparedKey(database, copy), &c)
 	return c
 }
 
-// PutCompared replaces the list of a copy, or deletes it if c is nil.
+// PutCompared replaces a copy's list of compared mailboxes, or deletes it if c is nil.
 func (t *Tx) PutCompared(database, copy string, c *Compared) {
 	if c == nil {
 		t.Delete(comparedKey(database, copy))

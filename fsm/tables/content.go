@@ -9,36 +9,42 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Content is not in the state. Each member keeps it in its content store, under the ID that the upload got. The two
-// tables here have this ID as their key.
+// Message content isn't part of the replicated state. Each member keeps it in
+// its own content store, under an ID assigned at upload. This file defines two
+// tables keyed by that ID.
 //
-// The table of contents counts the messages of each content. From this count, members know which contents they may
-// delete. A row there also proves that the upload (submission) was accepted, so a repeated Accept creates no second
-// message. The table of answers is for recent submissions that have no message: they were refused, or their messages are gone.
+// The content table holds reference counts, which tell members what they can
+// delete. A row also proves that the submission was accepted, so retrying
+// Accept can't create a second message. The submission table keeps the results
+// of recent submissions that have no message, either because they were rejected
+// or because their messages have been removed.
 
-// SubmissionLife is how long the answer to a submission is kept at least, in the time of the state machine.
-const SubmissionLife = time.Hour
+// SubmissionRetention is the minimum time that a submission's result is kept,
+// measured in log time.
+const SubmissionRetention = time.Hour
 
-// contentRow counts the messages that have a content. The content ID is in the key.
+// contentRow is a row of the content table. The content ID is stored in the key.
 type contentRow struct {
-	// Refs counts the messages with this content.
+	// Refs is the number of messages that use the content.
 	//
-	// Invariant: the row exists while a message refers to the content. Members delete a content that has no row.
+	// Invariant: the row exists as long as any message refers to it. Members
+	// delete content that has no row.
 	Refs    int          `cbor:"1,keyasint"`
 	Content mail.Content `cbor:"2,keyasint"`
-	First   mail.ID      `cbor:"3,keyasint"` // the message as which the submission was accepted
+	First   mail.ID      `cbor:"3,keyasint"` // the message created when the submission was accepted
 }
 
 func contentKey(id mail.ContentID) Key { return Tab(tabContent).Bytes(id[:]) }
 
-// putContent writes the row of a content.
+// putContent writes row, omitting the ID that's already in the key.
 func (t *Tx) putContent(id mail.ContentID, row contentRow) {
 	row.Content.ID = mail.ContentID{}
 	t.Put(contentKey(id), row)
 }
 
-// dropContent removes the reference of a message to its content. With the last reference, the row is deleted, so
-// the answer to a recent submission moves to the other table.
+// dropContent releases m's reference to its content. Releasing the last one
+// deletes the row. If the submission was recent, its result moves to the
+// submission table so that a retry still finds it.
 func (t *Tx) dropContent(m *Message) {
 	id := m.Content.ID
 	var row contentRow
@@ -52,20 +58,21 @@ func (t *Tx) dropContent(m *Message) {
 	}
 	t.Delete(contentKey(id))
 	t.Freed++
-	if row.First.Time() >= t.Ago(SubmissionLife) {
+	if row.First.Time() >= t.Ago(SubmissionRetention) {
 		t.PutSubmitted(id, Submitted{At: t.Now(), ID: row.First})
 	}
 }
 
-// HasContent returns a content, and whether any message has it.
-func (t Tables) HasContent(id mail.ContentID) (mail.Content, bool) {
+// LookupContent returns the content's metadata, and reports whether any message
+// refers to it.
+func (t Tables) LookupContent(id mail.ContentID) (mail.Content, bool) {
 	var c contentRow
 	ok := t.Load(contentKey(id), &c)
 	c.Content.ID = id
 	return c.Content, ok
 }
 
-// Contents iterates over the contents that messages have, beginning at the ID from.
+// Contents iterates over all referenced content in ID order, starting at from.
 func (t Tables) Contents(from mail.ContentID) iter.Seq[mail.Content] {
 	return func(yield func(mail.Content) bool) {
 		for c := range t.ContentRows(from) {
@@ -76,7 +83,7 @@ func (t Tables) Contents(from mail.ContentID) iter.Seq[mail.Content] {
 	}
 }
 
-// ContentRows is like Contents, with the number of messages.
+// ContentRows is like Contents, but includes the reference counts.
 func (t Tables) ContentRows(from mail.ContentID) iter.Seq[contentRow] {
 	low := Tab(tabContent)
 	return convertRows(t.Scan(slices.Clone(low).Bytes(from[:]), low.End()), func(k, b []byte) (row contentRow) {
@@ -86,17 +93,18 @@ func (t Tables) ContentRows(from mail.ContentID) iter.Seq[contentRow] {
 	})
 }
 
-// Submitted is the answer to a submission. It is final: when the submission is
-// repeated, the answer is the same.
+// Submitted is the result of a submission. It's final, so retrying the
+// submission returns the same result.
 type Submitted struct {
 	At mail.Time `cbor:"1,keyasint"`
-	// ID is set if the submission was accepted, and Refused otherwise.
-	ID      mail.ID     `cbor:"2,keyasint,omitempty"`
-	Refused *mail.Reply `cbor:"3,keyasint,omitempty"`
+	// ID is set if the submission was accepted. Otherwise, Rejection holds the
+	// SMTP reply.
+	ID        mail.ID     `cbor:"2,keyasint,omitempty"`
+	Rejection *mail.Reply `cbor:"3,keyasint,omitempty"`
 }
 
-// Submitted returns the answer to the submission with a content. It returns false if
-// there is none.
+// Submitted returns the result of the submission with the given content ID, or
+// false if none is recorded.
 func (t Tables) Submitted(id mail.ContentID) (s Submitted, ok bool) {
 	var c contentRow
 	if t.Load(contentKey(id), &c) {
@@ -106,16 +114,16 @@ func (t Tables) Submitted(id mail.ContentID) (s Submitted, ok bool) {
 	return s, ok
 }
 
-// PutSubmitted writes the answer to a submission that has no message.
+// PutSubmitted records the result of a submission that has no message.
 func (t *Tx) PutSubmitted(id mail.ContentID, s Submitted) {
 	t.Put(Tab(tabSubmission).Bytes(id[:]), s)
 	t.Set(Tab(TabSubmitted).Time(s.At).Bytes(id[:]), nil)
 }
 
-// DeleteSubmitted deletes answers from before the given time, the oldest first. It
-// returns their number, which is at most limit.
+// DeleteSubmitted deletes up to limit results that are older than before,
+// oldest first. It returns the number deleted.
 func (t *Tx) DeleteSubmitted(before mail.Time, limit int) int {
-	old := t.Before(TabSubmitted, before, limit)
+	old := t.KeysBefore(TabSubmitted, before, limit)
 	for _, k := range old {
 		t.Delete(k)
 		t.Delete(Tab(tabSubmission).Bytes(k[len(k)-len(mail.ContentID{}):]))

@@ -2,34 +2,37 @@ package tables
 
 import "mailraft/internal/mail"
 
-// CopyRecord is the health of one copy of a mailbox database, as a majority of the members has found it.
-// It is replicated because failovers depend on it: whether the active copy may be replaced, and how much
-// mail the next one lacks. A copy has no record before it was probed at its present address.
+// CopyRecord is the health of a database copy, as observed by a majority of the
+// members. It's replicated because a failover uses it to decide whether the
+// active copy can be replaced and how much mail the new one is missing. A copy
+// has no record until it has been probed at its current address.
 type CopyRecord struct {
 	Copy        string    `cbor:"1,keyasint" json:"copy"`
 	Addr        string    `cbor:"2,keyasint" json:"address"`
 	Healthy     bool      `cbor:"3,keyasint,omitempty" json:"healthy"`
-	Since       mail.Time `cbor:"4,keyasint" json:"since"`                           // Healthy has last changed at this time
-	LastHealthy mail.Time `cbor:"5,keyasint,omitempty" json:"last_healthy,omitzero"` // last time it was found healthy; zero: never
-	Text        string    `cbor:"6,keyasint,omitempty" json:"text,omitempty"`        // it has the last error of a probe
-	// DataThrough is set for a live copy, which is replicated continuously: it has all mail delivered before
-	// this time. The active copy must have been healthy, too.
+	Since       mail.Time `cbor:"4,keyasint" json:"since"`                           // when Healthy last changed
+	LastHealthy mail.Time `cbor:"5,keyasint,omitempty" json:"last_healthy,omitzero"` // when it was last seen healthy; zero if never
+	Text        string    `cbor:"6,keyasint,omitempty" json:"text,omitempty"`        // last probe error
+	// DataThrough is only set for live (continuously replicated) copies. The
+	// copy has all mail delivered before this time. It never passes the time
+	// when the active copy was last healthy.
 	DataThrough mail.Time `cbor:"7,keyasint,omitempty" json:"data_through,omitzero"`
 
-	// The copy answers, but does not store a test message.
-	StoresNothing bool `cbor:"11,keyasint,omitempty" json:"stores_nothing,omitempty"`
-	// NeedsTest is set from StoresNothing until the copy is healthy again, even if it stops answering in between.
-	// Meanwhile an answer is not enough to make the copy healthy: it must store a test message.
+	// Unwritable is set if the copy responds but can't store a test message.
+	Unwritable bool `cbor:"11,keyasint,omitempty" json:"stores_nothing,omitempty"`
+	// NeedsTest is set along with Unwritable, and remains set until the copy
+	// is healthy again, even if it stops responding in between. While it's set,
+	// the copy must store a test message to count as healthy.
 	NeedsTest bool `cbor:"10,keyasint,omitempty" json:"needs_test,omitempty"`
 }
 
-// Health returns the records of the copies of a database, by name of the copy.
+// Health returns the health records for a database's copies, sorted by copy name.
 func (t Tables) Health(database string) (records []CopyRecord) {
 	t.Load(Tab(tabHealth).Name(database), &records)
 	return records
 }
 
-// HealthOf returns the record of a copy, or an empty one if there is none.
+// HealthOf returns a copy's health record, or the zero value if it has none.
 func (t Tables) HealthOf(d Database, copy string) CopyRecord {
 	for _, r := range t.Health(d.Name) {
 		if r.Copy == copy {
@@ -39,7 +42,7 @@ func (t Tables) HealthOf(d Database, copy string) CopyRecord {
 	return CopyRecord{}
 }
 
-// PutHealth replaces the records of the copies of a database.
+// PutHealth replaces all of a database's health records.
 func (t *Tx) PutHealth(database string, records []CopyRecord) {
 	k := Tab(tabHealth).Name(database)
 	if len(records) == 0 {

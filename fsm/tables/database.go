@@ -7,75 +7,92 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Database is a mailbox database. All members must deliver to the same copy, the active one, so this choice is in the
-// state. An operator orders an activation, or the Active Manager, the part of the leader that fails over automatically.
-// Activations are numbered, so that a late report about a delivery to an earlier copy is recognized.
+// Database is a mailbox database and its copies. All members must deliver to
+// the same copy, so the choice of active copy is replicated. A copy is
+// activated by an administrator or by the Active Manager, which runs on the
+// leader and handles automatic failover.
 //
-// The other copies are replicated with a delay. So each activation except the first creates a resubmit request,
-// which sends the recently delivered mail again to the new active copy.
+// Passive copies lag behind the active one. Every activation after the first
+// therefore creates a resubmit request, which redelivers recent mail to the new
+// active copy.
 type Database struct {
 	Name   string `cbor:"1,keyasint"`
 	Active string `cbor:"2,keyasint,omitempty"` // name of the active copy
-	// Activation is the number of the present activation, from 1.
+	// Activation numbers the current activation, starting at 1. A delivery
+	// reported with any other number doesn't count, because the active copy may
+	// not have that message.
 	//
-	// Invariant: the number never decreases or repeats, even if the database is removed and added again. A delivery that is
-	// reported with another number does not count, because the active copy may lack that message.
+	// Invariant: the number never decreases or repeats, even if the database is
+	// removed and added again.
 	Activation uint64    `cbor:"3,keyasint"`
 	Copies     []Copy    `cbor:"4,keyasint"`
-	Since      mail.Time `cbor:"5,keyasint,omitempty"` // time of the present activation
-	Suspended  *Stop     `cbor:"6,keyasint,omitempty"` // set if the Active Manager must not activate any copy
-	Request    uint64    `cbor:"7,keyasint,omitempty"` // resubmit request of the present activation; zero for the first activation
-	// MissingFrom is set if Request has ended without sending everything. It is the time of the first missing delivery.
-	// A later request that sends all of the rest clears it.
+	Since      mail.Time `cbor:"5,keyasint,omitempty"` // when the current activation happened
+	Suspended  *Stop     `cbor:"6,keyasint,omitempty"` // set if automatic activation is suspended for all copies
+	// Request is the current activation's resubmit request, or zero for the
+	// first activation.
+	Request uint64 `cbor:"7,keyasint,omitempty"`
+	// MissingFrom is the time of the earliest delivery that Request left
+	// unsent, if it ended early. It's cleared when a later request sends all
+	// the remaining mail.
 	//
-	// Invariant: no copy that is filled from the active one counts as complete beyond this time.
+	// Invariant: no copy replicated from the active one is considered in sync
+	// past this time.
 	MissingFrom mail.Time `cbor:"8,keyasint,omitempty"`
-	// Verify makes members ask the mailbox server whether a recipient exists, for all domains of the database.
+	// Verify enables recipient verification for all of the database's domains:
+	// members check with the mailbox server that a recipient exists.
 	Verify bool `cbor:"9,keyasint,omitempty"`
 
-	// TestMailbox gets a test message if a copy seems to store no mail. Without it, such a copy is not replaced automatically.
+	// TestMailbox receives a test message when a copy seems unable to store
+	// mail. If it's empty, that condition doesn't trigger a failover.
 	TestMailbox string `cbor:"11,keyasint,omitempty"`
 
-	Replication []Replication `cbor:"13,keyasint,omitempty"` // one record for each copy
+	Replication []Replication `cbor:"13,keyasint,omitempty"` // one record per copy
 
-	// Previous names the copy that the present activation has replaced. Vacated names the copies that the database has left
-	// for the maintenance of their servers, and has not returned to. It returns to either kind if an operator asks for that.
+	// Previous is the copy that was active before the current one. Vacated
+	// lists the copies that the database was moved off for server maintenance
+	// and hasn't returned to. An administrator can move it back to either.
 	Previous string   `cbor:"14,keyasint,omitempty"`
 	Vacated  []string `cbor:"15,keyasint,omitempty"`
 
-	// Switchover is the deadline of a planned activation that waits for a last run of the replication, or zero.
-	// The replication keeps users out of the active copy until then, and its mail waits. An activation ends the wait.
+	// Switchover is the deadline for a planned activation that's waiting for a
+	// final replication run, or zero. Until the deadline or the next
+	// activation, the replication service locks users out of the active copy
+	// and mail stays queued.
 	Switchover mail.Time `cbor:"20,keyasint,omitempty"`
-	// CatchUp is the deadline of the phase before that, in which the replication copies its backlog, or zero. Users and mail go on.
+	// CatchUp is the deadline for the phase before Switchover, or zero. In this
+	// phase, the replication service works through its backlog while logins and
+	// deliveries continue.
 	CatchUp mail.Time `cbor:"19,keyasint,omitempty"`
 
-	// IsFailover is set if the present activation was automatic.
+	// IsFailover is set if the current activation was automatic.
 	IsFailover bool `cbor:"21,keyasint,omitempty"`
 
-	// Quarantine comes from the reports of the replication. It belongs to no single copy, so that it outlasts a failover.
+	// Quarantine is reported by the replication service. It's stored here
+	// instead of on a copy so that it survives a failover.
 	Quarantine *Quarantine `cbor:"22,keyasint,omitempty"`
 
-	// UnservedAt is the time of the last failover from a copy that answered, but served no user.
+	// UnservedAt is the time of the last failover from a copy that was
+	// responding but couldn't serve any users.
 	UnservedAt mail.Time `cbor:"23,keyasint,omitempty"`
 
-	// Failback is set while a reboot has taken the users away from the designated copy.
+	// Failback is set while a reboot has moved users off the designated copy.
 	Failback *Failback `cbor:"24,keyasint,omitempty"`
 
 	// Outage keeps delivered mail from expiring while the database is being repaired.
 	Outage Outage `cbor:"40,keyasint,omitzero"`
 }
 
-// Failback is the pending return of a database to its designated copy.
+// Failback tracks a pending switchover back to a database's designated copy.
 type Failback struct {
-	Copy     string    `cbor:"1,keyasint"`
-	TriedAt  mail.Time `cbor:"2,keyasint,omitempty"` // when a phase of a switchover has last begun or failed; zero: never
-	Closings int       `cbor:"3,keyasint,omitempty"` // number of switchovers that have ended the users' sessions
-	Error    string    `cbor:"4,keyasint,omitempty"` // why the last switchover has failed, if that is known; it names no user
-	IsManual bool      `cbor:"5,keyasint,omitempty"` // the server was down for too long to get the users back automatically
+	Copy        string    `cbor:"1,keyasint"`
+	TriedAt     mail.Time `cbor:"2,keyasint,omitempty"` // when a switchover phase last started or failed; zero if never
+	Disconnects int       `cbor:"3,keyasint,omitempty"` // number of attempts that disconnected users
+	Error       string    `cbor:"4,keyasint,omitempty"` // why the last attempt failed, if known; never contains usernames
+	IsManual    bool      `cbor:"5,keyasint,omitempty"` // the server was down too long for an automatic failback
 }
 
-// Designated returns the name of the copy to which the users return after a reboot. That is the active copy, unless a reboot has
-// moved them.
+// Designated returns the name of the copy that users return to after a reboot.
+// It's the active copy unless a failback is pending.
 func (d *Database) Designated() string {
 	if d.Failback != nil {
 		return d.Failback.Copy
@@ -83,7 +100,8 @@ func (d *Database) Designated() string {
 	return d.Active
 }
 
-// PendingSwitchover returns the deadline of the switchover for which users and mail wait at the given time, or zero.
+// PendingSwitchover returns the deadline of the switchover that's holding up
+// users and mail, or zero if there's none or the deadline has passed.
 func (d *Database) PendingSwitchover(now mail.Time) mail.Time {
 	if d.Switchover <= now {
 		return 0
@@ -91,30 +109,34 @@ func (d *Database) PendingSwitchover(now mail.Time) mail.Time {
 	return d.Switchover
 }
 
-// Copy is one copy of a mailbox database. Lag is its replay lag, by which it is kept behind on purpose.
-// Slack is a safety margin. When the copy is activated, it is sent all mail since DataThrough less Lag and Slack.
+// Copy is one copy of a mailbox database. Its lag is a deliberate replication
+// delay, and its slack is a safety margin. Activating the copy resubmits all
+// mail delivered since its data-through time, minus the lag and slack.
 type Copy struct {
 	Name       string        `cbor:"1,keyasint" json:"name"`
-	Addr       string        `cbor:"2,keyasint" json:"address"` // it begins with lmtp://, lmtps://, smtp:// or maildir:
+	Addr       string        `cbor:"2,keyasint" json:"address"` // starts with lmtp://, lmtps://, smtp:// or maildir:
 	Site       string        `cbor:"3,keyasint,omitempty" json:"site,omitempty"`
 	Lag        mail.Duration `cbor:"4,keyasint,omitempty" json:"lag"`
-	Preference int           `cbor:"5,keyasint,omitempty" json:"preference,omitempty"` // a failover prefers low numbers; zero comes last
-	Slack      mail.Duration `cbor:"6,keyasint,omitempty" json:"replication_slack"`    // zero means that the parameter applies
-	// DataThrough is the time before which the copy has all delivered mail. Zero means unknown.
+	Preference int           `cbor:"5,keyasint,omitempty" json:"preference,omitempty"` // failover order; lowest first, but zero is last
+	Slack      mail.Duration `cbor:"6,keyasint,omitempty" json:"replication_slack"`    // zero means use the cluster-wide parameter
+	// The copy has all mail delivered before this time. Zero means unknown. The
+	// time can move backward after a restore.
 	//
-	// Invariant: a report never makes it later than its source was complete when the run began. A failover does not send
-	// mail from before DataThrough - Lag - Slack, so a late value loses mail. It may move back, after a restore.
+	// Invariant: a report never advances it past the point up to which the
+	// source copy had all mail when the replication run started. A failover
+	// doesn't resubmit mail from before DataThrough - Lag - Slack, so a value
+	// that's too late would lose mail.
 	DataThrough mail.Time `cbor:"7,keyasint,omitempty" json:"data_through,omitempty"`
-	Live        bool      `cbor:"8,keyasint,omitempty" json:"live,omitempty"`      // it is complete whenever it is healthy
-	Suspended   *Stop     `cbor:"9,keyasint,omitempty" json:"suspended,omitempty"` // set if the Active Manager must not activate it
-	IMAP        string    `cbor:"10,keyasint,omitempty" json:"imap,omitempty"`     // where it can be asked which mail it has
+	Live        bool      `cbor:"8,keyasint,omitempty" json:"live,omitempty"`      // assumed to be in sync whenever it's healthy
+	Suspended   *Stop     `cbor:"9,keyasint,omitempty" json:"suspended,omitempty"` // set if the Active Manager must not activate this copy
+	IMAP        string    `cbor:"10,keyasint,omitempty" json:"imap,omitempty"`     // IMAP address for checking which messages the copy has
 }
 
-// Text returns the settings of the copy on one line.
+// Text formats the copy's address and settings as a single line.
 func (c Copy) Text() string {
 	s := c.Addr
-	add := func(name, value string, there bool) {
-		if there {
+	add := func(name, value string, isSet bool) {
+		if isSet {
 			s += " " + name + "=" + value
 		}
 	}
@@ -128,18 +150,19 @@ func (c Copy) Text() string {
 	return s
 }
 
-// Stop is an operator's order to the Active Manager not to activate something. It is
-// valid until an operator revokes it.
+// Stop records that an administrator has suspended automatic activation. It
+// remains in effect until an administrator lifts it.
 type Stop struct {
 	At     mail.Time `cbor:"1,keyasint" json:"at"`
 	By     string    `cbor:"2,keyasint,omitempty" json:"by,omitempty"`
 	Reason string    `cbor:"3,keyasint,omitempty" json:"reason,omitempty"`
 
-	// Vacated means that the copy is suspended because its mailbox server was vacated for maintenance.
+	// Set if the copy is suspended because its mailbox server was vacated for
+	// maintenance.
 	Vacated bool `cbor:"4,keyasint,omitempty" json:"vacated,omitempty"`
 }
 
-// Copy returns the named copy, or nil.
+// Copy returns the named copy, or nil if there isn't one.
 func (d *Database) Copy(name string) *Copy {
 	for i := range d.Copies {
 		if d.Copies[i].Name == name {
@@ -149,23 +172,25 @@ func (d *Database) Copy(name string) *Copy {
 	return nil
 }
 
-// ActiveCopy returns the copy that gets the mail, or nil if there is none.
+// ActiveCopy returns the active copy, or nil if there isn't one.
 func (d *Database) ActiveCopy() *Copy { return d.Copy(d.Active) }
 
-// Database returns a mailbox database. The case of the name does not matter.
+// Database looks up a mailbox database by name, ignoring case.
 func (t Tables) Database(name string) (Database, bool) {
 	return load[Database](t, Tab(tabDatabase).Name(name))
 }
 
-// SharedDatabase is like Database, but usually reads no row. All callers share the result, and must not change it.
+// SharedDatabase is like Database, but uses the cache. The result is shared
+// with other callers and must not be modified.
 func (t Tables) SharedDatabase(name string) (Database, bool) {
-	return t.names().Databases.get(name, func() (Database, bool) { return t.Database(name) })
+	return t.lookupCache().Databases.get(name, func() (Database, bool) { return t.Database(name) })
 }
 
-// Databases iterates over the mailbox databases by name.
+// Databases iterates over the mailbox databases in name order.
 func (t Tables) Databases() iter.Seq[Database] { return Rows[Database](t, Tab(tabDatabase)) }
 
-// PutDatabase writes a database. If it begins or ceases to be verified, its domains change as well.
+// PutDatabase writes a database. Its domains inherit Verify, so changing that
+// field also sets t.DirectoryChanged.
 func (t *Tx) PutDatabase(d Database) {
 	if old, _ := t.Database(d.Name); old.Verify != d.Verify {
 		t.DirectoryChanged = true
@@ -173,15 +198,16 @@ func (t *Tx) PutDatabase(d Database) {
 	t.Put(Tab(tabDatabase).Name(d.Name), d)
 }
 
-// DeleteDatabase deletes a database, and keeps its activation number.
+// DeleteDatabase deletes a database but keeps its activation number for LastActivation.
 func (t *Tx) DeleteDatabase(d Database) {
 	t.Delete(Tab(tabDatabase).Name(d.Name))
 	t.Put(Tab(tabRemoved).Name(d.Name), d.Activation)
 }
 
-// LastActivation returns the last activation number of a database, even if it was removed. existed is false if there
-// never was a database of this name. A new database continues from this number, because late delivery reports may
-// still have the old ones.
+// LastActivation returns a database's latest activation number, even if the
+// database has been removed. existed is false if the name has never been used.
+// A recreated database continues from this number, because late delivery
+// reports may still carry the old ones.
 func (t Tables) LastActivation(name string) (number uint64, existed bool) {
 	if d, ok := t.Database(name); ok {
 		return d.Activation, true

@@ -7,28 +7,31 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file stores the directory, which says where the mail for an address goes, and lets package
-// directory look it up. A mailbox has a row under each of its addresses, so that a lookup is one read.
-// Groups have versions, because a large group is expanded over many log entries, and must not change
-// meanwhile.
+// This file stores the directory, which maps addresses to destinations, and
+// implements directory.Lookup on top of it. A mailbox is stored under each of
+// its addresses so that a lookup takes one read. Groups are versioned because
+// expanding a large one takes many log entries, and its membership must not
+// change partway through.
 
-// The parts of the directory. Their letter follows tabDirectory in a key.
+// Sections of the directory table. The section byte follows tabDirectory in a
+// key, and the comments list the rest of the key.
 const (
-	dirDomain       = 'd' // name
+	dirDomain       = 'd' // domain name
 	dirMailbox      = 'm' // address or alias
-	dirGroup        = 'G' // address: the number of the current version
+	dirGroup        = 'G' // address; the value is the current version number
 	dirGroupVersion = 'g' // address, version
 	dirNextHop      = 'n' // address
-	dirRefusal      = 'r' // source of the import
+	dirRejection    = 'r' // import source
 )
 
-// directoryKey returns the beginning of the keys in a part of the directory.
-func directoryKey(part byte) Key { return Tab(tabDirectory).Byte(part) }
+// directoryKey returns the key prefix for a section of the directory.
+func directoryKey(section byte) Key { return Tab(tabDirectory).Byte(section) }
 
-// Domain implements directory.Lookup. Verify means that members ask the mailbox server whether a recipient exists.
-// A domain with mailboxes here inherits this setting from its database, unless it is the default route.
+// Domain implements directory.Lookup. An accepted domain, other than the
+// default route, inherits its database's Verify setting, which makes members
+// check recipients with the mailbox server.
 func (t Tables) Domain(name string) (directory.Domain, bool) {
-	return t.names().Domains.get(name, func() (directory.Domain, bool) {
+	return t.lookupCache().Domains.get(name, func() (directory.Domain, bool) {
 		d, ok := t.StoredDomain(name)
 		if ok && d.Kind == directory.Accepted && !d.Verify && name != directory.DefaultRoute {
 			db, _ := t.Database(d.Database)
@@ -38,30 +41,31 @@ func (t Tables) Domain(name string) (directory.Domain, bool) {
 	})
 }
 
-// NoticeDirectory returns the directory for the notices and alerts that members write.
-func (t Tables) NoticeDirectory() directory.Lookup {
+// DSNDirectory returns the directory for routing the DSNs and alerts that
+// members generate. If notice-next-hop is set, it routes everything there.
+func (t Tables) DSNDirectory() directory.Lookup {
 	if hop := t.Params().NoticeNextHop; hop != "" {
 		return directory.SingleHop(hop)
 	}
 	return t
 }
 
-// StoredDomain returns a domain with its own settings, without those of its database.
+// StoredDomain is like Domain, but doesn't apply settings inherited from the database.
 func (t Tables) StoredDomain(name string) (directory.Domain, bool) {
 	return load[directory.Domain](t, directoryKey(dirDomain).Text(name))
 }
 
 // Mailbox implements directory.Lookup.
 func (t Tables) Mailbox(k string) (directory.Mailbox, bool) {
-	return t.names().Mailboxes.get(k, func() (directory.Mailbox, bool) {
+	return t.lookupCache().Mailboxes.get(k, func() (directory.Mailbox, bool) {
 		return load[directory.Mailbox](t, directoryKey(dirMailbox).Text(k))
 	})
 }
 
-// Group implements directory.Lookup; version 0 is the current one.
+// Group implements directory.Lookup. Version 0 selects the current version.
 func (t Tables) Group(k string, version uint64) (g directory.Group, ok bool) {
 	if version == 0 {
-		version, ok = t.names().Groups.get(k, func() (uint64, bool) { return load[uint64](t, directoryKey(dirGroup).Text(k)) })
+		version, ok = t.lookupCache().Groups.get(k, func() (uint64, bool) { return load[uint64](t, directoryKey(dirGroup).Text(k)) })
 		if !ok {
 			return g, false
 		}
@@ -70,22 +74,23 @@ func (t Tables) Group(k string, version uint64) (g directory.Group, ok bool) {
 	return row.Group, ok
 }
 
-// GroupRow is one version of a group. Old versions are kept for the expansions that
-// use them.
+// GroupRow is one version of a group. An old version is kept until no expansion
+// is using it.
 type GroupRow struct {
 	Group directory.Group `cbor:"1,keyasint"`
-	Refs  int             `cbor:"2,keyasint"` // 1 for the current version, and 1 for each expansion that uses it
+	Refs  int             `cbor:"2,keyasint"` // one per expansion using it, plus one if it's the current version
 }
 
-// RefGroup adds by to the references to a version of a group, and removes the
-// version when none are left. It returns false if there is no such version.
-func (t *Tx) RefGroup(address string, version uint64, by int) bool {
+// RefGroup adds delta to a group version's reference count, and deletes the
+// version if the count reaches zero. It returns false if the version doesn't
+// exist.
+func (t *Tx) RefGroup(address string, version uint64, delta int) bool {
 	k := directoryKey(dirGroupVersion).Str(address).U64(version)
 	var row GroupRow
 	if !t.Load(k, &row) {
 		return false
 	}
-	if row.Refs += by; row.Refs > 0 {
+	if row.Refs += delta; row.Refs > 0 {
 		t.Put(k, row)
 	} else {
 		t.Delete(k)
@@ -93,8 +98,8 @@ func (t *Tx) RefGroup(address string, version uint64, by int) bool {
 	return true
 }
 
-// PutGroup writes a new version of a group. Expansions that have begun with the old
-// version keep it.
+// PutGroup writes g as a new version of the group. Expansions already in
+// progress keep using the old version.
 func (t *Tx) PutGroup(g directory.Group) {
 	t.DeleteGroup(g.Key())
 	b, _ := t.Boundary()
@@ -105,8 +110,8 @@ func (t *Tx) PutGroup(g directory.Group) {
 	t.Put(directoryKey(dirGroup).Text(g.Key()), g.Version)
 }
 
-// DeleteGroup deletes the current version of a group. It returns false if there is no
-// such group.
+// DeleteGroup deletes a group, leaving its last version for any expansions
+// still using it. It returns false if the group doesn't exist.
 func (t *Tx) DeleteGroup(k string) bool {
 	current := directoryKey(dirGroup).Text(k)
 	var version uint64
@@ -131,65 +136,68 @@ func (t *Tx) PutMailbox(m directory.Mailbox) {
 	}
 }
 
-// DeleteMailbox deletes a mailbox with its aliases.
+// DeleteMailbox deletes a mailbox and its aliases.
 func (t *Tx) DeleteMailbox(m directory.Mailbox) {
 	for _, k := range m.Keys() {
 		t.Delete(directoryKey(dirMailbox).Text(k))
 	}
 }
 
-// Domains iterates over the domains by name.
+// Domains iterates over the domains in name order.
 func (t Tables) Domains() iter.Seq[directory.Domain] {
 	return Rows[directory.Domain](t, directoryKey(dirDomain))
 }
 
-// Mailboxes iterates over the mailboxes by key. A mailbox comes once for each of its
-// addresses.
+// Mailboxes iterates over the mailboxes in key order. Each mailbox appears once
+// per address.
 func (t Tables) Mailboxes() iter.Seq[directory.Mailbox] {
 	return Rows[directory.Mailbox](t, directoryKey(dirMailbox))
 }
 
-// MailboxKeys iterates over the addresses of mailboxes, including aliases, without
-// reading the mailboxes.
-func (t Tables) MailboxKeys() iter.Seq[string] { return t.texts(directoryKey(dirMailbox)) }
+// MailboxKeys iterates over all mailbox addresses, including aliases, without
+// decoding the rows.
+func (t Tables) MailboxKeys() iter.Seq[string] { return t.keySuffixes(directoryKey(dirMailbox)) }
 
-// GroupKeys iterates over the addresses of groups.
-func (t Tables) GroupKeys() iter.Seq[string] { return t.texts(directoryKey(dirGroup)) }
+// GroupKeys iterates over all group addresses.
+func (t Tables) GroupKeys() iter.Seq[string] { return t.keySuffixes(directoryKey(dirGroup)) }
 
 // Groups iterates over the current versions of all groups.
 func (t Tables) Groups() iter.Seq[directory.Group] {
 	return LoadEach(t.GroupKeys(), func(k string) (directory.Group, bool) { return t.Group(k, directory.CurrentVersion) })
 }
 
-// NextHop returns the settings for exactly this address, or false if it has none.
+// NextHop returns the settings for the next hop with exactly this address, or
+// false if it has none.
 func (t Tables) NextHop(address string) (directory.NextHop, bool) {
-	return t.names().NextHops.get(address, func() (directory.NextHop, bool) {
+	return t.lookupCache().NextHops.get(address, func() (directory.NextHop, bool) {
 		return load[directory.NextHop](t, directoryKey(dirNextHop).Text(directory.NextHopKey(address)))
 	})
 }
 
-// PutNextHop writes the settings of a next hop.
+// PutNextHop writes a next hop's settings.
 func (t *Tx) PutNextHop(h directory.NextHop) { t.Put(directoryKey(dirNextHop).Text(h.Key()), h) }
 
-// DeleteNextHop deletes the settings of a next hop.
+// DeleteNextHop deletes a next hop's settings.
 func (t *Tx) DeleteNextHop(h directory.NextHop) { t.Delete(directoryKey(dirNextHop).Text(h.Key())) }
 
-// NextHops iterates over the next hops by address.
+// NextHops iterates over the next hops in address order.
 func (t Tables) NextHops() iter.Seq[directory.NextHop] {
 	return Rows[directory.NextHop](t, directoryKey(dirNextHop))
 }
 
-// ImportRefusal says why an import has changed nothing although its file was valid.
-type ImportRefusal struct {
+// RejectedImport explains why a directory import was rejected even though its
+// file was valid.
+type RejectedImport struct {
 	Source string    `cbor:"1,keyasint" json:"source"`
 	Text   string    `cbor:"2,keyasint,omitempty" json:"text"`
 	By     string    `cbor:"3,keyasint,omitempty" json:"by,omitempty"`
 	At     mail.Time `cbor:"4,keyasint,omitempty" json:"at"`
 }
 
-// PutImportRefusal records the refusal of an import. Without a text, it deletes the one before.
-func (t *Tx) PutImportRefusal(r ImportRefusal) {
-	k := directoryKey(dirRefusal).Text(r.Source)
+// PutRejectedImport records a rejected import. If r.Text is empty, it clears the
+// record for r.Source instead.
+func (t *Tx) PutRejectedImport(r RejectedImport) {
+	k := directoryKey(dirRejection).Text(r.Source)
 	if r.Text == "" {
 		t.Delete(k)
 	} else {
@@ -197,13 +205,13 @@ func (t *Tx) PutImportRefusal(r ImportRefusal) {
 	}
 }
 
-// ImportRefusals iterates over the imports that were refused, and not successful since.
-func (t Tables) ImportRefusals() iter.Seq[ImportRefusal] {
-	return Rows[ImportRefusal](t, directoryKey(dirRefusal))
+// RejectedImports iterates over the rejected imports that haven't succeeded since.
+func (t Tables) RejectedImports() iter.Seq[RejectedImport] {
+	return Rows[RejectedImport](t, directoryKey(dirRejection))
 }
 
-// SenderKey returns the form in which reverse-paths are compared. It is NullSender
-// for an empty one.
+// SenderKey normalizes a reverse-path for comparison. It returns NullSender if
+// the path is empty.
 func SenderKey(reversePath string) string {
 	if reversePath == "" {
 		return NullSender
@@ -211,6 +219,6 @@ func SenderKey(reversePath string) string {
 	return directory.AddressKey(reversePath)
 }
 
-// NullSender stands for the null reverse-path (RFC 5321 §4.5.5) in the filter of a
-// request.
+// NullSender represents the null reverse-path (RFC 5321 §4.5.5) in a resubmit
+// request's filter.
 const NullSender = "<>"

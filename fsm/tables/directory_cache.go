@@ -6,12 +6,12 @@ import (
 	"mailraft/internal/directory"
 )
 
-// directoryCache remembers the results of lookups in the directory of domains, mailboxes and groups. Each
-// recipient needs several lookups, and most mail is for few domains, and for addresses that had mail
-// before. For groups the cache only remembers the current version. Each delivery also needs its database
-// and its next hop.
+// directoryCache caches the lookups needed to route and deliver mail. Each
+// recipient takes several, and most mail goes to a few domains and to addresses
+// we've seen before. For groups, only the current version number is cached.
 //
-// The cache is part of Settings, which are replaced when one of these rows changes, so it is never stale.
+// The cache can't go stale, because it's part of Settings, which is discarded
+// whenever one of these rows changes.
 type directoryCache struct {
 	Domains   cache[directory.Domain]
 	Mailboxes cache[directory.Mailbox]
@@ -20,19 +20,21 @@ type directoryCache struct {
 	NextHops  cache[directory.NextHop]
 }
 
-// names returns the cache of the settings. If these are not cached, it returns an empty cache that serves one lookup.
-func (t Tables) names() *directoryCache {
+// lookupCache returns the cache in t.CachedSettings. If the settings aren't
+// cached, it returns an empty throwaway cache.
+func (t Tables) lookupCache() *directoryCache {
 	if t.CachedSettings == nil {
 		return new(directoryCache)
 	}
 	return &t.CachedSettings.Names
 }
 
-// cacheMax limits the size of each cache. Lookups of unknown addresses are remembered,
-// too, so anyone who sends mail can make a cache grow.
-const cacheMax = 10_000
+// maxCache is the maximum number of entries per cache. A full cache is cleared.
+// We cache negative results too, so without a limit any sender could grow it
+// indefinitely.
+const maxCache = 10_000
 
-// cache remembers the results of one kind of lookup, by name.
+// cache memoizes one kind of lookup by name. It's safe for concurrent use.
 type cache[T any] struct {
 	Mu      sync.Mutex
 	Results map[string]cached[T]
@@ -43,7 +45,8 @@ type cached[T any] struct {
 	Ok  bool
 }
 
-// get returns the result for a name. If it is not known yet, get calls read and remembers its result.
+// get returns the cached result for name. On a miss, it calls read without
+// holding the lock and caches the result.
 func (c *cache[T]) get(name string, read func() (T, bool)) (T, bool) {
 	c.Mu.Lock()
 	result, known := c.Results[name]
@@ -54,7 +57,7 @@ func (c *cache[T]) get(name string, read func() (T, bool)) (T, bool) {
 	result.Row, result.Ok = read()
 	c.Mu.Lock()
 	defer c.Mu.Unlock()
-	if c.Results == nil || len(c.Results) >= cacheMax {
+	if c.Results == nil || len(c.Results) >= maxCache {
 		c.Results = map[string]cached[T]{}
 	}
 	c.Results[name] = result

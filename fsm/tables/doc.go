@@ -1,10 +1,16 @@
-// Package tables stores the replicated state in rows: messages, members, databases,
-// requests, and the boundary itself. It reads and writes them for the packages that
-// apply commands, and makes no decisions about them.
+// Package tables defines the rows that make up the cluster's replicated state,
+// and stores them in a sorted key-value store. It only reads and writes rows.
+// Package fsm and its other subpackages decide how each command changes them.
 //
-// Start with tables.go (reading), tx.go (writing) and key.go (the list of tables).
-// Most other files define one kind of row, followed by the functions that look it up.
+// [Tables] provides read access, either to committed state through a [View] or
+// within a [Tx], which adds the methods that commands use to write. The main
+// row types are [Message], [Member], [Database], [Request] and [Boundary],
+// which holds cluster-wide state.
 //
-// Index keys are computed from a row whenever it is saved, so callers never maintain an
-// index. Two caches save work, but change no result: directory_cache.go and starts.go.
+// Start with tables.go for reading, tx.go for writing and key.go for the list
+// of tables. Most other files define one row type and its accessors.
+//
+// Index keys are derived from a row whenever it's saved, so callers never
+// maintain an index themselves. The caches in directory_cache.go and starts.go
+// only affect performance.
 package tables

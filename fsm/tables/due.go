@@ -7,23 +7,24 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The delivery queues are the index TabDue. Its keys are sorted by primary server, then by destination, then by the
-// time of the next attempt. So a member finds its next work with one seek for each destination, and a long queue for
-// one destination does not delay the others.
+// This file reads the delivery queues, which are stored in the TabDue index.
+// Its keys are sorted by primary server, destination and next attempt time. A
+// member can therefore find its next deliveries with one seek per destination,
+// and a backlog for one destination doesn't slow down the others.
 //
-// One destination is special: mail.NoticeQueue has the messages whose sender must be told of a success or
-// a delay, whatever other queues they are in.
+// mail.DSNQueue is a pseudo-destination for messages whose sender is owed a
+// success or delay DSN. Those messages can be in other queues at the same time.
 
-// Waiting is a message that waits for its next attempt.
+// Waiting is an entry in a delivery queue.
 type Waiting struct {
 	ID   mail.ID
 	Next mail.Time // time of the next attempt
 }
 
-// Destinations returns the destinations for which messages of a primary server wait,
-// sorted. It costs one seek for each, however many messages wait.
+// Destinations returns, in sorted order, the destinations for which primary has
+// queued mail. It takes one seek per destination, regardless of queue length.
 func (t Tables) Destinations(primary mail.MemberID) (all []mail.QueueKey) {
-	base := Tab(TabDue).Mem(primary)
+	base := Tab(TabDue).Member(primary)
 	k := t.FirstKey(base, base.End())
 	for k != nil {
 		_, queue, _ := SplitDueKey(k)
@@ -33,27 +34,28 @@ func (t Tables) Destinations(primary mail.MemberID) (all []mail.QueueKey) {
 	return all
 }
 
-// SplitDueKey returns the parts of a key in TabDue.
+// SplitDueKey parses a TabDue key.
 func SplitDueKey(k Key) (primary mail.MemberID, destination mail.QueueKey, next mail.Time) {
-	const queueOffset = 2 + 8                 // after the table and the member
-	timeOffset := len(k) - len(mail.ID{}) - 8 // a zero byte before it ends the destination
+	const queueOffset = 2 + 8                 // skip the table prefix and member ID
+	timeOffset := len(k) - len(mail.ID{}) - 8 // preceded by the destination's NUL terminator
 	return mail.MemberID(LastU64(k[:queueOffset])), mail.QueueKey(k[queueOffset : timeOffset-1]), timeAt(k, timeOffset)
 }
 
-// IsWaiting reports whether a message that Due has returned still waits for that attempt.
+// IsWaiting reports whether an entry returned by Due is still queued for the
+// same attempt.
 func (t Tables) IsWaiting(primary mail.MemberID, destination mail.QueueKey, w Waiting) bool {
-	return t.Has(Tab(TabDue).Mem(primary).Queue(destination).Time(w.Next).Id(w.ID))
+	return t.Has(Tab(TabDue).Member(primary).Queue(destination).Time(w.Next).ID(w.ID))
 }
 
-// Due iterates over the messages of a primary server that wait for a destination, by
-// time of the next attempt.
+// Due iterates over primary's queue for a destination, ordered by next attempt time.
 func (t Tables) Due(primary mail.MemberID, destination mail.QueueKey) iter.Seq[Waiting] {
 	return t.DueFrom(primary, destination, 0)
 }
 
-// DueFrom is like Due, beginning at a time. That spares it the removed keys of earlier attempts.
+// DueFrom is like Due, but starts at the given time. This avoids scanning past
+// the tombstones left by earlier attempts.
 func (t Tables) DueFrom(primary mail.MemberID, destination mail.QueueKey, from mail.Time) iter.Seq[Waiting] {
-	base := Tab(TabDue).Mem(primary).Queue(destination)
+	base := Tab(TabDue).Member(primary).Queue(destination)
 	return convertRows(t.Scan(slices.Clone(base).Time(from), base.End()), func(k, _ []byte) Waiting {
 		return Waiting{ID: LastID(k), Next: timeAt(k, len(base))}
 	})

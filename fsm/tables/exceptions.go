@@ -10,40 +10,49 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A mailbox that cannot be replicated must not hold back the others. So a report has one time for the healthy mailboxes,
-// and calls the others exceptions. A failover spares the healthy mailboxes the older mail that the exceptions need.
+// One mailbox that fails to replicate shouldn't make the whole copy look out of
+// date. A replication report therefore gives one data-through time for the
+// healthy mailboxes, and lists the rest as exceptions. After a failover, the
+// healthy mailboxes can skip the older mail that the exceptions need.
 //
-// No list has all addresses that reach an exception, because the user database of the mailbox server may map any
-// address to it. So the report also lists the healthy mailboxes, and an address that it does not list gets the older mail.
+// We can't enumerate the addresses that deliver to an exception, because the
+// mailbox server's user database can map any address to it. Instead, the report
+// also lists the healthy mailboxes, and any address that isn't listed gets the
+// older mail.
 
-// Exceptions describes the mailboxes of a copy that are not complete up to the time of a report.
+// Exceptions describes a copy's mailboxes that are behind the data-through time
+// in a replication report.
 type Exceptions struct {
-	// number of these mailboxes
+	// number of mailboxes that are behind
 	Count int `cbor:"1,keyasint" json:"count"`
-	// how many of them belong to disabled accounts, which need no repair
+	// how many of those belong to disabled accounts and don't need repair
 	Disabled int `cbor:"2,keyasint,omitempty" json:"disabled,omitempty"`
-	// all of them are complete up to this time; missing if that is unknown
+	// time up to which all of them are in sync; omitted if unknown
 	Earliest mail.Time `cbor:"3,keyasint,omitempty" json:"earliest,omitzero"`
-	// the first ones: those that are not disabled come first, and among them the earliest; not for the role monitor
+	// the first few, with enabled accounts first and then the furthest behind;
+	// omitted for the monitor role
 	Named []Exception `cbor:"4,keyasint,omitempty" json:"named,omitempty"`
-	// how the mailbox server finds the name of a mailbox from an address
+	// how the mailbox server maps addresses to mailbox names
 	Naming mail.Naming `cbor:"5,keyasint,omitempty" json:"naming,omitzero"`
 }
 
-// Exception is a mailbox with a time of its own.
+// Exception is a mailbox that is behind the rest of its copy and has its own
+// data-through time.
 type Exception struct {
 	Mailbox  string    `cbor:"1,keyasint" json:"mailbox"`
-	Through  mail.Time `cbor:"2,keyasint,omitempty" json:"data_through,omitzero"` // it is complete up to this time; missing if unknown
-	Disabled bool      `cbor:"3,keyasint,omitempty" json:"disabled,omitempty"`    // its account is disabled
+	Through  mail.Time `cbor:"2,keyasint,omitempty" json:"data_through,omitzero"` // in sync as of this time; omitted if unknown
+	Disabled bool      `cbor:"3,keyasint,omitempty" json:"disabled,omitempty"`    // whether its account is disabled
 }
 
-// Limits that keep a report and its log entry small.
+// MaxNamed and MaxHealthy limit the exceptions and healthy mailboxes listed in
+// a report, to keep its log entry small.
 const (
-	NamedMax   = 20
-	HealthyMax = 40_000
+	MaxNamed   = 20
+	MaxHealthy = 40_000
 )
 
-// NameSet is a set of names. It has the first eight bytes of the SHA-256 of each name, in ascending order.
+// NameSet is a compact set of names. It stores the first eight bytes of each
+// name's SHA-256 hash, concatenated in ascending order.
 type NameSet []byte
 
 const hashSize = 8
@@ -53,7 +62,7 @@ func hashBytes(text []byte) uint64 {
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// NewNameSet returns the set of some names.
+// NewNameSet returns a set containing the given names.
 func NewNameSet(names ...string) (set NameSet) {
 	var hashes []uint64
 	for _, name := range names {
@@ -67,10 +76,11 @@ func NewNameSet(names ...string) (set NameSet) {
 	return set
 }
 
-// Len returns the number of names.
+// Len returns the number of names in the set.
 func (s NameSet) Len() int { return len(s) / hashSize }
 
-// Has reports whether the set has a name. A set that is not sorted can only miss names.
+// Has reports whether name is in the set. If s isn't sorted, the only effect is
+// that names may be missed.
 func (s NameSet) Has(name string) bool {
 	want := hashBytes([]byte(name))
 	hashAt := func(i int) uint64 { return binary.BigEndian.Uint64(s[i*hashSize:]) }
@@ -78,37 +88,46 @@ func (s NameSet) Has(name string) bool {
 	return i < s.Len() && hashAt(i) == want
 }
 
-// Digest returns a number that identifies the set.
+// Digest returns a hash of the whole set.
 func (s NameSet) Digest() uint64 { return hashBytes(s) }
 
-// Spared describes the mailboxes that do not need the older mail that the request of an activation sends.
-type Spared struct {
-	// Copy and Digest identify the set of healthy mailboxes. If the copy has another set by now, none of them is spared.
+// Exemption describes the deliveries that an activation's resubmit request can
+// skip because the mailbox already has them.
+type Exemption struct {
+	// Copy and Digest identify the set of healthy mailboxes. If a later report
+	// replaces the set, no mailbox counts as healthy.
 	Copy   string    `cbor:"1,keyasint"`
 	Digest uint64    `cbor:"2,keyasint"`
-	Before mail.Time `cbor:"3,keyasint"` // the healthy mailboxes need no delivery before this time
-	// Named has the exceptions whose time is known. Each needs no delivery before its time, from which the margins are subtracted.
+	Before mail.Time `cbor:"3,keyasint"` // healthy mailboxes can skip deliveries before this time
+	// Named lists the exceptions with a known time. Each can skip deliveries
+	// before its Through time, which already has the safety margins subtracted.
 	Named  []Exception `cbor:"4,keyasint,omitempty"`
 	Naming mail.Naming `cbor:"5,keyasint,omitempty"`
-	// ComparedBefore is set by a switchover. A delivery before this time is not needed if Tables.Compared covers it.
+	// ComparedBefore is set for a switchover. Earlier deliveries can be skipped
+	// if Compared.Covers confirms them.
 	ComparedBefore mail.Time `cbor:"6,keyasint,omitempty"`
 }
 
-// Copied describes the mail that a copy was known to have at its activation. Unlike the start of the request, these times include no
-// slack. The request sends that mail again as a precaution, so a failure to deliver it is no reason for an alarm.
+// Copied describes the mail that a copy was known to have when it was
+// activated. Unlike the resubmit request's start time, these times don't allow
+// for slack. The request only resends this mail as a precaution, so failing to
+// deliver it doesn't raise an alert.
 type Copied struct {
-	Before  mail.Time `cbor:"1,keyasint,omitempty"` // all mailboxes have the deliveries before this time
-	Healthy *Spared   `cbor:"2,keyasint,omitempty"` // the later times of a copy with exceptions
+	Before  mail.Time  `cbor:"1,keyasint,omitempty"` // every mailbox has the deliveries before this time
+	Healthy *Exemption `cbor:"2,keyasint,omitempty"` // later, per-mailbox times if the copy has exceptions
 }
 
-// HealthyMailboxes returns the healthy mailboxes of the last report about a copy that had exceptions. The set has a row of
-// its own, because it is large and rarely changes. It stays while the copy is active, because reports are then ignored.
+// HealthyMailboxes returns the healthy mailboxes from a copy's last report with
+// exceptions. The set has its own row because it's large and rarely changes.
+// It's unchanged while the copy is active, because reports about the active
+// copy are ignored.
 func (t Tables) HealthyMailboxes(database, copy string) (set NameSet) {
 	t.Load(healthyKey(database, copy), &set)
 	return set
 }
 
-// PutHealthyMailboxes replaces the set of a copy. An empty set has no row.
+// PutHealthyMailboxes replaces a copy's set of healthy mailboxes. An empty set
+// deletes the row.
 func (t *Tx) PutHealthyMailboxes(database, copy string, set NameSet) {
 	if len(set) == 0 {
 		t.Delete(healthyKey(database, copy))

@@ -7,74 +7,80 @@ import (
 	"mailraft/internal/mail"
 )
 
-// FormerMember is a member that was removed, replaced or lost. Its certificates are refused for ever, so the row is
-// never removed. The row also tells whether the member's Primary Safety Net was lost with it.
+// FormerMember is a member that was removed, replaced or lost. The record is
+// kept permanently so that the member's certificates are always rejected. It
+// also shows whether the member's Primary Safety Net was lost.
 type FormerMember struct {
 	ID        mail.MemberID `cbor:"1,keyasint" json:"id"`
 	Name      string        `cbor:"2,keyasint" json:"name"`
 	Serial    string        `cbor:"3,keyasint,omitempty" json:"serial"` // serial number of its last certificate
-	Cause     string        `cbor:"4,keyasint" json:"cause"`            // it is CauseReplaced, CauseRemoved or CauseLost
+	Cause     string        `cbor:"4,keyasint" json:"cause"`            // "replaced", "removed" or "lost"
 	Joined    mail.Time     `cbor:"5,keyasint,omitempty" json:"joined,omitzero"`
 	At        mail.Time     `cbor:"6,keyasint" json:"at"`                           // when it left
-	Successor mail.MemberID `cbor:"7,keyasint,omitempty" json:"successor,omitzero"` // member that has taken its place
+	Successor mail.MemberID `cbor:"7,keyasint,omitempty" json:"successor,omitzero"` // the member that replaced it
 	By        string        `cbor:"8,keyasint,omitempty" json:"by,omitempty"`
 	Reason    string        `cbor:"9,keyasint,omitempty" json:"reason,omitempty"`
-	// The member was not drained, so its Safety Net was lost.
+	// Set if the member left without being drained, so its Safety Net was lost.
 	SafetyNetLost bool `cbor:"10,keyasint,omitempty" json:"safety_net_lost,omitempty"`
-	// A member that replaces this one inherits Shard and Witness.
+	// Shard and Witness are inherited by the member's replacement.
 	Shard   Shard `cbor:"11,keyasint,omitempty" json:"-"`
 	Witness bool  `cbor:"12,keyasint,omitempty" json:"-"`
-	// GivenUp means that an operator no longer expects the disk of a lost member.
+	// GivenUp is set once an administrator no longer expects a lost member's
+	// disk to come back.
 	GivenUp bool `cbor:"13,keyasint,omitempty" json:"-"`
 }
 
-// IsAwaited reports whether a recovery has shut the member out, and it may still join again with its old content.
+// IsAwaited reports whether the member was excluded by a recovery and may still
+// rejoin with the content on its disk.
 func (f *FormerMember) IsAwaited() bool {
 	return f.Cause == CauseLost && f.Successor == 0 && !f.GivenUp
 }
 
-// MayHave reports whether the disk of a member that a recovery has shut out may have the content of a message.
-func (f *FormerMember) MayHave(m *Message) bool {
+// MayHaveContent reports whether f was excluded by a recovery and may have m's
+// content on its disk.
+func (f *FormerMember) MayHaveContent(m *Message) bool {
 	hasKept := !f.Witness && f.Shard == m.Shard && m.Accepted <= f.At && !m.ContentLost
 	return f.Cause == CauseLost && !f.GivenUp && (hasKept || slices.Contains(m.Holders, f.ID))
 }
 
-// FindAwaited returns the members that may still join again with the content of a message.
-func (t Tables) FindAwaited(m *Message) (ids []mail.MemberID) {
-	for f := range t.Formers() {
-		if f.IsAwaited() && f.MayHave(m) {
+// AwaitedMembers returns the former members that may still rejoin with m's content.
+func (t Tables) AwaitedMembers(m *Message) (ids []mail.MemberID) {
+	for f := range t.FormerMembers() {
+		if f.IsAwaited() && f.MayHaveContent(m) {
 			ids = append(ids, f.ID)
 		}
 	}
 	return ids
 }
 
-// How a member left the boundary.
+// Values for FormerMember.Cause.
 const (
-	CauseReplaced = "replaced" // its disk was lost, and it has joined again with an empty one
+	CauseReplaced = "replaced" // lost its disk and rejoined with an empty one
 	CauseRemoved  = "removed"
-	CauseLost     = "lost" // lost before the boundary was recovered or restored
+	CauseLost     = "lost" // lost before the cluster was recovered or restored
 )
 
-// Former returns a former member by its ID.
-func (t Tables) Former(id mail.MemberID) (FormerMember, bool) {
-	return load[FormerMember](t, Tab(tabFormer).Mem(id))
+// FormerMember looks up a former member by ID.
+func (t Tables) FormerMember(id mail.MemberID) (FormerMember, bool) {
+	return load[FormerMember](t, Tab(tabFormer).Member(id))
 }
 
-// PutFormer writes a former member.
-func (t *Tx) PutFormer(f FormerMember) { t.Put(Tab(tabFormer).Mem(f.ID), f) }
+// PutFormerMember writes a former member.
+func (t *Tx) PutFormerMember(f FormerMember) { t.Put(Tab(tabFormer).Member(f.ID), f) }
 
-// Formers iterates over the former members by ID.
-func (t Tables) Formers() iter.Seq[FormerMember] { return Rows[FormerMember](t, Tab(tabFormer)) }
+// FormerMembers iterates over the former members in ID order.
+func (t Tables) FormerMembers() iter.Seq[FormerMember] { return Rows[FormerMember](t, Tab(tabFormer)) }
 
-// Gaps iterates over the former members whose disk was lost so recently that it might still keep delivered mail.
-// Mail that they delivered before At is missing from the Primary Safety Net of their successor. Members that an
-// operator has removed are left out, because they have no successor.
-func (t Tables) Gaps() iter.Seq[FormerMember] {
+// RecentlyLostMembers iterates over the former members whose disks were lost
+// recently enough that they could still have held unexpired mail. Each one
+// leaves a gap: mail it delivered before At is missing from its successor's
+// Primary Safety Net. Members removed by an administrator have no successor and
+// are skipped.
+func (t Tables) RecentlyLostMembers() iter.Seq[FormerMember] {
 	p := t.Params()
 	held := t.Applied().Time.Add(-p.SafetyNetHoldTime - p.MessageExpirationTimeout)
 	return func(yield func(FormerMember) bool) {
-		for f := range t.Formers() {
+		for f := range t.FormerMembers() {
 			if f.Cause != CauseRemoved && f.At > held && !yield(f) {
 				return
 			}

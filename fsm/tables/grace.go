@@ -6,8 +6,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// GracePeriod is how long overdue mail is retried after an outage or a
-// suspension before it bounces.
+// GracePeriod is how long overdue mail is retried after an outage or suspension
+// before it bounces.
 const GracePeriod = time.Hour
 
 // QueueGrace records when a suspended queue was resumed.
@@ -16,8 +16,8 @@ type QueueGrace struct {
 	At    mail.Time     `cbor:"2,keyasint"`
 }
 
-// BounceTime returns when a temporary failure in the given queue starts to
-// bounce a message. An outage can postpone this; see Boundary.GraceFor.
+// BounceTime returns the time from which a temporary failure in the given queue
+// will bounce m. An outage can postpone this further; see Boundary.GraceFor.
 func (s *Settings) BounceTime(m *Message, queue mail.QueueKey) mail.Time {
 	at := max(m.Accepted.Add(s.Params.MessageExpirationTimeout), m.GraceUntil)
 	for _, resumed := range s.Boundary.Resumed {
@@ -28,21 +28,22 @@ func (s *Settings) BounceTime(m *Message, queue mail.QueueKey) mail.Time {
 	return at
 }
 
-// ClockStep records that the common time adopted clocks which were more than a
-// day ahead when the members started.
+// ClockStep records a jump in log time to match member clocks that were more
+// than a day ahead at startup. Log time only follows such clocks after a
+// waiting period.
 type ClockStep struct {
-	Noticed     mail.Time `cbor:"1,keyasint"` // start of the wait, in the old time
+	Noticed     mail.Time `cbor:"1,keyasint"` // start of the waiting period, in the old log time
 	From        mail.Time `cbor:"2,keyasint"`
 	To          mail.Time `cbor:"3,keyasint"`
-	PausedUntil mail.Time `cbor:"4,keyasint"` // no mail, request, event or tracking record expires before this
+	PausedUntil mail.Time `cbor:"4,keyasint"` // no mail, requests, events or tracking records expire before this
 }
 
 // Pauses reports whether expiry is still paused because of the step.
 func (s ClockStep) Pauses(now mail.Time) bool { return now < s.PausedUntil }
 
-// Rewind converts a wall clock time to the common time at that moment. Mail
-// delivered during the wait carries the old time, so a resubmission starting
-// within the step would otherwise skip it.
+// Rewind converts a wall clock time to the log time at that moment. Mail
+// delivered during the waiting period is stamped with the old time, so a
+// resubmission that starts between From and To would otherwise skip it.
 func (s ClockStep) Rewind(at mail.Time) mail.Time {
 	if at <= s.From || at >= s.To {
 		return at

@@ -6,34 +6,37 @@ import (
 	"slices"
 )
 
-// Raft assumes that there is only one log. That is not true any more if members were started from copied
-// or older disks, or were recovered without the others: two histories then continue from a common past,
-// and mixing them would corrupt the state. This file finds where two histories part. Members check that
-// when they connect, and the salvage of an old disk uses it to tell which messages the cluster knows.
+// Raft assumes there's only one log. If members are started from cloned or
+// outdated disks, or recovered without the others, the log can fork into two
+// histories, and mixing them would corrupt the state. This file finds the point
+// where two histories diverge. Members check for a fork when they connect, and
+// salvage uses it to tell which messages on an old disk the cluster already
+// knows about.
 
-// Term records how a Raft term began. Two histories elect leaders in the same terms, so index and term do
-// not identify an entry. The random Nonce tells their terms apart.
+// Term records the start of a Raft term. Diverged histories reuse the same term
+// numbers, so an index and term aren't enough to identify an entry. The random
+// nonce tells them apart.
 type Term struct {
 	Term  uint64 `cbor:"1,keyasint" json:"term"`
-	Begin uint64 `cbor:"2,keyasint" json:"begin"` // its first log index
+	Begin uint64 `cbor:"2,keyasint" json:"begin"` // first log index in the term
 	Nonce uint64 `cbor:"3,keyasint" json:"nonce"`
 }
 
-// Position is where a member is in the history of its boundary. It is zero for a member that
-// has no state yet.
+// Position is a member's position in the cluster's history. It's the zero value
+// for a member that has no state yet.
 type Position struct {
-	Last    Term   `cbor:"1,keyasint" json:"last"` // last term that the state includes
+	Last    Term   `cbor:"1,keyasint" json:"last"` // the latest term recorded in the state
 	Applied uint64 `cbor:"2,keyasint" json:"applied"`
-	// Term is that of the last applied entry. It is later than Last while the first entries of a
-	// term are applied.
+	// Term is the term of the last applied entry. It's ahead of Last while a
+	// new term's first entries are being applied.
 	Term uint64 `cbor:"3,keyasint" json:"Term"`
 }
 
-// termsMax is for how many terms the rows are kept. Ten thousand last for decades, unless
-// the members cannot agree on a leader for days.
-const termsMax = 10_000
+// maxTerms is the number of term records to keep. It's enough for decades,
+// unless elections keep failing for days.
+const maxTerms = 10_000
 
-// Position returns the position of this state.
+// Position returns this state's position in its history.
 func (t Tables) Position() Position {
 	at := t.Applied()
 	p := Position{Applied: at.Index, Term: at.Term}
@@ -44,26 +47,26 @@ func (t Tables) Position() Position {
 	return p
 }
 
-// Terms iterates over the recorded terms, the oldest first.
+// Terms iterates over the recorded terms, oldest first.
 func (t Tables) Terms() iter.Seq[Term] { return Rows[Term](t, Tab(tabTerm)) }
 
-// Term returns how a term began, if that is recorded.
+// Term returns the record for a term, or false if there isn't one.
 func (t Tables) Term(term uint64) (Term, bool) {
 	return load[Term](t, Tab(tabTerm).U64(term))
 }
 
-// PutTerm records how a term began. It keeps the first record of a term, because a leader
-// may open its term twice.
+// PutTerm records the start of a term and prunes the oldest records. A leader
+// may start its term twice, in which case the first record is kept.
 func (t *Tx) PutTerm(n Term) {
 	k := Tab(tabTerm).U64(n.Term)
 	if t.Has(k) {
 		return
 	}
 	t.Put(k, n)
-	var oldest Key // stays empty until there are termsMax records
+	var oldest Key // nil until there are maxTerms earlier records
 	rows := 0
 	for old := range t.ScanBack(Tab(tabTerm), k) {
-		if rows++; rows == termsMax {
+		if rows++; rows == maxTerms {
 			oldest = slices.Clone(old)
 			break
 		}
@@ -73,10 +76,11 @@ func (t *Tx) PutTerm(n Term) {
 	}
 }
 
-// FindCommon returns the last log index that this history has in common with another one, which has the terms
-// other and ends at the index end. That index is in the latest term that both have, where the term ends first. ok is
-// false if they have no term in common.
-func (t Tables) FindCommon(other []Term, end uint64) (last uint64, ok bool) {
+// LastCommonIndex returns the last log index that this history shares with
+// another, given the other's terms (oldest first) and last index. It finds the
+// latest term they have in common, and returns the earlier of the two indexes
+// at which that term ends. ok is false if they have no term in common.
+func (t Tables) LastCommonIndex(other []Term, end uint64) (last uint64, ok bool) {
 	own := slices.Collect(t.Terms())
 	for i, n := range slices.Backward(other) {
 		j, found := slices.BinarySearchFunc(own, n.Term, func(o Term, term uint64) int {
@@ -97,15 +101,16 @@ func (t Tables) FindCommon(other []Term, end uint64) (last uint64, ok bool) {
 	return 0, false
 }
 
-// FindFork compares the history of another member with this one. fork is the first log index
-// at which they differ, or zero if this history contains the other one. known is false if the
-// other member is ahead, so that only the other one can compare.
+// FindFork compares this history with that of a peer at position p. fork is the
+// first log index at which they differ, or zero if no fork was found. known is
+// false if the peer is ahead, in which case only the peer can make the
+// comparison.
 func (t Tables) FindFork(p Position) (fork uint64, known bool) {
 	if p.Last.Term == 0 {
 		return 0, true
 	}
 
-	var own, next, oldest Term // in this history: the other member's last term, the one after it, and the first
+	var own, next, oldest Term // our records of the peer's last term, the term after it, and our oldest term
 	for n := range t.Terms() {
 		if oldest.Term == 0 {
 			oldest = n
@@ -122,17 +127,17 @@ func (t Tables) FindFork(p Position) (fork uint64, known bool) {
 	hasTerm := own.Term != 0
 	hasLater := next.Term != 0
 	switch {
-	case p.Last.Term < oldest.Term: // too old to compare; the member may have been rolled back
+	case p.Last.Term < oldest.Term: // too old to compare; the peer may have been rolled back
 		return 0, true
-	case hasTerm && own != p.Last: // the term began differently
+	case hasTerm && own != p.Last: // same term number, but a different start
 		return min(own.Begin, p.Last.Begin), true
-	case hasTerm && hasLater && p.Applied >= next.Begin && p.Term < next.Term: // there the term went on for longer
+	case hasTerm && hasLater && p.Applied >= next.Begin && p.Term < next.Term: // the term ran longer on the peer
 		return next.Begin, true
-	case hasTerm: // the same term, and nothing contradicts it
+	case hasTerm: // same term, with no sign of a fork
 		return 0, true
-	case hasLater: // this history has skipped the term
+	case hasLater: // our history skipped that term
 		return min(next.Begin, p.Last.Begin), true
-	case t.Applied().Index >= p.Last.Begin && t.Applied().Term != p.Last.Term: // these entries have another term here
+	case t.Applied().Index >= p.Last.Begin && t.Applied().Term != p.Last.Term: // we have those entries under a different term
 		return p.Last.Begin, true
 	}
 	return 0, false

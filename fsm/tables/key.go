@@ -8,72 +8,73 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The whole state is one sorted key-value store, so a table is a range of keys, and the order of the parts
-// of a key decides what can be found with one scan. An index is a table whose keys have no values.
+// Table IDs. The state is a single sorted key-value store, in which each table
+// is a range of keys. An index is a table whose keys have no values. These
+// letters are stored on disk, so they must never change.
 //
-// In the comments, "id" is the ID of a message, and its content is its bytes. A message is active until all its recipients have
-// an outcome. After the delivery it is kept for the hold time, in which a request can send it again as a resubmission. Expansion
-// replaces a large group by its recipients. Salvage rescues mail from an old disk, whose log is another history.
+// A replicated row's key consists of 'r', the table's letter, and the
+// components listed in the comments below. Their order determines what a single
+// scan can find. Times and IDs are big-endian, so they sort chronologically.
 //
-// These are the letters of the tables. The key of a replicated row is 'r', the letter of its table, and
-// what the comments list. Times and IDs are big endian, so they are sorted by time. The letters are
-// stored: never change them.
+// In the comments, "id" is a message ID, and a message is active until all its
+// recipients have an outcome. A "request" is a resubmit request. See
+// fsm/DESIGN.md for group expansion, resubmission and salvage.
 const (
-	tabApplied    = 'a' // one row
-	tabBoundary   = 'b' // one row
-	tabContent    = 'c' // content id
-	tabDiscard    = 'd' // index: shadow server, id: finished messages that the shadow server has not discarded yet
-	TabExpiry     = 'e' // index: time, id: the hold time of something in the row began then
-	tabFormer     = 'f' // member id: former members
-	tabMember     = 'g' // member id
-	tabLost       = 'h' // index: id: messages whose content was given up
-	TabMessageID  = 'i' // index: hash of the Message-ID, id
-	tabQueueStop  = 'j' // destination: suspended ones
-	tabToken      = 'k' // hash of the secret
-	tabChild      = 'l' // index: parent, id: pieces that the expansion of the parent has created
+	tabApplied    = 'a' // single row
+	tabBoundary   = 'b' // single row
+	tabContent    = 'c' // content ID: reference counts
+	tabDiscard    = 'd' // index: shadow server, id: finished messages that the shadow server hasn't discarded yet
+	TabExpiry     = 'e' // index: time, id: when a hold time started for the message or one of its deliveries
+	tabFormer     = 'f' // member ID: former members
+	tabMember     = 'g' // member ID
+	tabLost       = 'h' // index: id: messages whose content was declared lost
+	TabMessageID  = 'i' // index: Message-ID hash, id
+	tabQueueStop  = 'j' // destination: suspended queues
+	tabToken      = 'k' // hash of the token's secret
+	tabChild      = 'l' // index: parent, id: pieces created by expanding the parent
 	TabMessage    = 'm' // id
-	TabSafetyNet  = 'n' // index: database, delivery time, id, recipient: resubmittable deliveries
+	TabSafetyNet  = 'n' // index: database, delivery time, id, recipient: deliveries that can be resubmitted
 	TabOwner      = 'o' // index: primary server, id: active messages
-	tabParam      = 'p' // name
+	tabParam      = 'p' // parameter name
 	TabDue        = 'q' // index: primary server, destination, next attempt, id
-	tabSubmission = 's' // content id
-	TabSubmitted  = 't' // index: time, content id
-	TabShadow     = 'u' // index: shadow server, id: shadows of active messages
-	tabSeen       = 'v' // message id, address: recipients that its expansion has reached so far
-	TabNeed       = 'w' // index: id: active messages without a shadow server, enough holders or a running owner
-	tabExpand     = 'x' // index: id: messages that are being expanded
-	tabDatabase   = 'y' // name in lower case
-	tabDirectory  = 'z' // part, name; see directory.go
+	tabSubmission = 's' // content ID: results of submissions that have no message
+	TabSubmitted  = 't' // index: time, content ID: tabSubmission by age
+	TabShadow     = 'u' // index: shadow server, id: active messages
+	tabReached    = 'v' // id, address: recipients reached so far by the message's expansion
+	TabAtRisk     = 'w' // index: id: active messages missing a shadow server, enough holders or a running owner
+	tabExpand     = 'x' // index: id: messages being expanded
+	tabDatabase   = 'y' // lowercase name
+	tabDirectory  = 'z' // section, name; see directory.go
 
-	tabRequest      = 'R' // number
-	tabRequestOpen  = 'A' // index: number: requests that have not ended
-	TabRequestEnded = 'E' // index: time of the end, number: requests that have ended
-	tabParked       = 'Z' // index: destination, id: active messages that must not be attempted now
+	tabRequest      = 'R' // request number
+	tabRequestOpen  = 'A' // index: request number: open requests
+	TabRequestEnded = 'E' // index: end time, request number: ended requests
+	tabParked       = 'Z' // index: destination, id: active messages that can't be attempted right now
 	TabOrigin       = 'B' // index: origin, id: resubmissions
-	TabPinned       = 'P' // index: request, id: messages kept for a request after their hold time
-	TabWaiting      = 'S' // request, member, database, delivery time, id, recipient: deliveries that wait for the member
-	TabReturned     = 'N' // index: like TabSafetyNet, for mail that was returned to its sender
-	tabUnrestored   = 'I' // index: request, id: resubmissions with an Unrestored recipient that is still held
+	TabPinned       = 'P' // index: request, id: messages kept past their hold time for a request
+	TabWaiting      = 'S' // request, member, database, delivery time, id, recipient: deliveries waiting for that member
+	TabReturned     = 'N' // index: like TabSafetyNet, for bounced mail
+	tabUnrestored   = 'I' // index: request, id: resubmissions with an Unrestored recipient that's still held
 	TabRetained     = 'O' // index: request or 0, database, delivery time, id: deliveries retained past their hold time
-	tabIncomplete   = 'L' // index: root request, request: activations that have left mail unrestored
-	tabRemoved      = 'D' // name in lower case: last activation number of a removed database
-	tabHealth       = 'H' // name in lower case: health of a database's copies
-	tabServer       = 'W' // name in lower case: last reports of a database's servers
-	tabHealthy      = 'Y' // database in lower case, copy: its healthy mailboxes, if others are exceptions
-	tabCompared     = 'X' // database in lower case, copy: the mailboxes that were compared for its last switchover
-	tabPeer         = 'F' // name in lower case: API clients
-	tabTerm         = 'T' // number: how a term of the boundary began
-	tabSalvage      = 'V' // begin and nonce of a term in another history: up to which index its messages were salvaged
-	tabRecipient    = 'K' // domain, key of the address: what mailbox servers have said about recipients
-	tabStranded     = 'U' // begin and nonce of that term, index, id: messages that can still be salvaged
-	tabEvents       = 'J' // log index: events of the boundary
-	tabFrequent     = 'Q' // index: number, log index: events that are deleted when there are too many
-	tabStored       = 'C' // kind and name of a client: the bytes of its mail
-	tabPurged       = 'G' // database in lower case: interval from which an operator has purged deliveries
-	tabMailCount    = 'M' // minute, nonce: mail that a member has handled in that minute
+	tabIncomplete   = 'L' // index: root request, request: activations that left mail unrestored
+	tabRemoved      = 'D' // lowercase name: a removed database's last activation number
+	tabHealth       = 'H' // lowercase database name: health of its copies
+	tabServer       = 'W' // lowercase database name: latest reports from its servers
+	tabHealthy      = 'Y' // lowercase database name, copy: healthy mailboxes of a copy with exceptions
+	tabCompared     = 'X' // lowercase database name, copy: mailboxes compared for the last switchover
+	tabPeer         = 'F' // lowercase name: API clients
+	tabTerm         = 'T' // term number: how each Raft term started
+	tabSalvage      = 'V' // first index and nonce of a term in a diverged history: the index salvaged up to
+	tabRecipient    = 'K' // domain, address key: cached recipient verification results
+	tabStranded     = 'U' // first index and nonce of a diverged term, index, id: messages that can still be salvaged
+	tabEvents       = 'J' // log index: the cluster's audit log
+	tabFrequent     = 'Q' // index: sequence number, log index: rows that count toward MaxFrequentEvents
+	tabStored       = 'C' // client kind and name: bytes of mail stored for that client
+	tabPurged       = 'G' // lowercase database name: the period purged by an administrator
+	tabMailCount    = 'M' // minute, nonce: a member's mail statistics for that minute
 )
 
-// Keys of the tables that have one row.
+// Keys of the single-row tables.
 var (
 	AppliedKey  = Tab(tabApplied)
 	BoundaryKey = Tab(tabBoundary)
@@ -85,39 +86,48 @@ var (
 	ReplicatedHigh = []byte("s")
 )
 
-// Key is the key of a row, or the beginning of one. Its methods append a part. Str
-// ends its text with a zero byte, so that more can follow; Text does not, and must
-// come last.
+// Key is a row's key or a key prefix. Start one with Tab and chain methods to
+// add components. Like append, these methods can reuse the receiver's backing
+// array, so clone a prefix before extending it in two different ways.
 type Key []byte
 
-// Tab returns the beginning of all keys of a table.
+// Tab returns the key prefix for table t.
 func Tab(t byte) Key { return append(make(Key, 0, 64), 'r', t) }
 
-func (k Key) Id(id mail.ID) Key { return append(k, id[:]...) }
+// ID appends a message ID.
+func (k Key) ID(id mail.ID) Key { return append(k, id[:]...) }
 
+// Bytes appends b without a terminator.
 func (k Key) Bytes(b []byte) Key { return append(k, b...) }
 
+// U64 appends v in big-endian order.
 func (k Key) U64(v uint64) Key { return binary.BigEndian.AppendUint64(k, v) }
 
+// Time appends a time. A negative time sorts after all others.
 func (k Key) Time(t mail.Time) Key { return k.U64(uint64(t)) }
 
+// Str appends s with a NUL terminator, so that more components can follow.
 func (k Key) Str(s string) Key { return append(append(k, s...), 0) }
 
-// Queue appends the key of a queue, as Str does.
+// Queue appends a NUL-terminated queue key.
 func (k Key) Queue(q mail.QueueKey) Key { return k.Str(string(q)) }
 
+// Text appends s without a terminator. It must be the last component.
 func (k Key) Text(s string) Key { return append(k, s...) }
 
-// Name appends a name in which case does not matter, as Text does.
+// Name is like Text, but lowercases name for case-insensitive lookups.
 func (k Key) Name(name string) Key { return k.Text(strings.ToLower(name)) }
 
+// Byte appends a single byte.
 func (k Key) Byte(b byte) Key { return append(k, b) }
 
 func (k Key) u16(v int) Key { return binary.BigEndian.AppendUint16(k, uint16(v)) }
 
-func (k Key) Mem(m mail.MemberID) Key { return k.U64(uint64(m)) }
+// Member appends a member ID.
+func (k Key) Member(m mail.MemberID) Key { return k.U64(uint64(m)) }
 
-// End returns the first possible key after all keys that begin with k.
+// End returns the exclusive upper bound for keys with the prefix k, or nil if
+// there isn't one. It doesn't modify k.
 func (k Key) End() Key {
 	e := slices.Clone(k)
 	for i := len(e) - 1; i >= 0; i-- {
@@ -128,11 +138,11 @@ func (k Key) End() Key {
 	return nil
 }
 
-// KeyAfter returns the first key after k.
+// KeyAfter returns the smallest key greater than k.
 func KeyAfter(k []byte) Key { return append(slices.Clone(k), 0) }
 
-// LastU64 returns the number that a key ends with.
+// LastU64 decodes the uint64 at the end of k.
 func LastU64(k []byte) uint64 { return binary.BigEndian.Uint64(k[len(k)-8:]) }
 
-// LastID returns the message ID that a key ends with.
+// LastID returns the message ID at the end of k.
 func LastID(k []byte) mail.ID { return mail.ID(k[len(k)-len(mail.ID{}):]) }

@@ -7,64 +7,67 @@ import (
 	"mailraft/internal/directory"
 )
 
-// For some domains, members ask the mailbox server whether a recipient exists. This table remembers the
-// accepted recipients for all members, so that mail for them is accepted even while the server is down.
-// The rows are sorted by domain, so that the recipients of one domain can be listed.
+// For verified domains, members check with the mailbox server that a recipient
+// exists. This table is a cluster-wide cache of the recipients it has
+// confirmed, so that their mail can still be accepted while the server is down.
+// Rows are sorted by domain so that they can be listed one domain at a time.
 
-// RecipientTotals is an extra row with the number of remembered recipients, so that their limit can be
-// checked without counting them.
+// RecipientTotals is the recipient cache's bookkeeping row. It lets us enforce
+// the size limit without counting rows.
 type RecipientTotals struct {
 	Count int    `cbor:"1,keyasint,omitempty"`
-	Next  []byte `cbor:"2,keyasint,omitempty"` // key at which the search for unused recipients continues
+	Next  []byte `cbor:"2,keyasint,omitempty"` // key at which the scan for unused recipients resumes
 }
 
-// totalsKey sorts before the keys of all recipients, because no domain is empty.
+// totalsKey sorts before every recipient's key, because a domain can't be empty.
 var totalsKey = Tab(tabRecipient).Str("")
 
-// recipientRow returns the key of the row for a directory.RecipientKey.
-func recipientRow(key string) Key {
+// recipientRowKey converts a directory.RecipientKey to a row key.
+func recipientRowKey(key string) Key {
 	return Tab(tabRecipient).Str(key[strings.LastIndexByte(key, '@')+1:]).Text(key)
 }
 
-// KnownRecipient returns the row of a verified recipient with the given
-// directory.RecipientKey.
+// KnownRecipient looks up a cached recipient by its directory.RecipientKey.
 func (t Tables) KnownRecipient(key string) (directory.Recipient, bool) {
-	return load[directory.Recipient](t, recipientRow(key))
+	return load[directory.Recipient](t, recipientRowKey(key))
 }
 
-// KnownRecipients iterates over the remembered recipients of a domain. If after is not empty, it begins
-// after this directory.RecipientKey.
+// KnownRecipients iterates over a domain's cached recipients. If after isn't
+// empty, iteration starts after that directory.RecipientKey.
 func (t Tables) KnownRecipients(domain, after string) iter.Seq[directory.Recipient] {
 	base := Tab(tabRecipient).Str(domain)
 	low := base
 	if after != "" {
-		low = KeyAfter(recipientRow(after))
+		low = KeyAfter(recipientRowKey(after))
 	}
 	return rowsBetween[directory.Recipient](t, low, base.End())
 }
 
-// KnownRecipientsAfter iterates over the remembered recipients of the domains after the given one.
+// KnownRecipientsAfter iterates over the cached recipients of all domains that
+// sort after the given one.
 func (t Tables) KnownRecipientsAfter(domain string) iter.Seq[directory.Recipient] {
 	return rowsBetween[directory.Recipient](t, Tab(tabRecipient).Str(domain).End(), Tab(tabRecipient).End())
 }
 
-// RecipientTotals returns the row about the table of remembered recipients.
+// RecipientTotals returns the recipient cache's bookkeeping row.
 func (t Tables) RecipientTotals() (r RecipientTotals) {
 	t.Load(totalsKey, &r)
 	return r
 }
 
-// PutRecipientTotals writes the row about the table of remembered recipients.
+// PutRecipientTotals writes the recipient cache's bookkeeping row.
 func (t *Tx) PutRecipientTotals(r RecipientTotals) { t.Put(totalsKey, r) }
 
-// PutKnownRecipient writes the row of a verified recipient.
-func (t *Tx) PutKnownRecipient(key string, r directory.Recipient) { t.Put(recipientRow(key), r) }
+// PutKnownRecipient adds or updates a cached recipient. It doesn't update
+// RecipientTotals.
+func (t *Tx) PutKnownRecipient(key string, r directory.Recipient) { t.Put(recipientRowKey(key), r) }
 
-// DeleteKnownRecipient deletes the row of a verified recipient.
-func (t *Tx) DeleteKnownRecipient(key string) { t.Delete(recipientRow(key)) }
+// DeleteKnownRecipient removes a cached recipient. It doesn't update RecipientTotals.
+func (t *Tx) DeleteKnownRecipient(key string) { t.Delete(recipientRowKey(key)) }
 
-// NextRecipients returns up to rows remembered recipients after the key that RecipientTotals.Next has,
-// and the key to continue with, which is nil at the end.
+// NextRecipients returns up to rows cached recipients following the cursor
+// after, normally RecipientTotals.Next. A nil cursor starts at the beginning.
+// next is the cursor for the following call, or nil at the end of the table.
 func (t *Tx) NextRecipients(after []byte, rows int) (list []directory.Recipient, next []byte) {
 	if after == nil {
 		after = totalsKey

@@ -7,130 +7,144 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Member is the row of one member. From these rows all members decide alike who can be given a message: who is up, and
-// who has the content of which messages, which is not in the Raft log.
+// Member is a member's replicated state. It records whether the member is up
+// and how much message content it has stored, since content isn't in the Raft
+// log. This lets all members agree on who can be assigned a message.
 //
-// The row also has the progress of moving the member's mail to other members, so that any leader can
-// continue. That happens after a failure (takeover), or on an operator's order (drain). A removed member
-// is retired, and keeps its row until nothing refers to it.
+// The row also tracks the reassignment of the member's mail, so that any leader
+// can continue the work. A takeover reassigns mail after a failure. A drain is
+// requested by an administrator, and makes repeated passes over the messages
+// until none refers to the member. The draining member gives up its own active
+// (unfinished) messages with the HandOver command.
 //
-// A message is active until all its recipients have an outcome. Its owner is its present primary server. A drain looks
-// at messages in passes, until no message names the member. The member gives up the active messages that it owns by
-// itself, with the command HandOver.
+// A removed member is marked as retired, and keeps its row until nothing refers
+// to it.
 type Member struct {
-	ID       mail.MemberID `cbor:"1,keyasint"`
-	Name     string        `cbor:"2,keyasint"`
-	Site     string        `cbor:"3,keyasint,omitempty"`
-	Addr     string        `cbor:"4,keyasint"`            // cluster port, host:port
-	SMTP     string        `cbor:"5,keyasint,omitempty"`  // address where it accepts mail, for display
-	Host     string        `cbor:"6,keyasint,omitempty"`  // its host name in mail
-	Serial   string        `cbor:"7,keyasint,omitempty"`  // serial number of its certificate
-	Up       bool          `cbor:"8,keyasint,omitempty"`  // the leader grants it leases; otherwise its messages are taken over
-	Draining bool          `cbor:"9,keyasint,omitempty"`  // an operator has asked it to give its messages to other members
-	Since    mail.Time     `cbor:"10,keyasint,omitempty"` // time of the last change of Up
-	Joined   mail.Time     `cbor:"11,keyasint,omitempty"`
-	// Complete is the log index up to which the member has the content of all messages that it keeps, except for lost
-	// content.
+	ID     mail.MemberID `cbor:"1,keyasint"`
+	Name   string        `cbor:"2,keyasint"`
+	Site   string        `cbor:"3,keyasint,omitempty"`
+	Addr   string        `cbor:"4,keyasint"`           // cluster address, as host:port
+	SMTP   string        `cbor:"5,keyasint,omitempty"` // SMTP address, for display only
+	Host   string        `cbor:"6,keyasint,omitempty"` // hostname used in mail
+	Serial string        `cbor:"7,keyasint,omitempty"` // certificate serial number
+	// Up is set while the leader grants the member leases. Otherwise, its
+	// messages are taken over.
+	Up       bool      `cbor:"8,keyasint,omitempty"`
+	Draining bool      `cbor:"9,keyasint,omitempty"`  // an administrator has requested a drain
+	Since    mail.Time `cbor:"10,keyasint,omitempty"` // when Up last changed
+	Joined   mail.Time `cbor:"11,keyasint,omitempty"`
+	// Complete is the log index up to which the member has stored the content
+	// of every message in its shard, except for lost content.
 	//
-	// Invariant: it never passes a message whose content the member has not stored. A takeover gives messages to the member
-	// because of this number, without asking.
+	// Invariant: it never advances past a message whose content the member
+	// hasn't stored. A takeover relies on it to assign messages without
+	// querying the member.
 	Complete       uint64 `cbor:"12,keyasint,omitempty"`
-	Phase          Phase  `cbor:"13,keyasint,omitempty"` // progress of the takeover of its messages
-	TakeoverCursor []byte `cbor:"14,keyasint,omitempty"` // last index key that the phase has processed
-	// Token is the hash of the token that the member joined with. The first member has none.
+	Phase          Phase  `cbor:"13,keyasint,omitempty"` // progress of the takeover
+	TakeoverCursor []byte `cbor:"14,keyasint,omitempty"` // last index key processed in this phase
+	// Token is the hash of the member's join token. It's nil for the first member.
 	Token   *[32]byte `cbor:"15,keyasint,omitempty" json:"-"`
-	Retired mail.Time `cbor:"16,keyasint,omitempty"` // it became a former member at this time; zero means that it is a member
-	Leaving bool      `cbor:"17,keyasint,omitempty"` // it is removed after it is drained
-	Drained mail.Time `cbor:"18,keyasint,omitempty"` // the drain was complete at this time; zero means not yet
-	// Remaining counts the messages that still referred to the member in the last complete pass of a drain.
+	Retired mail.Time `cbor:"16,keyasint,omitempty"` // when it became a former member; zero for a current member
+	Leaving bool      `cbor:"17,keyasint,omitempty"` // it will be removed once drained
+	Drained mail.Time `cbor:"18,keyasint,omitempty"` // when the drain finished; zero if it hasn't
+	// Remaining is the number of messages that still referred to the member in
+	// the drain's last full pass.
 	Remaining       int    `cbor:"19,keyasint,omitempty"`
-	RemainingInPass int    `cbor:"20,keyasint,omitempty"` // the current pass has found this many so far
-	DrainCursor     []byte `cbor:"21,keyasint,omitempty"` // the current pass continues after this message
-	// HandOverNumber is the number that a HandOver must name to be valid. It grows with each one.
+	RemainingInPass int    `cbor:"20,keyasint,omitempty"` // running count for the current pass
+	DrainCursor     []byte `cbor:"21,keyasint,omitempty"` // where the current pass resumes
+	// HandOverNumber is the sequence number that the next HandOver must carry.
+	// Each HandOver increments it.
 	HandOverNumber uint64 `cbor:"22,keyasint,omitempty"`
-	By             string `cbor:"23,keyasint,omitempty"` // operator that drains or removes it
+	By             string `cbor:"23,keyasint,omitempty"` // the administrator who requested the drain or removal
 	Reason         string `cbor:"24,keyasint,omitempty"`
 	// Commit is the highest commit index that the member has reported.
 	//
-	// Invariant: the member's log reaches this index. A member that returns with a shorter log has forgotten entries, and
-	// must not vote until it has caught up.
+	// Invariant: the member's log extends at least this far. If it comes back
+	// with a shorter log, it has lost entries and must not vote until it
+	// catches up.
 	Commit uint64 `cbor:"25,keyasint,omitempty"`
-	Starts uint64 `cbor:"26,keyasint,omitempty"` // how often its data directory was opened, as reported
-	// CompleteActive is like Complete, but only for active messages.
+	Starts uint64 `cbor:"26,keyasint,omitempty"` // how many times it reports having opened its data directory
+	// CompleteActive is like Complete, but only covers active messages.
 	CompleteActive uint64 `cbor:"27,keyasint,omitempty"`
-	TrustedCA      string `cbor:"28,keyasint,omitempty"` // pin of the newest CA that it trusts
+	TrustedCA      string `cbor:"28,keyasint,omitempty"` // pin (public key hash) of the newest CA it trusts
 	SigningCA      string `cbor:"29,keyasint,omitempty"` // pin of the CA that signed its certificate
-	JoinedFrom     string `cbor:"30,keyasint,omitempty"` // network address from which it joined
-	InvitedBy      string `cbor:"31,keyasint,omitempty"` // operator who created its token
-	TakenOver      int    `cbor:"32,keyasint,omitempty"` // active messages that got another owner in the current or last takeover
-	// Key is the public key in all certificates of the member. A certificate with its ID and another key is forged.
+	JoinedFrom     string `cbor:"30,keyasint,omitempty"` // network address it joined from
+	InvitedBy      string `cbor:"31,keyasint,omitempty"` // the administrator who created its token
+	TakenOver      int    `cbor:"32,keyasint,omitempty"` // active messages reassigned in the current or last takeover
+	// Key is the public key in all of the member's certificates. A certificate
+	// with this member's ID but a different key is forged.
 	Key string `cbor:"33,keyasint,omitempty"`
-	// NewSecret opens the key of the CA from the last rotation. It is encrypted for Key.
+	// NewSecret is the secret that decrypts the CA key from the last rotation.
+	// It's encrypted to Key.
 	NewSecret []byte `cbor:"34,keyasint,omitempty"`
-	// Shard and Witness say which mail the member stores; see shard.go. They come from its token, and never change.
+	// Shard and Witness determine which mail the member stores; see shard.go.
+	// They're set by its token and never change.
 	Shard   Shard `cbor:"35,keyasint,omitempty"`
 	Witness bool  `cbor:"36,keyasint,omitempty"`
-	// MaintenanceIndex is the log index at which a drain began that leaves the delivered mail with the member.
-	// It is zero for a drain that moves all mail.
+	// MaintenanceIndex is the log index at which a maintenance drain started.
+	// Such a drain leaves delivered mail on the member. It's zero for a full
+	// drain.
 	MaintenanceIndex uint64 `cbor:"40,keyasint,omitempty"`
 }
 
-// InService reports whether the member can be given messages: it is up, and is not being
-// drained or removed.
+// InService reports whether the member can be assigned messages, meaning that
+// it's up and neither draining nor retired.
 func (m *Member) InService() bool { return m.Up && !m.Draining && m.Retired == 0 }
 
-// IsEmptied reports whether a drain has moved all mail away from the member, including the delivered mail.
+// IsEmptied reports whether a drain has moved all mail off the member,
+// including delivered mail.
 func (m *Member) IsEmptied() bool { return m.Drained != 0 && m.MaintenanceIndex == 0 }
 
-// CanDeliver reports whether the member can become the primary server of a message. A witness never can, because
-// it does not connect to mailbox servers.
+// CanDeliver reports whether the member can become a message's primary server.
+// A witness can't, because it doesn't connect to mailbox servers.
 func (m *Member) CanDeliver() bool { return m.InService() && !m.Witness }
 
-// Phase is the progress of the takeover from a member that is down.
+// Phase is a stage in the takeover of a failed member's messages.
 type Phase uint8
 
-// The phases, in their order.
+// Takeover phases. They run in numeric order, then return to PhaseDone.
 const (
-	PhaseDone      Phase = 0 // nothing is left to take over
-	PhasePrimaries Phase = 1 // its active messages get another owner
-	PhaseShadows   Phase = 2 // active messages that it shadowed get another shadow server
-	PhaseHolders   Phase = 3 // only if retired: its Safety Net entries and all other references get another member
+	PhaseDone      Phase = 0 // nothing left to take over
+	PhasePrimaries Phase = 1 // assigning new owners to its active messages
+	PhaseShadows   Phase = 2 // replacing it as the shadow server of active messages
+	PhaseHolders   Phase = 3 // reassigning its Safety Net entries and other references; retired members only
 )
 
-// MovesActive reports whether the takeover is still moving active messages, which must not wait.
+// MovesActive reports whether the takeover is still reassigning active
+// messages, which is the urgent part.
 func (p Phase) MovesActive() bool { return p == PhasePrimaries || p == PhaseShadows }
 
-// MemberSettings is what a member reports from its own configuration.
+// MemberSettings holds the settings that a member reports from its local configuration.
 type MemberSettings struct {
-	SMTP string `cbor:"1,keyasint,omitempty"` // address where it accepts mail
-	Host string `cbor:"2,keyasint,omitempty"` // its host name in mail
+	SMTP string `cbor:"1,keyasint,omitempty"` // SMTP address
+	Host string `cbor:"2,keyasint,omitempty"` // hostname used in mail
 	Site string `cbor:"3,keyasint,omitempty"`
 }
 
-// Contact returns the text by which other members call this member.
+// Contact returns the ID@ADDRESS string that other members use to connect to m.
 func (m *Member) Contact() string { return m.ID.Contact(m.Addr) }
 
-// Settings returns what the member has reported last.
+// Settings returns the settings that the member last reported.
 func (m *Member) Settings() MemberSettings {
 	return MemberSettings{SMTP: m.SMTP, Host: m.Host, Site: m.Site}
 }
 
-// Member returns a member. A retired one has a row as long as anything refers to it.
+// Member looks up a member by ID. It also finds retired members, as long as
+// something still refers to them.
 func (t Tables) Member(id mail.MemberID) (Member, bool) {
-	return load[Member](t, Tab(tabMember).Mem(id))
+	return load[Member](t, Tab(tabMember).Member(id))
 }
 
-// Members iterates over the members, including retired ones, by ID.
+// Members iterates over all members in ID order, including retired ones.
 func (t Tables) Members() iter.Seq[Member] { return Rows[Member](t, Tab(tabMember)) }
 
 // PutMember writes a member.
-func (t *Tx) PutMember(m Member) { t.Put(Tab(tabMember).Mem(m.ID), m) }
+func (t *Tx) PutMember(m Member) { t.Put(Tab(tabMember).Member(m.ID), m) }
 
-// DeleteMember deletes the row of a member.
-func (t *Tx) DeleteMember(id mail.MemberID) { t.Delete(Tab(tabMember).Mem(id)) }
+// DeleteMember deletes a member's row.
+func (t *Tx) DeleteMember(id mail.MemberID) { t.Delete(Tab(tabMember).Member(id)) }
 
-// MemberNamed returns the member with a name, or false if there is none. It ignores
-// retired members, and the case of the name.
+// MemberNamed looks up a member by name, ignoring case. It skips retired members.
 func (t Tables) MemberNamed(name string) (Member, bool) {
 	for m := range t.Members() {
 		if m.Retired == 0 && SameName(m.Name, name) {
@@ -140,5 +154,5 @@ func (t Tables) MemberNamed(name string) (Member, bool) {
 	return Member{}, false
 }
 
-// SameName compares names of members or databases. Their case does not matter.
+// SameName reports whether two member or database names are equal, ignoring case.
 func SameName(a, b string) bool { return strings.EqualFold(a, b) }

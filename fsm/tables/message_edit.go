@@ -8,38 +8,41 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Edit is a message that the current log entry changes. A command gets it from Open or Create, changes its
-// fields, and calls Save or Drop. Edit remembers what the stored row implied, so these can update the
-// indexes and counts by the difference, and no command can forget to do so.
+// Edit is a message being modified by the current log entry. A command gets one
+// from Open or Create, changes its fields, and then calls Save or Drop. Edit
+// tracks the stored row's index keys and outcome counts, so those methods can
+// apply the difference and commands never have to.
 type Edit struct {
 	*Message
-	Before  []Key    // its stored index keys
-	counted outcomes // what the counts of its request already include
+	StoredKeys []Key    // index keys of the stored row
+	counted    outcomes // outcomes already included in its resubmit request's counts
 }
 
-// Open returns a message for changing, or nil if there is none.
+// Open loads a message for editing. It returns nil if the message doesn't exist.
 func (t *Tx) Open(id mail.ID) *Edit {
 	m, ok := t.Message(id)
 	if !ok {
 		return nil
 	}
 	t.RecipientsRead += len(m.Recipients)
-	return &Edit{Message: m, Before: m.Indexes(), counted: m.outcomes()}
+	return &Edit{Message: m, StoredKeys: m.Indexes(), counted: m.outcomes()}
 }
 
-// Create returns the first message of a content, and counts its reference to the content. It is not stored
-// before Save. The caller must have seen that Submitted has no answer for the content.
+// Create returns a new message for newly accepted content, and records the
+// first reference to that content. The message isn't stored until Save is
+// called. The caller must first check that Submitted has no result for c.ID.
 //
-// The content is stored outside the state. Several messages may share it, and members may delete it when the last
-// reference is dropped.
+// The content itself is stored outside the state and can be shared by several
+// messages. Members may delete it once the last reference is dropped.
 func (t *Tx) Create(c mail.Content) *Edit {
-	c.NotAfter = 0 // it only limits when an upload may become a message
+	c.NotAfter = 0 // only relevant until the upload is accepted
 	e := t.newMessage(c)
 	t.putContent(c.ID, contentRow{Refs: 1, Content: c, First: e.ID})
 	return e
 }
 
-// CreateFrom is like Create for a further message with the content of m, which must be stored.
+// CreateFrom is like Create, but the new message shares m's content. m must
+// already be stored.
 func (t *Tx) CreateFrom(m *Message) *Edit {
 	var row contentRow
 	t.Load(contentKey(m.Content.ID), &row)
@@ -51,124 +54,135 @@ func (t *Tx) CreateFrom(m *Message) *Edit {
 func (t *Tx) newMessage(c mail.Content) *Edit {
 	id := mail.NewID(t.Now(), t.At.Index, t.MessagesCreated)
 	t.MessagesCreated++
-	const eventsFew = 4 // most messages have this many when they are accepted
-	return &Edit{Message: &Message{ID: id, Content: c, Accepted: t.Now(), Events: make([]Event, 0, eventsFew)}}
+	const typicalEvents = 4 // number of events that most messages have on acceptance
+	return &Edit{Message: &Message{ID: id, Content: c, Accepted: t.Now(), Events: make([]Event, 0, typicalEvents)}}
 }
 
-// Save writes a message, updates its index keys, and updates the counts of the
-// resubmit request that has created it.
+// Save writes a message and updates its index keys. For a resubmission, it also
+// updates the request's counts. e can be modified and saved again afterward.
 func (t *Tx) Save(e *Edit) {
 	after := e.Indexes()
-	for _, k := range e.Before {
+	for _, k := range e.StoredKeys {
 		if !hasKey(after, k) {
 			t.deleteIndex(e.Message, k)
 		}
 	}
 	for _, k := range after {
-		if !hasKey(e.Before, k) {
+		if !hasKey(e.StoredKeys, k) {
 			t.Set(k, nil)
-			t.noteHeld(e.Message, k, false)
+			t.recordSafetyNetChange(e.Message, k, false)
 		}
 	}
-	e.Before = after
+	e.StoredKeys = after
 	t.countOutcomes(e.Message, e.counted)
 	e.counted = e.Message.outcomes()
 	id := e.ID
-	e.Reduce()
-	t.Put(Tab(TabMessage).Id(id), e.Message)
-	e.restoreReduced(id)
+	e.Compact()
+	t.Put(Tab(TabMessage).ID(id), e.Message)
+	e.uncompact(id)
 }
 
-// Drop removes a message with its index keys, the charge of its client, and its reference to the content.
+// Drop deletes a message and its index keys, subtracts it from its client's
+// storage usage, and releases its reference to the content.
 func (t *Tx) Drop(e *Edit) {
-	for _, k := range e.Before {
+	for _, k := range e.StoredKeys {
 		t.deleteIndex(e.Message, k)
 	}
-	t.Delete(Tab(TabMessage).Id(e.ID))
+	t.Delete(Tab(TabMessage).ID(e.ID))
 	t.Charge(e.Trace.Client, -e.ChargedBytes())
 	t.dropContent(e.Message)
 }
 
 func (t *Tx) deleteIndex(m *Message, k Key) {
 	t.Delete(k)
-	t.noteHeld(m, k, true)
+	t.recordSafetyNetChange(m, k, true)
 }
 
-// noteHeld notes in t.Held that the index key k of a message was added or removed, if the key stands for a delivery
-// that is kept to be sent again (TabSafetyNet). After the commit, the member updates its statistics from this list.
-func (t *Tx) noteHeld(m *Message, k Key, removed bool) {
+// recordSafetyNetChange appends to t.SafetyNetChanges if the added or removed
+// key k belongs to the Safety Net index. The member uses that list to update
+// its statistics after the commit.
+func (t *Tx) recordSafetyNetChange(m *Message, k Key, removed bool) {
 	if k[1] == TabSafetyNet {
-		t.Held = append(t.Held, HeldChange{Key: k, Removed: removed, Size: m.Content.Size})
+		t.SafetyNetChanges = append(t.SafetyNetChanges, SafetyNetChange{Key: k, Removed: removed, Size: m.Content.Size})
 	}
 }
 
-// hasKey reports whether the sorted keys contain k.
+// hasKey reports whether ks, which must be sorted, contains k.
 func hasKey(ks []Key, k Key) bool {
 	_, ok := slices.BinarySearchFunc(ks, k, func(a, b Key) int { return bytes.Compare(a, b) })
 	return ok
 }
 
-// Reduce removes from the row what its key says already: the ID, and the creation
-// time, which most events have. This keeps rows small, because a resubmission writes
-// many of them. Reduce also removes what a recipient has in common with the one
-// before it, because each report writes the whole row again.
-// restoreReduced is the reverse.
-func (m *Message) Reduce() {
-	made := m.ID.Time()
+// Compact strips redundant data from m in place before it's encoded. The row's
+// key provides the ID and creation time, so Compact clears the ID, along with
+// Accepted and event times that equal the creation time. It also clears the
+// fields that a recipient shares with the previous one. uncompact reverses
+// this.
+//
+// Row size matters because a resubmission writes many rows, and every delivery
+// report rewrites the whole row.
+func (m *Message) Compact() {
+	created := m.ID.Time()
 	m.ID = mail.ID{}
-	if m.Accepted == made {
+	if m.Accepted == created {
 		m.Accepted = 0
 	}
 	for i := range m.Events {
-		if m.Events[i].At == made {
+		if m.Events[i].At == created {
 			m.Events[i].At = 0
 		}
 	}
 	for i := len(m.Recipients) - 1; i > 0; i-- {
-		if r := &m.Recipients[i]; r.isLike(&m.Recipients[i-1]) {
-			r.makeLike(&Recipient{})
-			r.LikePrevious = true
+		if r := &m.Recipients[i]; r.sharesRoute(&m.Recipients[i-1]) {
+			r.copyRoute(&Recipient{})
+			r.SameAsPrevious = true
 		}
 	}
 }
 
-// DecodeMessage decodes a message that was encoded after Reduce.
+// DecodeMessage decodes a message that was encoded after calling Compact.
 func DecodeMessage(id mail.ID, row []byte) (*Message, error) {
 	m := new(Message)
 	if err := Dec.Unmarshal(row, m); err != nil {
 		return nil, fmt.Errorf("decode message %s: %w", id, err)
 	}
-	m.restoreReduced(id)
+	m.uncompact(id)
 	return m, nil
 }
 
-func (m *Message) restoreReduced(id mail.ID) {
-	made := id.Time()
+// uncompact restores the fields that Compact cleared.
+func (m *Message) uncompact(id mail.ID) {
+	created := id.Time()
 	m.ID = id
 	if m.Accepted == 0 {
-		m.Accepted = made
+		m.Accepted = created
 	}
 	for i := range m.Events {
 		if m.Events[i].At == 0 {
-			m.Events[i].At = made
+			m.Events[i].At = created
 		}
 	}
 	for i := 1; i < len(m.Recipients); i++ {
-		if r := &m.Recipients[i]; r.LikePrevious {
-			r.makeLike(&m.Recipients[i-1])
-			r.LikePrevious = false
+		if r := &m.Recipients[i]; r.SameAsPrevious {
+			r.copyRoute(&m.Recipients[i-1])
+			r.SameAsPrevious = false
 		}
 	}
 }
 
-// MarkReached records that an address is a recipient of the message. Large groups are expanded into recipients over
-// many log entries, and the later entries skip the marked addresses.
-func (t *Tx) MarkReached(id mail.ID, address string) { t.Set(Tab(tabSeen).Id(id).Text(address), nil) }
-
-// HasReached reports whether MarkReached was called for the address.
-func (t *Tx) HasReached(id mail.ID, address string) bool {
-	return t.Has(Tab(tabSeen).Id(id).Text(address))
+// MarkReached records that a message's expansion has reached address. Expanding
+// a large group takes many log entries, and later ones use these marks to skip
+// duplicates.
+func (t *Tx) MarkReached(id mail.ID, address string) {
+	t.Set(Tab(tabReached).ID(id).Text(address), nil)
 }
 
-// ForgetReached deletes what MarkReached has recorded for a message.
-func (t *Tx) ForgetReached(id mail.ID) { t.DeleteRange(Tab(tabSeen).Id(id), Tab(tabSeen).Id(id).End()) }
+// HasReached reports whether MarkReached has been called for the message and address.
+func (t *Tx) HasReached(id mail.ID, address string) bool {
+	return t.Has(Tab(tabReached).ID(id).Text(address))
+}
+
+// ClearReached deletes all of a message's MarkReached records.
+func (t *Tx) ClearReached(id mail.ID) {
+	t.DeleteRange(Tab(tabReached).ID(id), Tab(tabReached).ID(id).End())
+}

@@ -6,31 +6,35 @@ import (
 	"mailraft/internal/mail"
 )
 
-// These are the ways to find messages. Most use an index (message_index.go), because the table also has the whole
-// Safety Net, and is far too large to scan for each question. A message is active until all its recipients have an
-// outcome. Its owner is its present primary server.
+// This file contains the message queries. Most of them use an index (see
+// message_index.go), because the message table includes the entire Safety Net
+// and is far too large to scan.
+//
+// A message is active until all its recipients have an outcome. Its owner is
+// its current primary server.
 
-// Message returns a message. It returns an empty one and false if there is none.
+// Message returns the message with the given ID. If there isn't one, it returns
+// an empty, non-nil message and false.
 func (t Tables) Message(id mail.ID) (*Message, bool) {
-	k := Tab(TabMessage).Id(id)
+	k := Tab(TabMessage).ID(id)
 	b, ok := t.Get(k)
 	if !ok {
 		return new(Message), false
 	}
-	return t.MessageOf(k, b), true
+	return t.DecodeMessage(k, b), true
 }
 
-// MessageOf decodes the message row b with key k.
-func (t Tables) MessageOf(k, b []byte) *Message {
+// DecodeMessage decodes the message row with key k and value b.
+func (t Tables) DecodeMessage(k, b []byte) *Message {
 	m := new(Message)
 	t.Decode(k, b, m)
-	m.restoreReduced(LastID(k))
+	m.uncompact(LastID(k))
 	return m
 }
 
-// Messages iterates over the messages with IDs of at least from, in ascending order.
+// Messages iterates over the messages in ID order, starting at from.
 func (t Tables) Messages(from mail.ID) iter.Seq[*Message] {
-	return convertRows(t.Scan(Tab(TabMessage).Id(from), Tab(TabMessage).End()), t.MessageOf)
+	return convertRows(t.Scan(Tab(TabMessage).ID(from), Tab(TabMessage).End()), t.DecodeMessage)
 }
 
 // MessagesBack iterates over the messages with IDs in [low, high), in descending
@@ -38,23 +42,23 @@ func (t Tables) Messages(from mail.ID) iter.Seq[*Message] {
 func (t Tables) MessagesBack(low, high mail.ID) iter.Seq[*Message] {
 	end := Tab(TabMessage).End()
 	if !high.IsZero() {
-		end = Tab(TabMessage).Id(high)
+		end = Tab(TabMessage).ID(high)
 	}
-	return convertRows(t.ScanBack(Tab(TabMessage).Id(low), end), t.MessageOf)
+	return convertRows(t.ScanBack(Tab(TabMessage).ID(low), end), t.DecodeMessage)
 }
 
-// Active iterates over the active messages of a primary server by ID.
+// Active iterates over owner's active messages in ID order.
 func (t Tables) Active(owner mail.MemberID) iter.Seq[*Message] {
 	return t.ActiveFrom(owner, mail.ID{})
 }
 
-// ActiveFrom is like Active, beginning at the ID from.
+// ActiveFrom is like Active, but starts at the ID from.
 func (t Tables) ActiveFrom(owner mail.MemberID, from mail.ID) iter.Seq[*Message] {
-	return LoadEach(t.idsBetween(Tab(TabOwner).Mem(owner).Id(from), Tab(TabOwner).Mem(owner).End()), t.Message)
+	return LoadEach(t.idsBetween(Tab(TabOwner).Member(owner).ID(from), Tab(TabOwner).Member(owner).End()), t.Message)
 }
 
-// Batches divides messages into parts for one log entry each: at most limit messages, and about mail.RecipientsPerEntry
-// recipients.
+// Batches splits ids into batches that each fit in one log entry. A batch ends
+// once it has limit messages or at least mail.RecipientsPerEntry recipients.
 func (t Tables) Batches(ids []mail.ID, limit int) (batches [][]mail.ID) {
 	first, recipients := 0, 0
 	for i, id := range ids {
@@ -73,18 +77,18 @@ func (t Tables) Batches(ids []mail.ID, limit int) (batches [][]mail.ID) {
 // AllActive iterates over the active messages of all owners.
 func (t Tables) AllActive() iter.Seq[*Message] { return t.messagesWithPrefix(Tab(TabOwner)) }
 
-// CountActive returns the number of active messages in the boundary, but at most the
-// given one.
-func (t Tables) CountActive(most int64) (n int64) {
+// CountActive returns the number of active messages in the cluster. It stops
+// counting at limit.
+func (t Tables) CountActive(limit int64) (n int64) {
 	for range t.ScanPrefix(Tab(TabOwner)) {
-		if n++; n >= most {
+		if n++; n >= limit {
 			break
 		}
 	}
 	return n
 }
 
-// ByMessageID iterates over the messages with the given Message-ID header field.
+// ByMessageID iterates over the messages whose Message-ID header is s.
 func (t Tables) ByMessageID(s string) iter.Seq[*Message] {
 	return func(yield func(*Message) bool) {
 		for m := range t.messagesWithPrefix(MessageIDPrefix(s)) {
@@ -95,89 +99,96 @@ func (t Tables) ByMessageID(s string) iter.Seq[*Message] {
 	}
 }
 
-// FinishedBetween iterates over the messages for which an outcome was applied in [from, to], by time. A
-// message can come several times, and may still be active.
+// FinishedBetween iterates, in time order, over the IDs of messages that had an
+// outcome recorded in [from, to]. A message can appear more than once, and may
+// still be active.
 func (t Tables) FinishedBetween(from, to mail.Time) iter.Seq[mail.ID] {
 	return t.idsBetween(Tab(TabExpiry).Time(from), Tab(TabExpiry).Time(to+1))
 }
 
-// Resubmissions iterates over the resubmissions of a message.
+// Resubmissions iterates over the resubmissions of the message origin.
 func (t Tables) Resubmissions(origin mail.ID) iter.Seq[*Message] {
-	return t.messagesWithPrefix(Tab(TabOrigin).Id(origin))
+	return t.messagesWithPrefix(Tab(TabOrigin).ID(origin))
 }
 
-// Unrestored iterates over the resubmissions of a request that have an Unrestored recipient in the Safety Net.
+// Unrestored iterates over the request's resubmissions that have an Unrestored
+// recipient still in the Safety Net.
 func (t Tables) Unrestored(request uint64) iter.Seq[*Message] {
 	return t.messagesWithPrefix(Tab(tabUnrestored).U64(request))
 }
 
-// Lost iterates over the messages whose content was marked as lost, because no member had it. Lost begins at the ID from.
+// Lost iterates over the messages whose content has been marked as lost because
+// no member had it, starting at the ID from.
 func (t Tables) Lost(from mail.ID) iter.Seq[*Message] {
-	return LoadEach(t.idsBetween(Tab(tabLost).Id(from), Tab(tabLost).End()), t.Message)
+	return LoadEach(t.idsBetween(Tab(tabLost).ID(from), Tab(tabLost).End()), t.Message)
 }
 
-// messagesWithPrefix iterates over the messages that the index keys beginning with k
-// lead to.
-func (t Tables) messagesWithPrefix(k Key) iter.Seq[*Message] { return LoadEach(t.Ids(k), t.Message) }
+// messagesWithPrefix iterates over the messages referenced by the index keys
+// with prefix k.
+func (t Tables) messagesWithPrefix(k Key) iter.Seq[*Message] { return LoadEach(t.IDs(k), t.Message) }
 
-// Discards iterates over the finished messages whose end a shadow server has not confirmed yet, with the command
-// Discard.
-func (t Tables) Discards(shadow mail.MemberID) iter.Seq[mail.ID] {
-	return t.Ids(Tab(tabDiscard).Mem(shadow))
+// PendingDiscards iterates over the finished messages that their shadow server
+// hasn't yet acknowledged with a Discard command.
+func (t Tables) PendingDiscards(shadow mail.MemberID) iter.Seq[mail.ID] {
+	return t.IDs(Tab(tabDiscard).Member(shadow))
 }
 
-// Expanding iterates over the messages for which the command Expand has something to do. That command splits mail to
-// large groups into further messages, the pieces, and finally queues these for delivery.
-func (t Tables) Expanding() iter.Seq[mail.ID] { return t.Ids(Tab(tabExpand)) }
+// Expanding iterates over the messages that the Expand command has work to do
+// on. Expand splits mail for large groups into child messages, called pieces,
+// and then queues them for delivery.
+func (t Tables) Expanding() iter.Seq[mail.ID] { return t.IDs(Tab(tabExpand)) }
 
-// Pieces iterates over the messages that the expansion of a message has created, and
-// that are not queued yet.
-func (t Tables) Pieces(parent mail.ID) iter.Seq[mail.ID] { return t.Ids(Tab(tabChild).Id(parent)) }
+// Pieces iterates over the messages that were created by expanding parent and
+// haven't been queued yet.
+func (t Tables) Pieces(parent mail.ID) iter.Seq[mail.ID] { return t.IDs(Tab(tabChild).ID(parent)) }
 
-// HasParked reports whether there are messages for the destination that must not be attempted now, for example
-// because an operator has suspended them.
+// HasParked reports whether queue has any parked messages. These can't be
+// attempted at the moment, for example because an administrator suspended them.
 func (t Tables) HasParked(queue mail.QueueKey) bool { return t.Any(Tab(tabParked).Queue(queue)) }
 
-// NeedsProtection reports whether the command Protect has an active message to repair: one with no shadow server,
-// too few holders, or an owner that is down.
-func (t Tables) NeedsProtection() bool { return t.Any(Tab(TabNeed)) }
+// NeedsProtection reports whether any active message needs the Protect command
+// because it has no shadow server, has too few holders, or its owner is down.
+func (t Tables) NeedsProtection() bool { return t.Any(Tab(TabAtRisk)) }
 
-// Unprotected iterates over the messages that the command Protect has to repair, beginning at the ID from.
+// Unprotected iterates over the messages that need the Protect command,
+// starting at the ID from.
 func (t Tables) Unprotected(from mail.ID) iter.Seq[*Message] {
-	return LoadEach(t.idsBetween(Tab(TabNeed).Id(from), Tab(TabNeed).End()), t.Message)
+	return LoadEach(t.idsBetween(Tab(TabAtRisk).ID(from), Tab(TabAtRisk).End()), t.Message)
 }
 
-// Placement is the part of a message that says which members must store its content. The field numbers are those
-// of Message.
+// Placement is the subset of a Message that determines which members must store
+// its content. It's decoded directly from message rows, so its CBOR keys must
+// match Message's.
 type Placement struct {
 	mail.Content `cbor:"2,keyasint"`
 	Holders      []mail.MemberID `cbor:"12,keyasint"`
 	Shard        Shard           `cbor:"30,keyasint"`
 }
 
-// Placement returns the placement of a message.
+// Placement returns the message's placement.
 func (m *Message) Placement() Placement {
 	return Placement{Content: m.Content, Holders: m.Holders, Shard: m.Shard}
 }
 
-// KeptBy is Member.Keeps for a message of which only the placement was read.
-func (p Placement) KeptBy(m *Member) bool {
-	return m.Keeps(&Message{Shard: p.Shard, Holders: p.Holders})
+// MustBeStoredBy reports whether m must store the content. See Member.MustStore.
+func (p Placement) MustBeStoredBy(m *Member) bool {
+	return m.MustStore(&Message{Shard: p.Shard, Holders: p.Holders})
 }
 
-// MessageContents iterates over the contents of the messages with IDs of at least
-// from. It decodes no other part of the rows.
-func (t Tables) MessageContents(from mail.ID) iter.Seq2[mail.ID, Placement] {
-	return t.decodeContents(t.Scan(Tab(TabMessage).Id(from), Tab(TabMessage).End()))
+// Placements iterates over message IDs and placements in ID order, starting at
+// from. It's cheaper than Messages because it doesn't decode the rest of each
+// row.
+func (t Tables) Placements(from mail.ID) iter.Seq2[mail.ID, Placement] {
+	return t.decodePlacements(t.Scan(Tab(TabMessage).ID(from), Tab(TabMessage).End()))
 }
 
-// MessageContentsBack is like MessageContents for IDs in [low, high), in descending
-// order.
-func (t Tables) MessageContentsBack(low, high mail.ID) iter.Seq2[mail.ID, Placement] {
-	return t.decodeContents(t.ScanBack(Tab(TabMessage).Id(low), Tab(TabMessage).Id(high)))
+// PlacementsBack is like Placements, but iterates over the IDs in [low, high)
+// in descending order.
+func (t Tables) PlacementsBack(low, high mail.ID) iter.Seq2[mail.ID, Placement] {
+	return t.decodePlacements(t.ScanBack(Tab(TabMessage).ID(low), Tab(TabMessage).ID(high)))
 }
 
-func (t Tables) decodeContents(rows iter.Seq2[[]byte, []byte]) iter.Seq2[mail.ID, Placement] {
+func (t Tables) decodePlacements(rows iter.Seq2[[]byte, []byte]) iter.Seq2[mail.ID, Placement] {
 	return func(yield func(mail.ID, Placement) bool) {
 		for k, b := range rows {
 			var p Placement

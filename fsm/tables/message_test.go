@@ -2,8 +2,8 @@ package tables
 
 import "testing"
 
-// The mailbox is searched for the message only if it may have arrived, so a case that is missing
-// here could deliver it twice.
+// We only search a mailbox for a message that may already have arrived, so a
+// missing case could cause a duplicate delivery.
 func TestMayHaveArrived(t *testing.T) {
 	for name, c := range map[string]struct {
 		message   Message
@@ -26,14 +26,15 @@ func TestMayHaveArrived(t *testing.T) {
 	}
 }
 
-// afterDeliveries returns a message whose history has dropped an event, because many other recipients got the message.
+// afterDeliveries returns a message with so many deliveries that an event of
+// the given kind has been dropped from its history.
 func afterDeliveries(dropped EventKind) (m Message) {
 	for n := range 200 {
 		kind := EventDeliver
-		if n == 2*eventsFirst {
+		if n == 2*keepFirstEvents {
 			kind = dropped
 		}
-		m.Note(Event{Kind: kind})
+		m.RecordEvent(Event{Kind: kind})
 	}
 	return m
 }

@@ -6,110 +6,132 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Replication is what the system that replicates mailboxes has reported about one copy of a database, at
-// its present address. Operators see in it whether the replication works. It also has the last values of
-// Copy.DataThrough, the time up to which the copy has all mail. They are needed when another copy is
-// filled from this one, because that copy only gets what this one had when the run began.
+// Replication records what the replication service has reported about one
+// database copy at its current address. It lets administrators see whether
+// replication is working.
+//
+// It also keeps recent values of Copy.DataThrough, the time up to which the
+// copy has all mail. We need those when another copy is replicated from this
+// one, because the target only gets what this copy had when the run started.
 type Replication struct {
 	Copy     string          `cbor:"1,keyasint"`
 	Addr     string          `cbor:"2,keyasint"`
-	Reported mail.Time       `cbor:"3,keyasint,omitempty"` // time of the last report; zero: there was none
+	Reported mail.Time       `cbor:"3,keyasint,omitempty"` // time of the last report, or zero
 	Failures int             `cbor:"4,keyasint,omitempty"` // number of failed mailboxes in the last report
-	Failed   []FailedMailbox `cbor:"5,keyasint,omitempty"` // it names the first ones of these mailboxes
-	Progress []Progress      `cbor:"6,keyasint,omitempty"` // the last values of Copy.DataThrough, oldest first
+	Failed   []FailedMailbox `cbor:"5,keyasint,omitempty"` // the first few of those mailboxes
+	Progress []Progress      `cbor:"6,keyasint,omitempty"` // recent values of Copy.DataThrough, oldest first
 
-	// Unseeded means that the copy is new or was emptied, and that no run has seeded it since. The Safety Net cannot
-	// make up for that, so the copy is not activated automatically.
+	// Unseeded is set if the copy is new or was emptied, and hasn't been seeded
+	// since. The Safety Net can't replace that much mail, so the copy won't be
+	// activated automatically.
 	Unseeded bool `cbor:"7,keyasint,omitempty"`
-	// Partner is the source of the last report if the reporting program prepares switchovers, and otherwise empty.
+	// Partner is the source copy of the last report if that report had
+	// RunState.Prepares set. Otherwise it's empty.
 	Partner string `cbor:"8,keyasint,omitempty"`
-	// Switchover is the value of Database.Switchover that the last report has answered.
+	// Switchover is the Database.Switchover deadline that the last report acknowledged.
 	Switchover mail.Time `cbor:"9,keyasint,omitempty"`
-	// CatchUp is the value of Database.CatchUp that the last report has answered.
+	// CatchUp is the Database.CatchUp deadline that the last report acknowledged.
 	CatchUp mail.Time `cbor:"19,keyasint,omitempty"`
-	// Waiting is RunState.Waiting of the last report.
+	// Waiting is the last report's RunState.Waiting.
 	Waiting int `cbor:"10,keyasint,omitempty"`
-	// Seeding is RunState.Seeding of the last report.
+	// Seeding is the last report's RunState.Seeding.
 	Seeding Seeding `cbor:"21,keyasint,omitempty"`
-	// StaleSubscriptions is RunState.StaleSubscriptions of the last report.
+	// StaleSubscriptions is the last report's RunState.StaleSubscriptions.
 	StaleSubscriptions int `cbor:"23,keyasint,omitempty"`
 
-	// Exceptions is set if the last reported time holds only for the healthy mailboxes. That time is HealthyThrough.
+	// Exceptions is set if some mailboxes are behind. The last reported time
+	// then only applies to the healthy ones, and is kept in HealthyThrough.
 	Exceptions     *Exceptions `cbor:"11,keyasint,omitempty"`
 	HealthyThrough mail.Time   `cbor:"12,keyasint,omitempty"`
-	HealthyDigest  uint64      `cbor:"13,keyasint,omitempty"` // of the set that Tables.HealthyMailboxes returns
+	HealthyDigest  uint64      `cbor:"13,keyasint,omitempty"` // digest of Tables.HealthyMailboxes
 
-	// Unreplicated is kept for the active copy too, and outlasts the failure of either server.
+	// Unreplicated describes the mailboxes that exist only on this copy. It's
+	// kept for the active copy too, and survives the failure of either server.
 	Unreplicated *Unreplicated `cbor:"14,keyasint,omitempty"`
 
-	// WorkedAt is the time of the last report about a run that has not failed as a whole.
-	WorkedAt mail.Time `cbor:"20,keyasint,omitempty"`
+	// LastSuccess is the time of the last report of a run that didn't fail entirely.
+	LastSuccess mail.Time `cbor:"20,keyasint,omitempty"`
 }
 
-// IsBroken reports whether the last run has failed as a whole.
+// IsBroken reports whether the last run failed entirely, rather than for
+// individual mailboxes.
 func (r *Replication) IsBroken() bool {
 	return len(r.Failed) > 0 && r.Failed[0].Mailbox == AllMailboxes
 }
 
-// AllMailboxes is the name of the failed mailbox in a report about a run that has failed as a whole.
+// AllMailboxes is reported as the failed mailbox when an entire run fails.
 const AllMailboxes = "*"
 
-// Unreplicated describes the mailboxes that only one copy has, such as disabled accounts, which Dovecot cannot copy to a new server.
+// Unreplicated describes the mailboxes that exist on only one copy, such as
+// disabled accounts, which Dovecot can't replicate to a new server.
 type Unreplicated struct {
 	Copy  string   `cbor:"1,keyasint" json:"copy"`
 	Count int      `cbor:"2,keyasint,omitempty" json:"count"`
-	Named []string `cbor:"3,keyasint,omitempty" json:"named,omitempty"` // the first ones; not for the role monitor
+	Named []string `cbor:"3,keyasint,omitempty" json:"named,omitempty"` // the first few; hidden from the monitor role
 }
 
-// Shorten returns the description with no more names than the state keeps.
+// Shorten returns a copy of u that's small enough to store, with at most
+// MaxNamed names, each shortened by Sanitize.
 func (u Unreplicated) Shorten() Unreplicated {
 	short := Unreplicated{Copy: u.Copy, Count: u.Count}
-	for _, name := range u.Named[:min(len(u.Named), NamedMax)] {
-		short.Named = append(short.Named, Short(name))
+	for _, name := range u.Named[:min(len(u.Named), MaxNamed)] {
+		short.Named = append(short.Named, Sanitize(name))
 	}
 	return short
 }
 
-// Damage says how much mail a copy lacks that it had before, or that is older than its replication.
+// Damage indicates how much old mail a copy is missing. This is mail that it
+// used to have or that predates its replication.
 type Damage string
 
-// The degrees of damage.
+// Degrees of damage.
 const (
 	Undamaged  Damage = ""
-	RolledBack Damage = "rolled-back" // some mailboxes lack old mail
+	RolledBack Damage = "rolled-back" // some mailboxes are missing old mail
 	Emptied    Damage = "emptied"     // the copy is new, or most mailboxes are empty
 )
 
-// RunState is what the replication knows about a copy, besides the time up to which the copy is complete.
+// RunState is what the replication service reports about a copy in addition to
+// its data-through time.
 type RunState struct {
-	// any damage makes that time unknown, unless the report has exceptions; "emptied" also stops the automatic activation of the copy
+	// Any damage makes the data-through time unknown, unless the report has
+	// exceptions. "emptied" also prevents automatic activation of the copy.
 	Damage Damage `cbor:"1,keyasint,omitempty" json:"damage,omitempty"`
-	// the run has seeded an emptied copy, except for single mailboxes; a report with a time and no exceptions says so too
+	// Whether the run has seeded an emptied copy, apart from individual
+	// mailboxes. A report with a data-through time and no exceptions implies
+	// this.
 	Seeded bool `cbor:"2,keyasint,omitempty" json:"seeded,omitempty"`
-	// the reporting program prepares switchovers, so a planned activation waits for it
+	// Whether the reporting program prepares the copy for switchovers. If so, a
+	// switchover waits for it.
 	Prepares bool `cbor:"3,keyasint,omitempty" json:"prepares,omitempty"`
-	// the run has begun after the users' sessions were ended for the switchover with this deadline
+	// Deadline of the switchover that this run is for. The run must have
+	// started after users were disconnected for that switchover.
 	Switchover mail.Time `cbor:"4,keyasint,omitempty" json:"switchover,omitzero"`
-	// number of mailboxes that have not failed, but wait for their first copy, or for more than a minute
+	// Number of mailboxes that haven't failed, but are waiting for their
+	// initial sync or have been waiting for more than a minute.
 	Waiting int `cbor:"5,keyasint,omitempty" json:"waiting,omitempty"`
-	// no mailbox that works has a backlog any more, as the catch-up with this deadline has asked
+	// Deadline of the catch-up request that has been satisfied, meaning that no
+	// working mailbox has a backlog.
 	CatchUp mail.Time `cbor:"6,keyasint,omitempty" json:"catch_up,omitzero"`
-	// missing if no mailbox is being seeded
+	// Progress of seeding. Omitted if no mailbox is being seeded.
 	Seeding Seeding `cbor:"7,keyasint,omitempty" json:"seeding,omitzero"`
-	// number of mailboxes whose folder subscriptions couldn't be replicated; doesn't affect failover
+	// Number of mailboxes whose folder subscriptions couldn't be replicated.
+	// This doesn't affect failover.
 	StaleSubscriptions int `cbor:"8,keyasint,omitempty" json:"stale_subscriptions,omitempty"`
 }
 
-// Seeding is the progress of the first copies: those of all mailboxes for a new copy, and otherwise those that have not ended.
+// Seeding is the progress of the initial sync. For a new copy it covers all
+// mailboxes, and otherwise only those whose initial sync hasn't finished.
 type Seeding struct {
 	Mailboxes     int           `cbor:"1,keyasint,omitempty" json:"mailboxes"`
 	MailboxesDone int           `cbor:"2,keyasint,omitempty" json:"mailboxes_done"`
-	Bytes         int64         `cbor:"3,keyasint,omitempty" json:"bytes"` // an estimate until all mailboxes were measured
+	Bytes         int64         `cbor:"3,keyasint,omitempty" json:"bytes"` // estimated until all mailboxes are measured
 	BytesDone     int64         `cbor:"4,keyasint,omitempty" json:"bytes_done"`
-	Remaining     mail.Duration `cbor:"5,keyasint,omitempty" json:"remaining,omitzero"` // an estimate; missing if the speed is unknown
+	Remaining     mail.Duration `cbor:"5,keyasint,omitempty" json:"remaining,omitzero"` // estimate; omitted if the speed is unknown
 }
 
-// ArePartners reports whether two copies are replicated by a program that prepares switchovers.
+// ArePartners reports whether copies a and b are replicated, in either
+// direction, by a program that prepares switchovers.
 func (d *Database) ArePartners(a, b string) bool {
 	return d.ReplicationOf(a).Partner == b || d.ReplicationOf(b).Partner == a
 }
@@ -120,41 +142,46 @@ type FailedMailbox struct {
 	Error   string `cbor:"2,keyasint,omitempty" json:"error,omitempty"`
 }
 
-// Quarantine describes the mail that the replication keeps in quarantine, because it cannot tell whether that mail was lost or deleted.
-// The mailboxes are replicated nevertheless.
+// Quarantine describes the mail that the replication service has set aside
+// because it can't tell whether it was lost or deleted. The affected mailboxes
+// are still replicated.
 type Quarantine struct {
-	// number of mailboxes that have such mail
+	// Number of mailboxes with quarantined mail.
 	Count int `cbor:"1,keyasint,omitempty" json:"count"`
-	// the first ones of these mailboxes; not for the role monitor
+	// The first few of those mailboxes. Hidden from the monitor role.
 	Named []QuarantinedMail `cbor:"2,keyasint,omitempty" json:"named,omitempty"`
 }
 
-// QuarantinedMail counts the messages of one mailbox that are quarantined until an administrator decides.
+// QuarantinedMail is the number of messages in one mailbox that are quarantined
+// for an administrator to review.
 type QuarantinedMail struct {
 	Mailbox  string `cbor:"1,keyasint" json:"mailbox"`
 	Messages int    `cbor:"2,keyasint" json:"messages"`
 }
 
-// Shorten returns the quarantine with no more names than the state keeps. It returns nil if the quarantine is empty.
+// Shorten returns a copy of q that's small enough to store, with at most
+// MaxNamed names, each shortened by Sanitize. It returns nil if q is nil or
+// empty.
 func (q *Quarantine) Shorten() *Quarantine {
 	if q == nil || q.Count <= 0 {
 		return nil
 	}
 
 	short := &Quarantine{Count: q.Count}
-	for _, m := range q.Named[:min(len(q.Named), NamedMax)] {
-		short.Named = append(short.Named, QuarantinedMail{Mailbox: Short(m.Mailbox), Messages: m.Messages})
+	for _, m := range q.Named[:min(len(q.Named), MaxNamed)] {
+		short.Named = append(short.Named, QuarantinedMail{Mailbox: Sanitize(m.Mailbox), Messages: m.Messages})
 	}
 	return short
 }
 
-// Progress is a value of Copy.DataThrough, and the time at which it was recorded.
+// Progress is a value of Copy.DataThrough and the time it was recorded.
 type Progress struct {
 	At          mail.Time `cbor:"1,keyasint"`
 	DataThrough mail.Time `cbor:"2,keyasint,omitempty"`
 }
 
-// ReplicationOf returns the record of a copy, or an empty one if there is none.
+// ReplicationOf returns the named copy's replication record. If there isn't
+// one, it returns an empty record that isn't attached to d.
 func (d *Database) ReplicationOf(copy string) *Replication {
 	for i := range d.Replication {
 		if d.Replication[i].Copy == copy {
@@ -164,10 +191,13 @@ func (d *Database) ReplicationOf(copy string) *Replication {
 	return &Replication{}
 }
 
-// ThroughAt returns the lowest DataThrough that the copy has had since the given time, but at most that time. The
-// lowest counts because the value can go back, for example after a restore from a backup. ThroughAt returns zero if
-// Progress does not reach back that far.
-func (r *Replication) ThroughAt(at mail.Time) mail.Time {
+// DataThroughAt returns a safe data-through time for a run that started reading
+// this copy at the given time. This is the lowest value the copy has had since
+// then, capped at that time. We take the minimum because the value can go
+// backward, for example after a restore from backup.
+//
+// It returns zero if r.Progress doesn't reach back far enough.
+func (r *Replication) DataThroughAt(at mail.Time) mail.Time {
 	through := at
 	for _, p := range slices.Backward(r.Progress) {
 		through = min(through, p.DataThrough)

@@ -6,21 +6,23 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A resubmit request sends delivered mail again by creating new messages, its resubmissions. Its counts
-// show the progress, and decide when it is complete. No command updates them: Save compares what a
-// resubmission contributes before and after each change, so the counts are right whichever command has
-// changed the message.
+// This file maintains a resubmit request's counts, which show its progress and
+// determine when it's complete. Commands don't update them when they change one
+// of the request's messages. Instead, Save compares the message's contribution
+// before and after each change, so the counts are correct whichever command
+// made it.
 
-// outcomes are the numbers that a resubmission contributes to its request; see RequestCounts.
+// outcomes is one resubmission's contribution to its request's counts. See
+// RequestCounts.
 type outcomes struct {
-	messages, expanding int // each is 0 or 1, so that it can be added to the request's counts
+	messages, expanding int // 0 or 1
 	bytes               int64
-	server              mail.MemberID // its primary server
+	server              mail.MemberID // primary server
 
-	sent, delivered, duplicates, missing, failed, deferred, unrestored, awaited int // these count recipients
+	sent, delivered, duplicates, missing, failed, deferred, unrestored, awaited int // recipient counts
 }
 
-// outcomes returns the zero value for a message that is no resubmission.
+// outcomes returns m's contribution, or the zero value if m isn't a resubmission.
 func (m *Message) outcomes() (o outcomes) {
 	if m.Request == 0 {
 		return o
@@ -42,7 +44,7 @@ func (m *Message) outcomes() (o outcomes) {
 			if rc.Attempts > 0 {
 				o.deferred++
 			}
-			if !rc.IsCopied {
+			if !rc.IsReplicated {
 				o.awaited++
 			}
 		case Delivered:
@@ -53,7 +55,7 @@ func (m *Message) outcomes() (o outcomes) {
 			if rc.Missing {
 				o.missing++
 			}
-		default: // given up, or deleted by an operator
+		default: // failed, or deleted by an administrator
 			o.failed++
 			if rc.Unrestored {
 				o.unrestored++
@@ -63,8 +65,8 @@ func (m *Message) outcomes() (o outcomes) {
 	return o
 }
 
-// countOutcomes changes the counts of a message's request by the difference between
-// its outcomes now and before.
+// countOutcomes updates the counts of m's request by the difference between m's
+// current outcomes and before.
 func (t *Tx) countOutcomes(m *Message, before outcomes) {
 	now := m.outcomes()
 	if now == before {
@@ -87,22 +89,22 @@ func (t *Tx) countOutcomes(m *Message, before outcomes) {
 	c.Awaited += now.awaited - before.awaited
 	c.Deferred += now.deferred - before.deferred
 
-	// After a takeover, the new primary server sends to the recipients that were pending.
+	// After a takeover, credit the pending recipients to the new primary server.
 	if now.server != before.server {
 		pending := before.sent - before.delivered - before.failed
-		r.CountServed(before.server, -pending)
-		r.CountServed(now.server, pending)
+		r.AddServed(before.server, -pending)
+		r.AddServed(now.server, pending)
 	}
-	r.CountServed(now.server, now.sent-before.sent)
+	r.AddServed(now.server, now.sent-before.sent)
 }
 
-// CountServed adds n to the recipients to which a member sends mail for the request. A member
-// without recipients is not listed.
-func (r *Request) CountServed(by mail.MemberID, n int) {
-	i := slices.IndexFunc(r.ServedBy, func(s RequestServer) bool { return s.Member == by })
+// AddServed adds n, which may be negative, to a member's recipient count in
+// r.ServedBy. A member whose count drops to zero is removed from the list.
+func (r *Request) AddServed(member mail.MemberID, n int) {
+	i := slices.IndexFunc(r.ServedBy, func(s RequestServer) bool { return s.Member == member })
 	if i < 0 {
 		i = len(r.ServedBy)
-		r.ServedBy = append(r.ServedBy, RequestServer{Member: by, Shadow: r.OnBehalfOf != 0})
+		r.ServedBy = append(r.ServedBy, RequestServer{Member: member, Shadow: r.OnBehalfOf != 0})
 	}
 	r.ServedBy[i].Count += n
 	if r.ServedBy[i].Count == 0 {

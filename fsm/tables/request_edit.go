@@ -5,16 +5,19 @@ import (
 	"slices"
 )
 
-// RequestEdit is a resubmit request that the current log entry reads or changes. One entry may have a thousand outcomes that all
-// change the counts of one request. So the request is decoded once, shared by all code in the entry, and written once at its end.
+// RequestEdit is a resubmit request that's in use by the current log entry. A
+// single entry can record a thousand outcomes that all update the same
+// request's counts, so we decode the request once, share it for the duration of
+// the entry, and write it back at the end.
 type RequestEdit struct {
 	*Request
 	storedIndex Key // nil if the request is new
 	storedRow   []byte
 }
 
-// EditRequest returns a request for reading and changing, or nil if there is none. The caller does not
-// save it.
+// EditRequest returns the request with the given ID for reading or
+// modification, or nil if there isn't one. Changes are saved automatically at
+// the end of the log entry.
 func (t *Tx) EditRequest(id uint64) *RequestEdit {
 	if e, ok := t.Edited[id]; ok {
 		return e
@@ -30,7 +33,8 @@ func (t *Tx) EditRequest(id uint64) *RequestEdit {
 	return t.Edited[id]
 }
 
-// EditChildren is EditRequest for the shadow requests of r.
+// EditChildren calls EditRequest for each of r's shadow requests, and returns
+// those that exist.
 func (t *Tx) EditChildren(r *RequestEdit) (children []*RequestEdit) {
 	for _, id := range r.Children {
 		if c := t.EditRequest(id); c != nil {
@@ -40,7 +44,8 @@ func (t *Tx) EditChildren(r *RequestEdit) (children []*RequestEdit) {
 	return children
 }
 
-// NewRequest gives a request the next number. It is stored at the end of the entry.
+// NewRequest adds r under the next request ID. It's saved automatically at the
+// end of the log entry.
 func (t *Tx) NewRequest(r Request) *RequestEdit {
 	b, _ := t.Boundary()
 	b.LastRequest++
@@ -50,7 +55,8 @@ func (t *Tx) NewRequest(r Request) *RequestEdit {
 	return t.Edited[r.ID]
 }
 
-// DropRequest removes a request that an earlier entry has stored.
+// DropRequest deletes a request, if it exists. It must not be called for a
+// request created by the current log entry.
 func (t *Tx) DropRequest(id uint64) {
 	r := t.EditRequest(id)
 	if r == nil {
@@ -62,10 +68,10 @@ func (t *Tx) DropRequest(id uint64) {
 	delete(t.Edited, id)
 }
 
-// RequestIDs returns the numbers of the requests that this entry has read, changed
-// or created. They are sorted, because every member must apply an entry in the same
-// order.
-func (t *Tx) RequestIDs() (ids []uint64) {
+// EditedRequestIDs returns the IDs of the requests that the current log entry
+// has created or passed to EditRequest. They're sorted so that every member
+// processes them in the same order.
+func (t *Tx) EditedRequestIDs() (ids []uint64) {
 	for id := range t.Edited {
 		ids = append(ids, id)
 	}
@@ -73,7 +79,7 @@ func (t *Tx) RequestIDs() (ids []uint64) {
 	return ids
 }
 
-// SaveRequest writes a request and its index keys, if it has changed.
+// SaveRequest writes r and updates its index keys, unless r is unchanged.
 func (t *Tx) SaveRequest(r *RequestEdit) {
 	b, err := Enc.Marshal(r.Request)
 	if err != nil {

@@ -10,10 +10,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Outage tracks the periods in which a database's active copy is down or its
-// queue is suspended. Package safetynet retains delivered mail based on it.
+// Outage tracks the periods when a database's active copy is down or its queue
+// is suspended. Package safetynet uses it to retain delivered mail past the
+// hold time.
 type Outage struct {
-	Since       mail.Time `cbor:"1,keyasint,omitempty"` // start of the current outage; zero if there is none
+	Since       mail.Time `cbor:"1,keyasint,omitempty"` // start of the current outage, or zero
 	RetainUntil mail.Time `cbor:"2,keyasint,omitempty"` // one hold time after the last long outage ended
 	HeldFrom    mail.Time `cbor:"3,keyasint,omitempty"` // how far back the Safety Net reached when the outage began
 }
@@ -21,20 +22,21 @@ type Outage struct {
 // Retains reports whether the database's mail is exempt from normal expiry.
 func (o Outage) Retains(now mail.Time) bool { return o.Since != 0 || now < o.RetainUntil }
 
-// Retainer identifies the deliveries to one database that are retained for the same reason.
+// Retainer identifies a group of deliveries to one database that are retained
+// past their hold time for the same reason.
 type Retainer struct {
 	Request  uint64 // see Recipient.RetainedFor
 	Database string
 }
 
-// Prefix returns the common prefix of the deliveries' keys in TabRetained.
+// Prefix returns the group's key prefix in TabRetained.
 func (r Retainer) Prefix() Key {
 	return Tab(TabRetained).U64(r.Request).Str(strings.ToLower(r.Database))
 }
 
-// Retainers returns the retainers that have any deliveries, at one seek each.
+// Retainers returns all retainers that have deliveries. It costs one seek per retainer.
 func (t Tables) Retainers() (all []Retainer) {
-	const databaseOffset = 2 + 8 // after the table and the request
+	const databaseOffset = 2 + 8 // skip the table prefix and request ID
 	end := Tab(TabRetained).End()
 	for k := t.FirstKey(Tab(TabRetained), end); k != nil; {
 		name, _, _ := bytes.Cut(k[databaseOffset:], []byte{0})
@@ -45,13 +47,15 @@ func (t Tables) Retainers() (all []Retainer) {
 	return all
 }
 
-// IsRetained reports whether any delivery of the message is retained.
+// IsRetained reports whether any of the message's deliveries is being retained
+// past its hold time.
 func (m *Message) IsRetained() bool {
-	return slices.ContainsFunc(m.Recipients, func(r Recipient) bool { return r.Retained && r.Held() })
+	return slices.ContainsFunc(m.Recipients, func(r Recipient) bool { return r.Retained && r.InSafetyNet() })
 }
 
-// IncompleteIDs iterates over the activation requests that have failed or
-// skipped deliveries, even if dismissed. An ID repeats for each such shadow request.
+// IncompleteIDs iterates over the IDs of the activation requests that may have
+// left mail unrestored, including dismissed ones. An incomplete shadow request
+// yields its parent's ID, so IDs can repeat.
 func (t Tables) IncompleteIDs() iter.Seq[uint64] {
 	return convertRows(t.ScanPrefix(Tab(tabIncomplete)), func(k, _ []byte) uint64 { return LastU64(k[:len(k)-8]) })
 }
@@ -59,7 +63,8 @@ func (t Tables) IncompleteIDs() iter.Seq[uint64] {
 // HasIncomplete reports whether IncompleteIDs yields anything.
 func (t Tables) HasIncomplete() bool { return t.Any(Tab(tabIncomplete)) }
 
-// markIncomplete adds a request to the index behind IncompleteIDs, or removes it.
+// markIncomplete adds r to the index behind IncompleteIDs, or removes it if
+// isIncomplete is false.
 func (t *Tx) markIncomplete(r *Request, isIncomplete bool) {
 	k := Tab(tabIncomplete).U64(cmp.Or(r.Parent, r.ID)).U64(r.ID)
 	if isIncomplete {

@@ -11,61 +11,67 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A resubmit request always needs the deliveries to one database in one interval. So the index TabSafetyNet
-// has one key for each delivery, sorted by database and time. A delivery is "held" while it is in the Safety Net.
+// This file provides access to the Safety Net, which holds delivered mail so
+// that it can be resubmitted. A resubmit request needs the deliveries to a
+// database during an interval, so the TabSafetyNet index has one key per
+// delivery, sorted by database and then by time.
 
-// Delivery is one delivery in the Safety Net that can be resubmitted.
+// Delivery identifies a delivery in the Safety Net. Recipient is an index into
+// the message's Recipients.
 type Delivery struct {
 	At        mail.Time
 	ID        mail.ID
 	Recipient int
 }
 
-// SafetyNet iterates over the deliveries to a database in [start, end), by delivery
-// time. A zero end means no upper limit. The case of the name does not matter.
+// SafetyNet iterates over the deliveries to database in [start, end), in time
+// order. A zero end means no upper limit. The database name is
+// case-insensitive.
 func (t Tables) SafetyNet(database string, start, end mail.Time) iter.Seq[Delivery] {
-	low, high := DeliveredBetween(HeldPrefix(database), start, cmp.Or(end, math.MaxInt64))
-	return convertRows(t.Scan(low, high), func(k, _ []byte) Delivery { return DeliveryOf(k) })
+	low, high := DeliveredBetween(SafetyNetPrefix(database), start, cmp.Or(end, math.MaxInt64))
+	return convertRows(t.Scan(low, high), func(k, _ []byte) Delivery { return ParseDelivery(k) })
 }
 
-// LastDelivery returns the latest delivery to a database in [start, end), or false
-// if there is none. The end must be set.
+// LastDelivery returns the latest delivery to database in [start, end), or
+// false if there isn't one. Unlike in SafetyNet, end must be nonzero.
 func (t Tables) LastDelivery(database string, start, end mail.Time) (d Delivery, ok bool) {
-	for k := range t.ScanBack(DeliveredBetween(HeldPrefix(database), start, end)) {
-		return DeliveryOf(k), true
+	for k := range t.ScanBack(DeliveredBetween(SafetyNetPrefix(database), start, end)) {
+		return ParseDelivery(k), true
 	}
 	return d, false
 }
 
-// HeldPrefix returns the beginning of the keys in TabSafetyNet for a database.
-func HeldPrefix(database string) Key { return Tab(TabSafetyNet).Str(strings.ToLower(database)) }
+// SafetyNetPrefix returns the prefix of database's keys in TabSafetyNet.
+func SafetyNetPrefix(database string) Key { return Tab(TabSafetyNet).Str(strings.ToLower(database)) }
 
-// DeliveredBetween returns the range of the keys for the deliveries in [start, end). database is a HeldPrefix.
+// DeliveredBetween returns the key range for the deliveries in [start, end).
+// database is a key prefix, such as one from SafetyNetPrefix.
 func DeliveredBetween(database Key, start, end mail.Time) (low, high Key) {
 	return slices.Clone(database).Time(max(start, 0)), slices.Clone(database).Time(max(end, 0))
 }
 
-// HeldChange is a delivery that an entry has added to the Safety Net, or removed from it.
-type HeldChange struct {
-	Key     Key // the delivery has this key in TabSafetyNet
+// SafetyNetChange records that a log entry added a delivery to the Safety Net
+// or removed one from it.
+type SafetyNetChange struct {
+	Key     Key // the delivery's key in TabSafetyNet
 	Removed bool
-	Size    int64 // its message has this many bytes
+	Size    int64 // message size in bytes
 }
 
-// DeliveryKey returns the key in TabSafetyNet of the delivery to the i-th recipient.
+// DeliveryKey returns the TabSafetyNet key for m.Recipients[i].
 func (m *Message) DeliveryKey(i int) Key {
 	return Tab(TabSafetyNet).Bytes(m.DeliverySuffix(i))
 }
 
-// DeliverySuffix returns the part of a key that identifies a delivery. Keys in
-// TabSafetyNet, TabReturned and TabWaiting end with it.
+// DeliverySuffix returns the key suffix that identifies the delivery to
+// m.Recipients[i]. It's used in TabSafetyNet, TabReturned and TabWaiting.
 func (m *Message) DeliverySuffix(i int) Key {
 	rc := &m.Recipients[i]
-	return make(Key, 0, 64).Str(strings.ToLower(rc.Database)).Time(rc.Done).Id(m.ID).u16(i)
+	return make(Key, 0, 64).Str(strings.ToLower(rc.Database)).Time(rc.Done).ID(m.ID).u16(i)
 }
 
-// DeliveryOf returns the delivery that a key in TabSafetyNet or TabWaiting ends with.
-func DeliveryOf(k []byte) Delivery {
+// ParseDelivery decodes the delivery from a key that ends in a DeliverySuffix.
+func ParseDelivery(k []byte) Delivery {
 	const timeSize, idSize, recipientSize = 8, len(mail.ID{}), 2
 	tail := k[len(k)-timeSize-idSize-recipientSize:]
 	return Delivery{
@@ -75,8 +81,8 @@ func DeliveryOf(k []byte) Delivery {
 	}
 }
 
-// HeldRow is the part of a message row that statistics of the Safety Net need. Its
-// field numbers are those of Message and Recipient.
+// HeldRow is the subset of a Message needed for Safety Net statistics. It's
+// decoded directly from message rows, so its CBOR keys must match Message's.
 type HeldRow struct {
 	Content    mail.Content    `cbor:"2,keyasint"`
 	Recipients []HeldRecipient `cbor:"11,keyasint"`
@@ -84,7 +90,8 @@ type HeldRow struct {
 	Request    uint64          `cbor:"22,keyasint,omitempty"`
 }
 
-// HeldRecipient is one delivery of a HeldRow.
+// HeldRecipient is the subset of a Recipient used by HeldRow. Its CBOR keys
+// must match Recipient's.
 type HeldRecipient struct {
 	Database      string         `cbor:"3,keyasint,omitempty"`
 	State         RecipientState `cbor:"5,keyasint,omitempty"`
@@ -92,17 +99,19 @@ type HeldRecipient struct {
 	LeftSafetyNet bool           `cbor:"14,keyasint,omitempty"`
 }
 
-// Held reports whether the delivery is in the Safety Net, like Recipient.Held.
-func (r *HeldRecipient) Held() bool {
+// InSafetyNet is equivalent to Recipient.InSafetyNet.
+func (r *HeldRecipient) InSafetyNet() bool {
 	return (r.State == Delivered || r.State == Undelivered) && !r.LeftSafetyNet
 }
 
-// HeldRows iterates over all message rows by ID. This takes a third of the time that
-// it would take to look up the message of each key in TabSafetyNet.
+// HeldRows iterates over all messages in ID order, whether or not they're in
+// the Safety Net. This takes a third as long as looking up the message for each
+// key in TabSafetyNet.
 func (t Tables) HeldRows() iter.Seq[*HeldRow] { return Rows[*HeldRow](t, Tab(TabMessage)) }
 
-// Purged iterates over the intervals from which an operator has purged deliveries before their hold time was over.
-// There is at most one for each database. If database is empty, Purged returns those of all databases.
+// Purged iterates over the intervals from which an administrator purged
+// deliveries before their hold time was up. Each database has at most one. An
+// empty database name selects all databases.
 func (t Tables) Purged(database string) iter.Seq[RequestGap] {
 	if database == "" {
 		return Rows[RequestGap](t, Tab(tabPurged))
@@ -110,12 +119,14 @@ func (t Tables) Purged(database string) iter.Seq[RequestGap] {
 	return Rows[RequestGap](t, purgedKey(database))
 }
 
-// RecordPurged extends the interval of a database to the time of a purged delivery. held is the time since which the Safety Net
-// holds mail. If the old interval ended earlier, its mail would have expired by now, and a new interval begins.
-func (t *Tx) RecordPurged(database string, at, held mail.Time) {
+// RecordPurged extends database's purged interval to cover a delivery made at
+// the given time. heldSince is how far back the Safety Net reaches. If the
+// existing interval ended by then, its mail would have expired anyway, so it's
+// replaced instead.
+func (t *Tx) RecordPurged(database string, at, heldSince mail.Time) {
 	gap := RequestGap{Start: at, End: at + 1, Purged: true}
 	var old RequestGap
-	if t.Load(purgedKey(database), &old) && old.End > held {
+	if t.Load(purgedKey(database), &old) && old.End > heldSince {
 		gap.Start = min(gap.Start, old.Start)
 		gap.End = max(gap.End, old.End)
 	}

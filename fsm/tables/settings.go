@@ -9,18 +9,19 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Settings caches the rows that nearly every log entry and every SMTP command needs, so that they are not
-// decoded each time. They are read once, and again after one of them has changed. All callers share them
-// and must not change them.
+// Settings is a cache of the rows that nearly every log entry and SMTP command
+// needs, which saves decoding them each time. It's reloaded when any of those
+// rows changes. Callers share a Settings and must not modify it.
 type Settings struct {
-	Params   params.Params
-	Boundary Boundary
-	Members  []Member        // by id
-	Stopped  []mail.QueueKey // suspended queues, or mail.EveryQueue
-	Names    directoryCache
+	Params    params.Params
+	Boundary  Boundary
+	Members   []Member        // sorted by ID
+	Suspended []mail.QueueKey // suspended queues; may include mail.EveryQueue
+	Names     directoryCache
 }
 
-// Settings returns the cached settings, or reads them.
+// Settings returns t.CachedSettings if it's set. Otherwise it loads the
+// settings, without caching them.
 func (t Tables) Settings() *Settings {
 	if t.CachedSettings != nil {
 		return t.CachedSettings
@@ -29,12 +30,12 @@ func (t Tables) Settings() *Settings {
 	s.Boundary, _ = t.Boundary()
 	s.Members = slices.Collect(t.Members())
 	for stop := range t.Suspensions() {
-		s.Stopped = append(s.Stopped, stop.Key)
+		s.Suspended = append(s.Suspended, stop.Key)
 	}
 	return s
 }
 
-// Member returns a member, or nil if there is none.
+// Member returns the member with the given ID, or nil if there isn't one.
 func (s *Settings) Member(id mail.MemberID) *Member {
 	i := slices.IndexFunc(s.Members, func(m Member) bool { return m.ID == id })
 	if i < 0 {
@@ -43,25 +44,28 @@ func (s *Settings) Member(id mail.MemberID) *Member {
 	return &s.Members[i]
 }
 
-// IsSuspended reports whether the delivery of the mail in a queue is suspended.
+// IsSuspended reports whether delivery from queue is suspended.
 func (s *Settings) IsSuspended(queue mail.QueueKey) bool {
-	return slices.ContainsFunc(s.Stopped, func(stopped mail.QueueKey) bool { return stopped.Covers(queue) })
+	return slices.ContainsFunc(s.Suspended, func(suspended mail.QueueKey) bool { return suspended.Covers(queue) })
 }
 
-// Voter reports whether the member has a vote.
-func (s *Settings) Voter(id mail.MemberID) bool { return slices.Contains(s.Boundary.Voters, id) }
+// IsVoter reports whether the member is a voter.
+func (s *Settings) IsVoter(id mail.MemberID) bool { return slices.Contains(s.Boundary.Voters, id) }
 
-// CanShadow reports whether a member can be the shadow server for messages that the primary server delivers: it is
-// another running member, and shadow-message-preference allows its site. Uploads wait for such a member to store the
-// content, because Accept is refused without one.
+// CanShadow reports whether m can be the shadow server for primary's messages.
+// It must be a different member, be running, and be at a site that
+// shadow-message-preference allows. Uploads wait for such a member to store the
+// content, because Accept is rejected without one.
 //
-// A drained member counts as long as it votes, so that a working quorum can accept mail. It is only the
-// last resort: callers prefer members that are in service.
+// A drained member qualifies as long as it's a voter, so that a working quorum
+// can accept mail. Callers should only use it as a last resort, and prefer
+// members that are in service.
 func (s *Settings) CanShadow(m *Member, primary mail.MemberID) bool {
-	isDrainedVoter := m.Up && m.Draining && m.Retired == 0 && s.Voter(m.ID)
-	// If one of two voters leaves, no other member can take its shadow messages. New mail would keep it from ever leaving.
-	leavesAPair := m.Leaving && len(s.Boundary.Voters) == 2
-	isAvailable := m.InService() || isDrainedVoter && !leavesAPair
+	isDrainedVoter := m.Up && m.Draining && m.Retired == 0 && s.IsVoter(m.ID)
+	// When one of two voters is leaving, there's nowhere to move its shadow
+	// messages. If it kept getting new ones, it could never leave.
+	isLeavingPair := m.Leaving && len(s.Boundary.Voters) == 2
+	isAvailable := m.InService() || isDrainedVoter && !isLeavingPair
 	if m.ID == primary || !isAvailable {
 		return false
 	}
@@ -74,14 +78,14 @@ func (s *Settings) CanShadow(m *Member, primary mail.MemberID) bool {
 	return true
 }
 
-// SameSite reports whether a member is at the site of the other one.
+// SameSite reports whether m and other are at the same site. It returns false
+// if other isn't a member.
 func (s *Settings) SameSite(m *Member, other mail.MemberID) bool {
 	o := s.Member(other)
 	return o != nil && m.Site == o.Site
 }
 
-// Params returns the parameters of the boundary, with defaults for those that were
-// not set.
+// Params returns the cluster's parameters, using defaults for those that aren't set.
 func (t Tables) Params() params.Params {
 	if t.CachedSettings != nil {
 		return t.CachedSettings.Params
@@ -90,12 +94,12 @@ func (t Tables) Params() params.Params {
 }
 
 func (t Tables) readParams() params.Params {
-	p := params.Standard
+	p := params.Defaults
 	k := Tab(tabParam)
 	for pk, v := range t.ScanPrefix(k) {
-		d, ok := params.FindParameter(string(pk[len(k):]))
+		d, ok := params.Lookup(string(pk[len(k):]))
 		if !ok {
-			continue // a newer version has set it
+			continue // set by a newer version
 		}
 		if err := d.Set(&p, string(v)); err != nil {
 			t.Fatal(fmt.Errorf("read parameters: %w", err))
@@ -104,13 +108,13 @@ func (t Tables) readParams() params.Params {
 	return p
 }
 
-// PutParam sets a parameter to a value in its canonical form.
+// PutParam sets a parameter. value must be in canonical form.
 func (t *Tx) PutParam(name, value string) { t.Set(Tab(tabParam).Text(name), []byte(value)) }
 
-// DeleteParam sets a parameter to its default.
+// DeleteParam resets a parameter to its default.
 func (t *Tx) DeleteParam(name string) { t.Delete(Tab(tabParam).Text(name)) }
 
-// Suspension is an operator's order not to deliver to a destination.
+// Suspension records that an administrator has suspended delivery to a destination.
 type Suspension struct {
 	Key    mail.QueueKey `cbor:"1,keyasint" json:"destination"` // "" means all destinations
 	Reason string        `cbor:"2,keyasint,omitempty" json:"reason"`
@@ -121,10 +125,11 @@ type Suspension struct {
 // Suspensions iterates over the suspended destinations.
 func (t Tables) Suspensions() iter.Seq[Suspension] { return Rows[Suspension](t, Tab(tabQueueStop)) }
 
-// PutSuspension suspends a destination.
+// PutSuspension suspends delivery to the destination s.Key.
 func (t *Tx) PutSuspension(s Suspension) { t.Put(Tab(tabQueueStop).Text(string(s.Key)), s) }
 
-// DeleteSuspension resumes a destination. It returns false if that was not suspended.
+// DeleteSuspension resumes delivery to destination, and reports whether it was
+// suspended.
 func (t *Tx) DeleteSuspension(destination mail.QueueKey) bool {
 	k := Tab(tabQueueStop).Text(string(destination))
 	found := t.Has(k)

@@ -6,31 +6,38 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file decides on which disks the content of a message must be. One rule serves a boundary of any size: the
-// members of a shard store the same mail, and if too few of them can, another member stands in. A message belongs to
-// the shard of the member that accepted it, and never moves. A witness is a member without a shard. It votes, and
-// stores only the mail for which it has stood in.
+// This file determines which members must store a message's content. The rule
+// is the same for any cluster size: the members of a shard store the same mail,
+// and if too few of them can, another member acts as a stand-in.
+//
+// A message belongs to the shard of the member that accepted it, and never
+// moves. A witness is a member without a shard. It votes, but only stores mail
+// as a stand-in.
 
-// Shard identifies the members that store the same mail. It counts from zero, so that a boundary with a single
-// shard stores nothing about shards. People see Number.
+// Shard identifies a group of members that store the same mail. It's zero-based
+// so that a single-shard cluster can omit it from every row. Use Number for
+// display.
 type Shard uint8
 
-// FirstShard is the shard of the member that has created the boundary.
+// FirstShard is the shard of the member that created the cluster.
 const FirstShard Shard = 0
 
-// The limits of a boundary. Each member votes, and the leader sends every entry to each.
+// Cluster size limits. Every member votes, and the leader has to send each log
+// entry to all of them.
 const (
-	MembersMax = 17 // including the witness
-	ShardsMax  = 8  // with two members in each, they fill a boundary
+	MaxMembers = 17 // including the witness
+	MaxShards  = 8  // as many two-member shards as fit in MaxMembers
 )
 
-// Number returns the number of the shard in commands, texts and JSON, from 1 to ShardsMax.
+// Number returns the shard's number as used in commands, output and JSON, from
+// 1 to MaxShards.
 func (s Shard) Number() int { return int(s) + 1 }
 
-// ShardNumbered is the inverse of Shard.Number.
-func ShardNumbered(number int) Shard { return Shard(number - 1) }
+// ShardFromNumber is the inverse of Shard.Number.
+func ShardFromNumber(number int) Shard { return Shard(number - 1) }
 
-// ShardNumber returns the number of the member's shard. A witness has none, so JSON omits the zero that it gets.
+// ShardNumber returns the number of the member's shard. For a witness it
+// returns zero, which is omitted from JSON.
 func (m *Member) ShardNumber() int {
 	if m.Witness {
 		return 0
@@ -38,20 +45,24 @@ func (m *Member) ShardNumber() int {
 	return m.Shard.Number()
 }
 
-// InShard reports whether the member stores all mail of a shard.
+// InShard reports whether m belongs to shard, and so stores all its mail.
 func (m *Member) InShard(shard Shard) bool { return !m.Witness && m.Shard == shard }
 
-// Keeps reports whether the member must store the content of a message, and must fetch it if it is missing:
-// the message belongs to the member's shard, or the member has stood in for it.
-func (m *Member) Keeps(msg *Message) bool {
+// MustStore reports whether m must store msg's content, fetching it if
+// necessary. That's the case if msg belongs to m's shard or m is a stand-in for
+// it.
+func (m *Member) MustStore(msg *Message) bool {
 	return m.InShard(msg.Shard) || slices.Contains(msg.Holders, m.ID)
 }
 
-// Has reports whether the member has the content of a message. Either the message lists the member in Holders, or
-// the member has reported that it has all content of its shard up to the log entry that created the message. Such a
-// report does not cover content that was marked as lost. CompleteActive only counts while the message is active,
-// because the member need not have fetched the content of a finished message.
-func (m *Member) Has(msg *Message) bool {
+// HasContent reports whether m is known to have msg's content. Either m is
+// listed in msg.Holders, or it has reported having all its shard's content up
+// to the log entry that created msg.
+//
+// Such a report doesn't cover content that was marked as lost. m.CompleteActive
+// only counts while msg is active, because m may not have fetched the content
+// of finished messages.
+func (m *Member) HasContent(msg *Message) bool {
 	if slices.Contains(msg.Holders, m.ID) {
 		return true
 	}
@@ -60,16 +71,18 @@ func (m *Member) Has(msg *Message) bool {
 	return m.InShard(msg.Shard) && hasFetched && !msg.ContentLost
 }
 
-// IsFilling reports whether a member may still lack mail of its shard that was accepted before it joined or returned, at
-// the given time. It votes and accepts mail long before it has copied the delivered mail.
-func (t Tables) IsFilling(m *Member, since mail.Time) bool {
-	for id := range t.MessageContentsBack(mail.ID{}, mail.NewID(since, 0, 0)) {
+// IsBackfilling reports whether m may still be missing mail that its shard
+// accepted before since, the time when m joined or returned. A member starts
+// voting and accepting mail long before it has fetched all the delivered mail.
+func (t Tables) IsBackfilling(m *Member, since mail.Time) bool {
+	for id := range t.PlacementsBack(mail.ID{}, mail.NewID(since, 0, 0)) {
 		return m.Complete < id.Index()
 	}
 	return false
 }
 
-// Shards returns the shards that have a member which is not retired, in ascending order.
+// Shards returns the shards that have at least one unretired member, in
+// ascending order.
 func (s *Settings) Shards() (shards []Shard) {
 	for i := range s.Members {
 		if m := &s.Members[i]; m.Retired == 0 && !m.Witness {
@@ -80,8 +93,9 @@ func (s *Settings) Shards() (shards []Shard) {
 	return slices.Compact(shards)
 }
 
-// HoldersNeeded returns how many voters must have stored a content of a shard before its message is accepted:
-// as many as a majority of the shard's voters, and at least two unless the boundary has a single voter.
+// HoldersNeeded returns how many voters must store a message's content before
+// it's accepted into shard. This is a majority of the shard's voters, but at
+// least two unless the cluster has only one voter.
 func (s *Settings) HoldersNeeded(shard Shard) int {
 	size := Count(s.Boundary.Voters, func(id mail.MemberID) bool {
 		m := s.Member(id)
@@ -90,12 +104,13 @@ func (s *Settings) HoldersNeeded(shard Shard) int {
 	return max(size/2+1, min(2, len(s.Boundary.Voters)))
 }
 
-// HasEnoughHolders reports whether enough voters have a content of a shard. A stand-in counts like a member of the shard.
+// HasEnoughHolders reports whether at least HoldersNeeded voters have the
+// content, according to has. Stand-ins count the same as members of the shard.
 func (s *Settings) HasEnoughHolders(shard Shard, has func(mail.MemberID) bool) bool {
 	return Count(s.Boundary.Voters, has) >= s.HoldersNeeded(shard)
 }
 
-// Count returns how many members satisfy has.
+// Count returns the number of members for which has returns true.
 func Count[M any](members []M, has func(M) bool) (n int) {
 	for _, m := range members {
 		if has(m) {

@@ -7,38 +7,40 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Starts speeds up finding the first key of an index that is sorted by time, such as TabExpiry. A
-// removed key stays in the storage for a while, and a scan from the beginning of the index has to pass all
-// removed keys. There may be hundreds of thousands. So Starts remembers up to which time each index is
-// empty, and scans begin there. Its keys are the letters of the indexes.
+// ScanStarts is a cache that speeds up scans of time-ordered indexes such as
+// TabExpiry. Deleted keys linger in storage as tombstones, and a scan from the
+// start of an index may have to skip hundreds of thousands of them. ScanStarts
+// maps an index's table letter to the time before which it's empty, so scans
+// can start there.
 //
-// This is right as long as new index keys have the present time or a later one, which is almost always so.
-// After a key with an earlier time (see isEarly), the map must be cleared. A nil map remembers nothing.
-// Each map serves one goroutine.
-type Starts map[byte]mail.Time
+// The cache stays valid as long as new keys aren't in the past, which they
+// rarely are. It must be cleared after writing one that is (see isBackdated). A
+// nil map disables caching. ScanStarts isn't safe for concurrent use.
+type ScanStarts map[byte]mail.Time
 
-// Before returns the first keys of an index that is sorted by time, up to the time
-// cut, and at most limit of them.
-func (t *Tx) Before(table byte, cut mail.Time, limit int) (old []Key) {
+// KeysBefore returns up to limit of the oldest keys in a time-ordered index,
+// stopping before the time cutoff. It uses and updates t.ScanStarts.
+func (t *Tx) KeysBefore(table byte, cutoff mail.Time, limit int) (keys []Key) {
 	start := t.Now()
-	for k := range t.Scan(Tab(table).Time(t.Starts[table]), Tab(table).End()) {
+	for k := range t.Scan(Tab(table).Time(t.ScanStarts[table]), Tab(table).End()) {
 		at := timeAt(k, 2)
 		start = min(start, at)
-		if at >= cut {
+		if at >= cutoff {
 			break
 		}
-		if old = append(old, slices.Clone(k)); len(old) == limit {
+		if keys = append(keys, slices.Clone(k)); len(keys) == limit {
 			break
 		}
 	}
-	if t.Starts != nil {
-		t.Starts[table] = start
+	if t.ScanStarts != nil {
+		t.ScanStarts[table] = start
 	}
-	return old
+	return keys
 }
 
-// isEarly reports whether an index key has a time before now.
-func isEarly(k Key, now mail.Time) bool {
+// isBackdated reports whether k belongs to a time-ordered index and has a time
+// before now.
+func isBackdated(k Key, now mail.Time) bool {
 	switch k[1] {
 	case TabExpiry, TabSubmitted, TabRequestEnded:
 		return timeAt(k, 2) < now
@@ -46,5 +48,5 @@ func isEarly(k Key, now mail.Time) bool {
 	return false
 }
 
-// timeAt returns the time at position i of a key.
+// timeAt decodes the time at byte offset i in k.
 func timeAt(k Key, i int) mail.Time { return mail.Time(binary.BigEndian.Uint64(k[i:])) }

@@ -2,60 +2,67 @@ package tables
 
 import "mailraft/internal/mail"
 
-// Status is where a message is in its life. After its delivery, it is in the Primary Safety Net of its primary server,
-// and in the Shadow Safety Net of its shadow server.
+// Status is a message's stage in its lifecycle. After delivery, a message is
+// kept in its primary server's Primary Safety Net and its shadow server's
+// Shadow Safety Net.
 //
-// The numbers are stored: never change them. TestRandomCommands checks that no other transitions happen
-// than those listed here.
+// The values are stored, so they must never change. TestRandomCommands checks
+// that only the transitions listed below occur.
 type Status uint8
 
-// The statuses. A message is active before StatusFinished.
+// Message statuses. A message is active if its status is less than StatusFinished.
 const (
-	// StatusQueued: the message can be delivered, unless Message.Suspension is set. Next is
-	// StatusFinished.
+	// StatusQueued means that the message can be delivered, unless
+	// Message.Suspension is set. It's followed by StatusFinished.
 	StatusQueued Status = 0
-	// StatusExpanding: its large groups are being expanded. Nothing is delivered before
-	// that is complete. Next is StatusQueued or StatusFinished.
+	// StatusExpanding means that large groups are being expanded. Nothing is
+	// delivered until that finishes. It's followed by StatusQueued or
+	// StatusFinished.
 	StatusExpanding Status = 1
-	// StatusPiece: created by an expansion that is not complete, and not delivered before
-	// that. Next is StatusQueued or StatusFinished.
+	// StatusPiece means that the message was created by an expansion that's
+	// still in progress, and can't be delivered yet. It's followed by
+	// StatusQueued or StatusFinished.
 	StatusPiece Status = 2
-	// StatusFinished: every recipient has an outcome. The message is in the Primary Safety
-	// Net. Next is StatusAcknowledged or StatusShadowOnly.
+	// StatusFinished means that every recipient has an outcome and the message
+	// is in the Primary Safety Net. It's followed by StatusAcknowledged or
+	// StatusShadowOnly.
 	StatusFinished Status = 3
-	// StatusAcknowledged: the shadow server knows that the message is finished, so it is in
-	// both Safety Nets. It is StatusFinished again if it loses its shadow server.
+	// StatusAcknowledged means that the shadow server knows the message is
+	// finished, so it's in both Safety Nets. It returns to StatusFinished if it
+	// loses its shadow server.
 	StatusAcknowledged Status = 4
-	// StatusShadowOnly: it has expired in the Primary Safety Net, but the shadow server has
-	// never acknowledged it, and keeps it for longer.
+	// StatusShadowOnly means that the message expired from the Primary Safety
+	// Net without being acknowledged by the shadow server, which keeps it for
+	// longer.
 	StatusShadowOnly Status = 5
 )
 
-// MessageSuspension says why an active message is not delivered. It ends when an operator resumes, bounces or
-// deletes the message.
+// MessageSuspension explains why an active message isn't being delivered. It
+// lasts until an administrator resumes, bounces or deletes the message.
 type MessageSuspension struct {
 	Cause SuspensionCause `cbor:"1,keyasint" json:"-"`
 	At    mail.Time       `cbor:"2,keyasint" json:"at"`
 	Text  string          `cbor:"3,keyasint,omitempty" json:"text"`
 }
 
-// SuspensionCause says why a message is suspended. The numbers are stored, so never change them.
+// SuspensionCause is the reason a message is suspended. The values are stored,
+// so they must never change.
 type SuspensionCause uint8
 
-// The causes.
+// Suspension causes.
 const (
 	ByOperator SuspensionCause = 1
-	ByFilter   SuspensionCause = 2 // a filter has put the message into quarantine
-	AsPoison   SuspensionCause = 3 // attempts have repeatedly crashed the member or caused internal errors; stops DSNs, too
+	ByFilter   SuspensionCause = 2 // quarantined by a mail filter
+	AsPoison   SuspensionCause = 3 // repeatedly caused crashes or internal errors; also blocks DSNs
 )
 
 // IsSuspended reports whether the message is suspended for the given cause.
-func (m *Message) IsSuspended(r SuspensionCause) bool {
-	return m.Suspension != nil && m.Suspension.Cause == r
+func (m *Message) IsSuspended(cause SuspensionCause) bool {
+	return m.Suspension != nil && m.Suspension.Cause == cause
 }
 
-// Quarantine returns why a filter has put the message into quarantine, or "" if it is
-// not in quarantine.
+// Quarantine returns the mail filter's reason for quarantining the message, or
+// "" if it isn't quarantined.
 func (m *Message) Quarantine() string {
 	if !m.IsSuspended(ByFilter) {
 		return ""
@@ -63,16 +70,18 @@ func (m *Message) Quarantine() string {
 	return m.Suspension.Text
 }
 
-// Risks lists the redundancy that an active message lacks. The leader repeats the command Protect to repair that. A
-// missing shadow server is not listed here, but shown by Message.Shadow.
+// Risks records the redundancy that an active message is missing. The leader
+// keeps proposing the Protect command until it's restored. A missing shadow
+// server is indicated by a zero Message.Shadow instead.
 type Risks struct {
-	FewHolders bool `cbor:"1,keyasint,omitempty"` // fewer members have the content than its shard needs
-	NoOwner    bool `cbor:"2,keyasint,omitempty"` // the primary server is down, and no running member has the content
+	FewHolders bool `cbor:"1,keyasint,omitempty"` // fewer holders than Settings.HoldersNeeded
+	NoOwner    bool `cbor:"2,keyasint,omitempty"` // the primary server is down and no running member has the content
 }
 
-// Abort is an operator's order to bounce or delete a message whose groups are being expanded. The expansion may
-// have created further messages already (StatusPiece). The order applies to these when they are queued.
+// Abort is an administrator's request to bounce or delete a message whose
+// groups are still being expanded. Any pieces that the expansion has already
+// created (see StatusPiece) are bounced or deleted when they're queued.
 type Abort struct {
-	Bounce bool        `cbor:"1,keyasint,omitempty"` // false: they are deleted
+	Bounce bool        `cbor:"1,keyasint,omitempty"` // bounce rather than delete
 	Reply  *mail.Reply `cbor:"2,keyasint"`
 }

@@ -7,21 +7,27 @@ import (
 	"mailraft/internal/mail"
 )
 
-// When disk space is short, the clients that have stored most must wait first (mail.Space). The sums for this decision
-// are replicated, so that a client gains nothing by using several members, or by waiting for a restart.
+// This file tracks disk usage per client. When space runs low, the clients
+// using the most are deferred first (see mail.Space). The totals are
+// replicated, so a client can't get around this by using several members or
+// waiting for a restart.
 
-// Stored is the disk space that the mail of one client occupies in the queue and in the Safety Net, on one disk, for
-// each message. The sum covers all shards, so with several shards a member usually stores only a part of it.
+// Stored is the disk space used by one client's mail in the queue and the
+// Safety Net. Each message is counted once, however many members store it. The
+// total covers all shards, so with multiple shards a member usually stores only
+// part of it.
 type Stored struct {
 	Client mail.Client `cbor:"1,keyasint"`
 	Bytes  int64       `cbor:"2,keyasint"`
 }
 
-// recipientBytes is charged for each recipient of the envelope, because a message of one line can have a large row.
+// recipientBytes is the charge for each envelope recipient. Even a one-line
+// message has a large row if it has many recipients.
 const recipientBytes = 1 << 10
 
-// ChargedBytes returns the bytes that are charged to the client of a message. Resubmissions and the pieces of a
-// large group cost nothing, because they share the content of the original message.
+// ChargedBytes returns the number of bytes charged to the client that sent m.
+// Resubmissions and the pieces of a group expansion are free, because they
+// share the original message's content.
 func (m *Message) ChargedBytes() int64 {
 	if m.Trace.Client == (mail.Client{}) || OriginOf(m) != m.ID {
 		return 0
@@ -31,20 +37,20 @@ func (m *Message) ChargedBytes() int64 {
 
 func storedKey(c mail.Client) Key { return Tab(tabStored).Byte(byte(c.Kind)).Text(c.Name) }
 
-// StoredBy returns the bytes that are charged to a client.
+// StoredBy returns the number of bytes charged to c.
 func (t Tables) StoredBy(c mail.Client) int64 {
 	var row Stored
 	t.Load(storedKey(c), &row)
 	return row.Bytes
 }
 
-// LargestClients returns all clients that have stored mail, the largest first.
-func (t Tables) LargestClients() []Stored {
+// ClientsBySize returns the usage of every client that has stored mail, largest first.
+func (t Tables) ClientsBySize() []Stored {
 	bySize := func(a, b Stored) int { return cmp.Compare(b.Bytes, a.Bytes) }
 	return slices.SortedStableFunc(Rows[Stored](t, Tab(tabStored)), bySize)
 }
 
-// Charge adds bytes to the sum of a client, or subtracts them if they are negative.
+// Charge adds bytes, which may be negative, to c's total.
 func (t *Tx) Charge(c mail.Client, bytes int64) {
 	if bytes == 0 {
 		return

@@ -1,4 +1,5 @@
-// Package await has the two ways in which background loops wait: for a time, or for a signal from another goroutine.
+// Package await provides two helpers for background loops: a cancelable sleep
+// and a non-blocking wakeup signal.
 package await
 
 import (
@@ -6,7 +7,8 @@ import (
 	"time"
 )
 
-// Sleep waits for d. It returns false if ctx ends first.
+// Sleep waits for d and returns true. If ctx is done first, it returns false
+// immediately.
 func Sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-time.After(d):
@@ -16,8 +18,9 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// Signal wakes the goroutine that receives from c, a channel with room for one element. It never blocks: signals that
-// were not received yet count as one.
+// Signal wakes the goroutine that receives from c, which should have a buffer
+// of one. It never blocks. If a signal is already pending, the two are
+// coalesced.
 func Signal(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:

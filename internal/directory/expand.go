@@ -6,81 +6,93 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file expands distribution groups: it replaces each group among the recipients of a message by its
-// members. Here a member is always an address in a group, and not a server. A group can be too large for
-// one Raft log entry. So the expansion runs in steps of limited size, and its progress is stored with the
-// message as a list of GroupRef. The rules:
+// Group expansion replaces each distribution group among a message's recipients
+// with the group's members. (In this file, "member" always means a group
+// member, not a cluster member.)
 //
-//  1. Each group is expanded once for a message, and each recipient is added once.
-//  2. Each recipient is attributed to its "original": the address in the envelope that has led to it first.
-//  3. An original is "reached" when it has led to a recipient, even to a failed or a repeated one. An
-//     original that is not reached at the end fails, so that its mail does not vanish silently.
-//  4. A group gets a new version when it is changed. The expansion stays with the version that it has found,
-//     unless that version is deleted.
+// A group may be too large for one Raft log entry, so expansion runs in bounded
+// steps. Between steps, its state is stored with the message as a []GroupRef.
+// The following rules hold across steps:
+//
+//   - Each group is expanded at most once per message, and each recipient is
+//     added at most once.
+//   - Each recipient is attributed to its "original", the first envelope
+//     recipient that expanded to it.
+//   - An original is "reached" once it yields any recipient, even a failed or
+//     duplicate one. An original that is never reached fails, so that its mail
+//     doesn't vanish silently.
+//   - Editing a group creates a new version. An expansion in progress keeps
+//     using the version it started with, unless that version is deleted.
 
 const (
-	viaMax    = 16     // groups in Resolved.Via
-	groupsMax = 10_000 // groups of one message, because they are stored with it
+	maxVia    = 16     // maximum length of Resolved.Via
+	maxGroups = 10_000 // per message; bounds the state stored with it
 )
 
-// GroupRef is a group to which a message is sent. It is stored with the message until all
-// groups are expanded. The list of groups is a stack: the last one is expanded next, and nested
-// groups come after the one that contains them. Expanded groups stay in the list, so that none
-// is expanded twice.
+// GroupRef tracks the expansion of one group. A message stores a list of
+// GroupRefs until all of its groups have been expanded.
+//
+// The list is a stack: the last element is expanded next, and a nested group
+// follows its parent. Finished groups remain in the list so that they aren't
+// expanded again.
 type GroupRef struct {
-	Address  string `cbor:"1,keyasint"`           // key of the group
-	Version  uint64 `cbor:"2,keyasint,omitempty"` // version that is being expanded; 0 after that
-	Next     int    `cbor:"3,keyasint,omitempty"` // position of the next member, or the constant expanded
-	Original string `cbor:"4,keyasint"`           // recipient in the envelope
-	Reached  bool   `cbor:"5,keyasint,omitempty"` // Original has led to a recipient
-	Detail   string `cbor:"6,keyasint,omitempty"` // "+detail" of the address that has led to the group; its mailboxes inherit it
+	Address  string `cbor:"1,keyasint"`           // the group's key
+	Version  uint64 `cbor:"2,keyasint,omitempty"` // version being expanded; 0 once finished
+	Next     int    `cbor:"3,keyasint,omitempty"` // index of the next member, or expanded
+	Original string `cbor:"4,keyasint"`           // envelope recipient that resolved to the group
+	Reached  bool   `cbor:"5,keyasint,omitempty"` // Original has yielded a recipient
+	Detail   string `cbor:"6,keyasint,omitempty"` // "+detail" the group was addressed with; inherited by its mailboxes
 }
 
-// expanded is the value of GroupRef.Next after the last member.
+// expanded is the value of GroupRef.Next for a finished group.
 const expanded = -1
 
-// Expanded reports whether all members of the group were added, so that its version is not needed
-// any more.
+// Expanded reports whether all of the group's members have been processed, in
+// which case the message no longer needs that version of the group.
 func (g GroupRef) Expanded() bool { return g.Next < 0 }
 
-// Expand continues after Resolve or Expand, with up to limit members. seen reports whether the
-// message already has a recipient with this Resolved.Key. If left is empty, the message is
-// complete.
+// Expand continues the expansion of groups, as returned by Resolve or an
+// earlier call to Expand. It processes up to limit members and returns the new
+// recipients. Expansion is complete when remaining is empty. seen must report
+// whether the message already has a recipient with the given [Resolved.Key].
 //
-// Each group is expanded only once for a message, so groups may contain each other. A recipient of the
-// envelope fails (5.4.6) if it leads only to such groups.
-func Expand(l Lookup, rest []GroupRef, limit int, seen func(key string) bool) (now []Resolved, left []GroupRef) {
-	return newExpansion(l, seen).run(rest, limit)
+// Groups may contain each other, since each is expanded only once per message.
+// An envelope recipient that expands to nothing but such a loop fails with
+// status 5.4.6.
+func Expand(l Lookup, groups []GroupRef, limit int, seen func(key string) bool) (resolved []Resolved, remaining []GroupRef) {
+	return newExpansion(l, seen).run(groups, limit)
 }
 
-// expansion expands the groups of one message, depth first.
+// expansion is the state of one step in the depth-first expansion of a
+// message's groups.
 type expansion struct {
-	lookup  Lookup
-	seen    func(key string) bool // reports whether an earlier step has returned a recipient
-	found   map[string]bool       // keys of the recipients in now
-	now     []Resolved            // recipients that this step has found
-	stack   []GroupRef            // not expanded completely; the last one is next
-	done    []GroupRef            // expanded
-	begun   map[string]string     // by group key: the envelope recipient for which it was expanded
-	reached map[string]bool       // envelope recipients that have led to a recipient
-	lists   map[string][]string   // by group key: members of the groups on the stack
+	lookup    Lookup
+	seen      func(key string) bool // reports whether an earlier step returned the recipient; may be nil
+	found     map[string]bool       // keys of the recipients in resolved
+	resolved  []Resolved            // recipients added in this step
+	stack     []GroupRef            // unfinished groups; the last one is expanded next
+	done      []GroupRef            // finished groups
+	startedBy map[string]string     // group key to the envelope recipient that started its expansion
+	reached   map[string]bool       // envelope recipients that have yielded a recipient
+	members   map[string][]string   // cached members of the groups on the stack, by group key
 }
 
 func newExpansion(l Lookup, seen func(string) bool) *expansion {
 	return &expansion{lookup: l, seen: seen, found: map[string]bool{}}
 }
 
-// run expands up to limit members of the groups. It returns the new recipients and the remaining groups.
+// run processes up to limit group members. It returns the new recipients and
+// the state for the next step, which is nil if expansion is complete.
 func (x *expansion) run(groups []GroupRef, limit int) ([]Resolved, []GroupRef) {
-	if len(groups) == 0 { // as in most messages
-		return x.now, nil
+	if len(groups) == 0 { // the common case
+		return x.resolved, nil
 	}
-	x.begun = map[string]string{}
+	x.startedBy = map[string]string{}
 	x.reached = map[string]bool{}
-	x.lists = map[string][]string{}
+	x.members = map[string][]string{}
 	for _, g := range groups {
-		if g.Next != 0 { // an earlier step has begun or finished this group
-			x.begun[g.Address] = g.Original
+		if g.Next != 0 { // started or finished in an earlier step
+			x.startedBy[g.Address] = g.Original
 		}
 		if g.Reached {
 			x.reached[g.Original] = true
@@ -92,47 +104,49 @@ func (x *expansion) run(groups []GroupRef, limit int) ([]Resolved, []GroupRef) {
 		}
 	}
 
-	limit = max(limit, 1) // so that callers always make progress
+	limit = max(limit, 1) // always make progress
 	for len(x.stack) > 0 && limit > 0 {
 		limit -= x.expandTop(limit)
 	}
 	if len(x.stack) == 0 {
-		return x.now, nil
+		return x.resolved, nil
 	}
-	left := append(x.done, x.stack...)
-	for i := range left {
-		left[i].Reached = x.reached[left[i].Original]
+	remaining := append(x.done, x.stack...)
+	for i := range remaining {
+		remaining[i].Reached = x.reached[remaining[i].Original]
 	}
-	return x.now, left
+	return x.resolved, remaining
 }
 
-// expandTop expands the last group of the stack until it ends, it contains another group, or limit
-// members are expanded. It returns the number of members.
+// expandTop processes the members of the group on top of the stack, stopping at
+// the end of the group, at a nested group, or after limit members. It returns
+// the number of members processed.
 func (x *expansion) expandTop(limit int) int {
 	ref := &x.stack[len(x.stack)-1]
 	if ref.Next == 0 {
-		if owner, ok := x.begun[ref.Address]; ok {
-			// The envelope names this group, but it was already expanded as a member of an earlier group.
-			x.noteRepeated(ref.Original, owner)
-			x.removeTop()
+		if owner, ok := x.startedBy[ref.Address]; ok {
+			// This group is in the envelope, but was already expanded as part
+			// of an earlier group.
+			x.recordRepeat(ref.Original, owner)
+			x.pop()
 			return 0
 		}
-		x.begun[ref.Address] = ref.Original
+		x.startedBy[ref.Address] = ref.Original
 	}
 
-	members, ok := x.readMembers(ref)
+	members, ok := x.loadMembers(ref)
 	if !ok {
 		x.add(Resolved{
 			Original: ref.Original,
 			Address:  ref.Address,
 			Kind:     Failed,
-			Via:      x.groupsAbove(len(x.stack) - 1),
+			Via:      x.viaPath(len(x.stack) - 1),
 			Reply:    mail.Replyf(550, "5.1.1", "Group no longer exists"),
 		})
 		x.reached[ref.Original] = true
 	}
 
-	via := x.groupsAbove(len(x.stack))
+	via := x.viaPath(len(x.stack))
 	count := 0
 	for ref.Next < len(members) && count < limit {
 		m := members[ref.Next]
@@ -145,47 +159,48 @@ func (x *expansion) expandTop(limit int) int {
 
 	if ref.Next >= len(members) {
 		x.done = append(x.done, GroupRef{Address: ref.Address, Next: expanded, Original: ref.Original})
-		x.removeTop()
+		x.pop()
 	}
 	return count
 }
 
-// addMember adds a member of a group to the recipients. If it is a group itself, addMember puts it
-// on the stack and returns true.
+// addMember resolves one member of parent and adds it to the recipients. If the
+// member is a nested group that needs expanding, addMember pushes it onto the
+// stack instead and returns true.
 func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 	original := parent.Original
 
-	// Resolve the member to a recipient r, or to a group g.
+	// The member resolves to either a recipient r or a group g.
 	var r Resolved
 	var g *Group
 	a, err := mail.ParseAddress(text)
 	key := Key(a)
-	owner, isBegun := x.begun[key] // checked before the lookup, which would read all members
+	owner, started := x.startedBy[key] // check this first, since looking up a group loads all its members
 	switch {
 	case err != nil:
 		r = Resolved{Address: text, Kind: Failed, Reply: mail.Replyf(553, "5.1.3", "Invalid address")}
-	case key == parent.Address: // the group keeps the mail, if there is a mailbox with its address
-		if r = findListed(x.lookup, a).findDestination(x.lookup); r.Kind == Failed {
+	case key == parent.Address: // a group that includes itself delivers to the mailbox at that address, if any
+		if r = findListed(x.lookup, a).destination(x.lookup); r.Kind == Failed {
 			return false
 		}
-	case isBegun:
-		x.noteRepeated(original, owner)
+	case started:
+		x.recordRepeat(original, owner)
 		return false
 	default:
 		r, g = resolveAddress(x.lookup, a)
 	}
 
 	switch {
-	case g != nil && len(x.begun) < groupsMax:
+	case g != nil && len(x.startedBy) < maxGroups:
 		detail := cmp.Or(r.Detail, parent.Detail)
 		x.stack = append(x.stack, GroupRef{Address: g.Key(), Version: g.Version, Original: original, Detail: detail})
-		x.lists[g.Key()] = g.Members
+		x.members[g.Key()] = g.Members
 		return true
 	case g != nil:
 		r = Resolved{Address: g.Key(), Kind: Failed,
-			Reply: mail.Replyf(550, "5.2.4", "Recipients expand to more than %d groups", groupsMax)}
+			Reply: mail.Replyf(550, "5.2.4", "Recipients expand to more than %d groups", maxGroups)}
 	case r.Kind == ToMailbox && r.Detail == "":
-		r.Detail = CheckDetail(x.lookup, r.Address, parent.Detail)
+		r.Detail = UsableDetail(x.lookup, r.Address, parent.Detail)
 	}
 
 	r.Original, r.Via = original, via
@@ -194,22 +209,24 @@ func (x *expansion) addMember(text string, parent GroupRef, via []string) bool {
 	return false
 }
 
-// noteRepeated handles an envelope recipient, original, that leads to a group whose expansion has already
-// begun for the envelope recipient owner. If owner has reached recipients, original counts as having reached
-// them too, and does not fail. If original is owner, the group leads to no new recipient.
-func (x *expansion) noteRepeated(original, owner string) {
+// recordRepeat records that the envelope recipient original expands to a group
+// that was already started for the envelope recipient owner. If owner has been
+// reached, so has original, and it won't bounce. If the two are the same, the
+// repeat contributes nothing.
+func (x *expansion) recordRepeat(original, owner string) {
 	if owner != original && x.reached[owner] {
 		x.reached[original] = true
 	}
 }
 
-// removeTop removes the last group of the stack. If this ends the expansion of an envelope recipient
-// that has led to no recipient at all, the envelope recipient fails, so that the sender gets a bounce.
-func (x *expansion) removeTop() {
+// pop removes the group on top of the stack. If that finishes an envelope
+// recipient that yielded no recipients at all, pop fails it so that the sender
+// gets a bounce.
+func (x *expansion) pop() {
 	i := len(x.stack) - 1
 	ref := x.stack[i]
 	x.stack = x.stack[:i]
-	delete(x.lists, ref.Address)
+	delete(x.members, ref.Address)
 	isNested := i > 0 && x.stack[i-1].Original == ref.Original
 	if isNested || x.reached[ref.Original] {
 		return
@@ -218,11 +235,12 @@ func (x *expansion) removeTop() {
 		Reply: mail.Replyf(550, "5.4.6", "Group has no members other than itself")})
 }
 
-// readMembers returns the members of a group. If its version was deleted, readMembers begins again
-// with the current one. Members that were already added are then ignored. It returns false if the
-// whole group was deleted.
-func (x *expansion) readMembers(ref *GroupRef) ([]string, bool) {
-	if list, ok := x.lists[ref.Address]; ok {
+// loadMembers returns a group's members, or false if the group no longer
+// exists. If only ref's version has been deleted, it rewinds ref to the start
+// of the current version. Members that were already added will then be skipped
+// as duplicates.
+func (x *expansion) loadMembers(ref *GroupRef) ([]string, bool) {
+	if list, ok := x.members[ref.Address]; ok {
 		return list, true
 	}
 	g, ok := x.lookup.Group(ref.Address, ref.Version)
@@ -232,31 +250,31 @@ func (x *expansion) readMembers(ref *GroupRef) ([]string, bool) {
 		}
 		ref.Version, ref.Next = g.Version, 0
 	}
-	x.lists[ref.Address] = g.Members
+	x.members[ref.Address] = g.Members
 	return g.Members, true
 }
 
-// groupsAbove returns Resolved.Via for the present envelope recipient: its groups among the first n of
-// the stack.
-func (x *expansion) groupsAbove(n int) []string {
+// viaPath returns the Resolved.Via value for the current envelope recipient,
+// considering only the bottom n groups on the stack.
+func (x *expansion) viaPath(n int) []string {
 	original := x.stack[len(x.stack)-1].Original
 	first := n
 	for first > 0 && x.stack[first-1].Original == original {
 		first--
 	}
 	var via []string
-	for _, g := range x.stack[first:min(n, first+viaMax)] {
+	for _, g := range x.stack[first:min(n, first+maxVia)] {
 		via = append(via, g.Address)
 	}
 	return via
 }
 
-// add adds a recipient unless the message already has it.
+// add adds r to the recipients unless it's a duplicate.
 func (x *expansion) add(r Resolved) {
 	key := r.Key()
 	if x.found[key] || x.seen != nil && x.seen(key) {
 		return
 	}
 	x.found[key] = true
-	x.now = append(x.now, r)
+	x.resolved = append(x.resolved, r)
 }

@@ -9,8 +9,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// resolveInSteps resolves recipients with a limit for each step, as log entries do. A step that does
-// too much work fails the test.
+// resolveInSteps resolves recipients in steps of bounded size, as log entries
+// do. It fails the test if a step does too much work.
 func resolveInSteps(t *testing.T, l Lookup, recipients []string, limit int) []Resolved {
 	t.Helper()
 	count := &lookupCounter{Lookup: l}
@@ -56,8 +56,8 @@ func (c *lookupCounter) Group(key string, v uint64) (Group, bool) {
 	return c.Lookup.Group(key, v)
 }
 
-// newRandomDirectory returns a directory with random groups, which may contain each other, and
-// random recipients.
+// newRandomDirectory returns a directory of random groups, which may contain
+// each other, and a random list of recipients.
 func newRandomDirectory(r *rand.Rand) (*tables, []string) {
 	l := example()
 	groups, mailboxes := 1+r.IntN(12), 1+r.IntN(30)
@@ -212,11 +212,11 @@ func TestNumberOfGroupsIsLimited(t *testing.T) {
 
 	l := newTables()
 	l.domain(Domain{Name: "any.example", Kind: Accepted, AnyMailbox: true, Database: "DB1"})
-	for i := range groupsMax + 5 {
+	for i := range maxGroups + 5 {
 		l.group(fmt.Sprintf("g%d@any.example", i), fmt.Sprintf("g%d@any.example", i+1))
 	}
 	now, rest := Resolve(l, []string{"g0@any.example"}, true, 1<<30)
-	if len(now) != 1 || now[0].Reply == nil || now[0].Reply.Enhanced != "5.2.4" || len(now[0].Via) != viaMax || rest != nil {
+	if len(now) != 1 || now[0].Reply == nil || now[0].Reply.Enhanced != "5.2.4" || len(now[0].Via) != maxVia || rest != nil {
 		t.Errorf("got %q and %d left", texts(now), len(rest))
 	}
 }

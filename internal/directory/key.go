@@ -9,28 +9,32 @@ import (
 	"mailraft/internal/mail"
 )
 
-// One address can be written in many ways: in upper or lower case, in different forms of Unicode, and with
-// an international domain as Unicode or as "xn--…". The directory stores and finds addresses by a key, which
-// is the same for all these spellings.
+// The same address can be spelled in many ways: in upper or lower case, in
+// different Unicode normalization forms, and with an internationalized domain
+// in Unicode or Punycode ("xn--…"). The directory therefore indexes addresses
+// by a normalized form, called the key.
 
-// lookupProfile converts domain names for lookups (UTS #46). It is not transitional, so
-// straße.example and strasse.example are different domains.
+// lookupProfile maps domain names for lookup (UTS #46). It uses nontransitional
+// processing, so straße.example and strasse.example are distinct.
 var lookupProfile = idna.New(idna.MapForLookup(), idna.BidiRule(), idna.Transitional(false), idna.VerifyDNSLength(true))
 
-// Key returns the form of an address by which it is stored and found: the local part in lower case
-// and composed (NFC), and the domain as DomainKey returns it. Use it only for our own mailboxes, because
-// only the host of a mailbox may ignore the case of the local part (RFC 5321 §2.4).
+// Key returns the directory key for a. The local part is lowercased and
+// normalized to NFC, and the domain is normalized by [DomainKey]. Only use it
+// for our own addresses, since only the destination host may treat a local part
+// as case-insensitive (RFC 5321 §2.4).
 //
-// New versions of Go know more characters. So members with different versions may compute
-// different keys for characters that one of them does not know.
+// The result depends on Go's Unicode tables. Members built with different Go
+// versions may compute different keys for characters that only one of them
+// knows.
 func Key(a mail.Address) string {
 	return mail.Address{Local: localKey(a.Local), Domain: DomainKey(a.Domain)}.String()
 }
 
 func localKey(local string) string { return norm.NFC.String(strings.ToLower(norm.NFC.String(local))) }
 
-// DomainKey returns a domain name in lower case and as A-labels (RFC 5890 §2.3.2.1), without a dot
-// at the end. If the name is invalid, it returns the name in lower case, which is never found.
+// DomainKey returns the directory key for a domain: its lowercase A-label form
+// (RFC 5890 §2.3.2.1) without a trailing dot. An invalid name is just
+// lowercased, and won't match any entry.
 func DomainKey(name string) string {
 	name = strings.TrimSuffix(name, ".")
 	if mail.IsASCII(name) {
@@ -42,7 +46,8 @@ func DomainKey(name string) string {
 	return strings.ToLower(name)
 }
 
-// AddressKey is like Key for a text. It returns the text itself if it is not an address.
+// AddressKey parses s as an address and returns its [Key]. If s can't be
+// parsed, it's returned unchanged.
 func AddressKey(s string) string {
 	a, err := mail.ParseAddress(s)
 	if err != nil {

@@ -9,39 +9,43 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// Several entries of the directory may fit one address. This file chooses among them, in this order:
+// An address can match several directory entries. They take precedence in this
+// order:
 //
-//  1. The mailbox, alias or group with exactly this address. A group that contains its own address forwards mail
-//     and keeps the mail. Only such a group may share its address with a mailbox, and it comes first.
-//  2. The mailbox, alias or group of the user, if the address is user+detail.
-//  3. The group *@DOMAIN, if its only member is *@OTHER. DOMAIN is then an alias domain, and the search begins
-//     again with the same local part in OTHER. So an alias domain refuses the addresses that OTHER refuses,
-//     and accepts all addresses if the directory does not have OTHER.
-//  4. Any other group *@DOMAIN, which is a catch-all. It gets only addresses that are known not to exist, so it
-//     never takes the mail of a mailbox that only the mailbox server knows.
+//  1. The mailbox, alias or group with that exact address. A group may share
+//     its address with a mailbox only if it includes itself as a member, which
+//     means "forward and keep a copy". The group then takes precedence.
+//  2. For a subaddress (user+detail), the mailbox, alias or group for user.
+//  3. An alias domain, which is a group *@DOMAIN whose only member is *@OTHER.
+//     Matching restarts with the same local part in OTHER. DOMAIN thus rejects
+//     whatever OTHER rejects, and accepts every address if OTHER isn't in the
+//     directory.
+//  4. A catch-all, which is any other group *@DOMAIN. It only matches addresses
+//     that are known not to exist, so it never takes mail from a mailbox that
+//     only the mailbox server knows about.
 
-// Wildcard is the local part of the group that gets the unlisted addresses of its domain.
+// Wildcard is the local part of a group that defines a catch-all or an alias domain.
 const Wildcard = "*"
 
-// aliasDomainsMax limits a chain of alias domains, which may be a loop.
-const aliasDomainsMax = 8
+// maxAliasDomains limits the length of a chain of alias domains, in case it loops.
+const maxAliasDomains = 8
 
-// match is what the directory has for one address.
+// match holds the directory entries that apply to an address.
 type match struct {
-	address   mail.Address // after alias domains
+	address   mail.Address // after rewriting alias domains
 	domain    Domain
-	hasDomain bool // the directory lists the domain, or the default route leads to a database
+	hasDomain bool // the domain is listed, or is covered by a default route to a database
 	mailbox   *Mailbox
 	group     *Group
-	detail    string // what the address has more than the mailbox or group, with its delimiter
+	detail    string // suffix removed to match the mailbox or group, including the delimiter
 }
 
 func (m match) isListed() bool { return m.mailbox != nil || m.group != nil }
 
-// findMatch applies all four rules to an address.
+// findMatch matches a against the directory, following alias domains and catch-alls.
 func findMatch(l Lookup, a mail.Address) match {
 	m := findListed(l, a)
-	for range aliasDomainsMax {
+	for range maxAliasDomains {
 		if m.isListed() || !m.domain.HasAddresses() {
 			break
 		}
@@ -52,25 +56,25 @@ func findMatch(l Lookup, a mail.Address) match {
 		}
 
 		if g.IsCatchAll() {
-			if m.domain.RefusesUnlisted() {
+			if m.domain.RejectsUnlisted() {
 				m.group = &g
 			}
 			break
 		}
 
-		// The domain is an alias domain, so search again in the domain that it stands for.
+		// This is an alias domain. Start over in its target domain.
 		a.Domain = strings.TrimPrefix(mail.NormalizeAddress(g.Members[0]), Wildcard+"@")
 		m = findListed(l, a)
 	}
 	return m
 }
 
-// findListed applies rules 1 and 2 to an address.
+// findListed is like findMatch, but ignores alias domains and catch-alls.
 func findListed(l Lookup, a mail.Address) match {
 	m := match{address: a}
-	m.domain, m.hasDomain = findDomain(l, a)
+	m.domain, m.hasDomain = lookupDomain(l, a)
 	if !m.hasDomain {
-		// A default route to a database stands for each domain that is not listed.
+		// A default route to a database acts as the entry for every unlisted domain.
 		if route, _ := l.Domain(DefaultRoute); route.Kind == Accepted {
 			route.Name = a.Domain
 			m.domain, m.hasDomain = route, true
@@ -81,9 +85,9 @@ func findListed(l Lookup, a mail.Address) match {
 	if !m.domain.HasAddresses() {
 		return m
 	}
-	m.mailbox, m.group = findEntries(l, a)
+	m.mailbox, m.group = lookupEntries(l, a)
 	if user, detail := m.domain.cutDetail(a); !m.isListed() && detail != "" {
-		m.mailbox, m.group = findEntries(l, user)
+		m.mailbox, m.group = lookupEntries(l, user)
 		if m.isListed() {
 			m.detail = detail
 		}
@@ -91,12 +95,13 @@ func findListed(l Lookup, a mail.Address) match {
 	return m
 }
 
-// findEntries returns the mailbox and the group with exactly this address. Each is nil if there is none.
-func findEntries(l Lookup, a mail.Address) (mailbox *Mailbox, group *Group) {
+// lookupEntries returns the mailbox and group for the exact address a. Either
+// or both may be nil.
+func lookupEntries(l Lookup, a mail.Address) (mailbox *Mailbox, group *Group) {
 	key := Key(a)
 	if m, ok := l.Mailbox(key); ok {
 		mailbox = &m
-		key = m.Key() // mail for an alias is forwarded like that for the mailbox
+		key = m.Key() // a mailbox's forwarding also applies to its aliases
 	}
 	if g, ok := l.Group(key, CurrentVersion); ok && a.Local != Wildcard {
 		group = &g
@@ -104,54 +109,60 @@ func findEntries(l Lookup, a mail.Address) (mailbox *Mailbox, group *Group) {
 	return mailbox, group
 }
 
-// findDestination returns where mail for the address goes if no group takes it. The result has no Original and Via.
-func (m match) findDestination(l Lookup) Resolved {
+// destination returns where mail for the address goes, ignoring m.group. It
+// leaves Original and Via unset.
+func (m match) destination(l Lookup) Resolved {
 	a, d := m.address, m.domain
 	switch {
 	case !m.hasDomain:
 		route, ok := l.Domain(DefaultRoute)
 		if !ok {
-			refusal := mail.Replyf(550, "5.4.4", "No route to domain %s", DomainKey(a.Domain))
-			return Resolved{Address: a.String(), Kind: Failed, Reply: refusal}
+			rejection := mail.Replyf(550, "5.4.4", "No route to domain %s", DomainKey(a.Domain))
+			return Resolved{Address: a.String(), Kind: Failed, Reply: rejection}
 		}
 		return route.relay(a)
 	case m.mailbox != nil:
 		return resolveMailbox(l, *m.mailbox, m.detail)
-	// There are three reasons to deliver to an unlisted address. The domain may accept every address. Its server
-	// may have been asked at RCPT. And every domain must accept mail for postmaster (RFC 5321 §4.5.1).
-	case d.RefusesUnlisted() && !isPostmaster(a):
+	// Reject an unlisted address, with three exceptions: the domain accepts
+	// every address, the domain verifies recipients with its server at RCPT
+	// time, or the address is postmaster, which every domain must accept (RFC
+	// 5321 §4.5.1).
+	case d.RejectsUnlisted() && !isPostmaster(a):
 		return Resolved{Address: a.String(), Kind: Failed, Reply: reply.NoMailbox.Reply()}
 	case d.Kind == Relay:
 		return d.relay(a)
 	}
 
-	// Mailbox servers expect the user in lower case, but a detail may be a token or the name of a folder.
+	// Mailbox servers expect a lowercase username. Preserve the case of the
+	// detail, which may be a token or a folder name.
 	user, detail := d.cutDetail(a)
 	a = mail.Address{Local: localKey(user.Local) + detail, Domain: d.Key()}
 	return Resolved{Address: a.String(), Kind: ToMailbox, Database: d.Database}
 }
 
-// resolveMailbox returns the destination of a listed mailbox. The domain of its main address decides whether that
-// is a database or a next hop.
+// resolveMailbox returns the destination of a listed mailbox. The domain of its
+// primary address determines whether that's a database or a next hop.
 func resolveMailbox(l Lookup, m Mailbox, detail string) Resolved {
-	a, _ := mail.ParseAddress(m.Address) // Validate has checked the address
-	home, _ := findDomain(l, a)
-	detail = CheckDetail(l, m.Address, detail)
+	a, _ := mail.ParseAddress(m.Address) // already checked by Validate
+	home, _ := lookupDomain(l, a)
+	detail = UsableDetail(l, m.Address, detail)
 	database := cmp.Or(m.Database, home.Database)
 	switch {
 	case home.Kind == Relay && (home.HasList || database == ""):
 		a.Local += detail
 		return home.relay(a)
-	case database == "": // the domain was removed by force
+	case database == "": // the domain was forcibly removed
 		return Resolved{Address: a.String(), Kind: Failed, Reply: reply.NoMailbox.Reply()}
 	}
 	return Resolved{Address: a.String(), Kind: ToMailbox, Database: database, Detail: detail}
 }
 
-// CheckDetail returns the detail if it can be added to the address of a mailbox, and otherwise "". The result must be
-// a valid address, and must not belong to another mailbox, which would get the mail.
-func CheckDetail(l Lookup, mailbox, detail string) string {
-	if len(detail) <= 1 { // at most a delimiter
+// UsableDetail returns detail if it can safely be appended to the local part of
+// mailbox, or "" otherwise. The combined address must be valid and must not
+// itself be a mailbox or alias, which would receive the mail instead. detail
+// includes its delimiter.
+func UsableDetail(l Lookup, mailbox, detail string) string {
+	if len(detail) <= 1 { // empty, or just a delimiter
 		return ""
 	}
 	a, _ := mail.ParseAddress(mailbox)
@@ -163,18 +174,20 @@ func CheckDetail(l Lookup, mailbox, detail string) string {
 	return detail
 }
 
-// relay returns the destination of an address whose mail goes to the next hop of the domain.
+// relay returns a destination that routes a to the domain's next hop.
 func (d Domain) relay(a mail.Address) Resolved {
-	return Resolved{Address: a.String(), Kind: ToRelay, NextHop: d.nextHopOf(a), Listed: d.Name != DefaultRoute}
+	return Resolved{Address: a.String(), Kind: ToRelay, NextHop: d.nextHopFor(a), Listed: d.Name != DefaultRoute}
 }
 
-// cutDetail splits user+detail@domain into user@domain and "+detail" (RFC 5233). detail is "" if there is none.
+// cutDetail splits the subaddress user+detail@domain into user@domain and
+// "+detail" (RFC 5233). If a isn't a subaddress, it returns a and "".
 func (d Domain) cutDetail(a mail.Address) (user mail.Address, detail string) {
 	i := strings.IndexAny(a.Local, cmp.Or(d.Delimiters, "+"))
 	if i <= 0 || d.Delimiters == NoDelimiters {
 		return a, ""
 	}
-	// Mail for the manager of a mailing list must not go to the list (RFC 2142 §6).
+	// Don't split list-request or owner-list, or mail for a list's manager
+	// could go to the list itself (RFC 2142 §6).
 	local := strings.ToLower(a.Local)
 	isForManager := strings.HasPrefix(local, "owner-") || strings.HasSuffix(local, "-request")
 	if a.Local[i] == '-' && isForManager {
@@ -183,14 +196,17 @@ func (d Domain) cutDetail(a mail.Address) (user mail.Address, detail string) {
 	return mail.Address{Local: a.Local[:i], Domain: a.Domain}, a.Local[i:]
 }
 
-// IsCatchAll reports whether the members of the group get the mail for the unknown addresses of its domain.
+// IsCatchAll reports whether g receives the mail for unknown addresses in its
+// domain. It returns false for a group that defines an alias domain.
 func (g Group) IsCatchAll() bool {
 	isAliasDomain := len(g.Members) == 1 && strings.HasPrefix(g.Members[0], Wildcard+"@")
 	return strings.HasPrefix(g.Key(), Wildcard+"@") && !isAliasDomain
 }
 
-// KeepsMail reports whether the group contains its own address, which then stands for the mailbox with that address.
-func (g Group) KeepsMail() bool {
+// IncludesSelf reports whether g has its own address as a member. Such a group
+// delivers to the mailbox at that address as well as forwarding to its other
+// members.
+func (g Group) IncludesSelf() bool {
 	key := g.Key()
 	return slices.ContainsFunc(g.Members, func(member string) bool { return AddressKey(member) == key })
 }

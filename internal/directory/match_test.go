@@ -7,7 +7,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// site returns a directory with all that the tables of Postfix can express.
+// site returns a directory that covers everything Postfix's lookup tables can express.
 func site() *tables {
 	l := example()
 	for _, name := range []string{"all.example", "old.example", "older.example", "ping.example", "pong.example", "ask2.example",
@@ -35,7 +35,7 @@ func site() *tables {
 	return l
 }
 
-func TestMailOfStrangerEndsAt(t *testing.T) {
+func TestRoutingForUntrustedClient(t *testing.T) {
 	for address, want := range map[string]string{
 		"typo@all.example":        "bob@corp.example",
 		"*@all.example":           "bob@corp.example",
@@ -95,8 +95,8 @@ func TestPendingRecipientIsNotExpandedAgain(t *testing.T) {
 	}
 }
 
-func TestServerIsAskedForTargetOfAliasDomain(t *testing.T) {
-	r, ok := FindUnlisted(site(), mail.Address{Local: "new", Domain: "ask2.example"})
+func TestAliasDomainTargetIsVerified(t *testing.T) {
+	r, ok := NeedsVerification(site(), mail.Address{Local: "new", Domain: "ask2.example"})
 	if !ok || r.Address != "new@ask.example" {
 		t.Errorf("got %+v, %t", r, ok)
 	}

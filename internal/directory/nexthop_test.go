@@ -49,10 +49,10 @@ func TestInvalidNextHops(t *testing.T) {
 		{NextHop{Address: "smtp://x", TLS: 9}, "tls:"},
 		{NextHop{Address: "smtp://x", TLS: TLSMay, Credential: "isp"}, "tls:"},
 		{NextHop{Address: "lmtps://x", TLS: TLSMay}, "tls:"},
-		{NextHop{Address: "smtp://x", CA: "-----BEGIN CERTIFICATE-----" + strings.Repeat("x", caMax)}, "ca:"},
+		{NextHop{Address: "smtp://x", CA: "-----BEGIN CERTIFICATE-----" + strings.Repeat("x", maxCASize)}, "ca:"},
 		{NextHop{Address: "smtp://x", TLSName: "a b"}, "tls_name:"},
 		{NextHop{Address: "smtp://x", IPVersion: 5}, "ip_version:"},
-		{NextHop{Address: "smtp://x", RecipientsMax: -1}, "recipients_max"},
+		{NextHop{Address: "smtp://x", MaxRecipients: -1}, "recipients_max"},
 		{NextHop{Address: "smtp://x", Hello: "mx1"}, "hello:"},
 		{NextHop{Address: "mx:x.example", Credential: "isp"}, "credential:"},
 	} {

@@ -1,12 +1,20 @@
-// Package directory finds out where the mail for each recipient goes: to a mailbox database, to the
-// next hop (a server of another mail system), or nowhere.
+// Package directory routes recipients. For each address, it decides whether
+// mail goes to a mailbox database, is relayed to another mail system (the next
+// hop), or fails.
 //
-// It defines domains, mailboxes, groups and next hops, but does not store them: callers provide a
-// Lookup. It runs while a log entry is applied, so it uses no clock, no I/O, no random numbers
-// and no map order.
+// The directory consists of [Domain], [Mailbox], [Group] and [NextHop] entries.
+// An address or domain that has an entry is said to be listed. This package
+// defines and validates the entries but doesn't store them. Callers provide
+// access through a [Lookup].
 //
-// Large groups are expanded in several steps: Resolve begins, and Expand continues until nothing
-// is left. The result does not depend on the size of the steps.
+// Start reading at [Resolve], which routes a message's recipients, and
+// [Verify], which applies the same rules at RCPT time. Large groups are
+// expanded in steps: call Resolve, then [Expand] until no groups remain. The
+// result doesn't depend on the step size.
+//
+// This code runs while Raft log entries are applied, so it must be
+// deterministic. It can't use the clock, I/O, randomness or map iteration
+// order.
 package directory
 
 import (
@@ -18,18 +26,19 @@ import (
 	"mailraft/internal/mail"
 )
 
-// DomainKind is the role that the boundary has for a domain. The numbers are stored, so they must not change.
+// DomainKind specifies how the cluster handles a domain's mail. The values are
+// persisted and must not change.
 type DomainKind uint8
 
-// The kinds of domain.
+// Domain kinds.
 const (
-	Accepted DomainKind = 1 // the directory has its mailboxes and groups
-	Relay    DomainKind = 2 // mail from any client goes to its next hop
+	Accepted DomainKind = 1 // its mailboxes and groups are in the directory
+	Relay    DomainKind = 2 // mail from any client is relayed to its next hop
 )
 
 var domainKinds = map[DomainKind]string{Accepted: "accepted", Relay: "relay"}
 
-// String returns the kind in lower case.
+// String returns the kind's lowercase name.
 func (k DomainKind) String() string { return domainKinds[k] }
 
 // MarshalText implements encoding.TextMarshaler.
@@ -48,63 +57,75 @@ func (k *DomainKind) UnmarshalText(b []byte) error {
 	return nil
 }
 
-// DefaultRoute is the name of the domain that applies to all domains that are not in the
-// directory. It is for clients that may relay, and for members of groups. Other clients cannot
-// use it, because the boundary would be an open relay. It leads to a next hop, or to a database if another
-// mail server in front of the boundary knows the domains and recipients.
+// DefaultRoute is the name of the Domain entry that covers all unlisted
+// domains. It only applies to group members and to mail from clients that are
+// allowed to relay. Otherwise, the cluster would be an open relay.
+//
+// The default route points to a next hop, or to a database if a mail server in
+// front of the cluster already knows the domains and recipients.
 const DefaultRoute = "*"
 
-// Domain is a domain for which the boundary accepts mail, or the default route.
+// Domain is a domain that the cluster accepts mail for, or the default route.
 type Domain struct {
 	Name string     `cbor:"1,keyasint" json:"name"`
 	Kind DomainKind `cbor:"2,keyasint" json:"kind"`
-	// AnyMailbox means that every local part is a mailbox, even if the directory does not list it.
+	// AnyMailbox treats every local part as a mailbox, even if it isn't in the
+	// directory.
 	AnyMailbox bool `cbor:"3,keyasint,omitempty" json:"any_mailbox,omitempty"`
-	// Database has the mailboxes of an accepted domain that are not listed: all with AnyMailbox,
-	// otherwise only postmaster, which must always exist (RFC 5321 §4.5.1).
+	// Database receives the mail for an accepted domain's unlisted mailboxes.
+	// Unless the domain accepts any mailbox or verifies recipients, the only
+	// one is postmaster, which must always exist (RFC 5321 §4.5.1).
 	Database string `cbor:"4,keyasint,omitempty" json:"database,omitempty"`
-	// NextHop gets the mail of a relay domain: smtp://host:port, smtps://host:port, mx: or mx:DOMAIN.
+	// NextHop is where a relay domain's mail is sent: smtp://host:port,
+	// smtps://host:port, mx: or mx:DOMAIN.
 	NextHop string `cbor:"5,keyasint,omitempty" json:"next_hop,omitempty"`
-	// Verify means that the mailbox server, or the next hop, is asked whether a recipient exists that
-	// the directory does not list. The domain then needs no list.
+	// Verify checks unlisted recipients with the mailbox server or next hop, so
+	// that they don't have to be added to the directory.
 	Verify bool `cbor:"6,keyasint,omitempty" json:"verify,omitempty"`
-	// HasList means that the directory lists the recipients of a relay domain, as a backup MX needs it.
+	// HasList indicates that the directory lists a relay domain's recipients,
+	// as is needed for a backup MX.
 	HasList bool `cbor:"7,keyasint,omitempty" json:"has_list,omitempty"`
-	// Delimiters are the characters that separate a user from a detail. If there are none, "+" does.
-	// "none" means that the domain has no subaddresses.
+	// Delimiters is the set of characters that separate the user from the
+	// detail in a subaddress. The default is "+", and "none" disables
+	// subaddresses.
 	Delimiters string `cbor:"8,keyasint,omitempty" json:"delimiters,omitempty"`
 }
 
-// HasAddresses reports whether the domain can have mailboxes and groups in the directory.
+// HasAddresses reports whether the directory can hold mailboxes and groups for d.
 func (d Domain) HasAddresses() bool { return d.Kind == Accepted || d.HasList }
 
-// RefusesUnlisted reports whether the directory alone knows which addresses of the domain exist.
-func (d Domain) RefusesUnlisted() bool { return d.HasAddresses() && !d.AnyMailbox && !d.Verify }
+// RejectsUnlisted reports whether the directory is authoritative for d, meaning
+// that an unlisted address is known not to exist.
+func (d Domain) RejectsUnlisted() bool { return d.HasAddresses() && !d.AnyMailbox && !d.Verify }
 
-// Mailbox is a mailbox in the directory. If its domain is a relay domain, its mail goes to the next hop, and it needs no database.
+// Mailbox is a mailbox's directory entry. A mailbox in a relay domain doesn't
+// need a database, because its mail goes to the next hop.
 type Mailbox struct {
-	Address  string   `cbor:"1,keyasint" json:"address"` // address to which its mail is delivered
+	Address  string   `cbor:"1,keyasint" json:"address"` // primary address, used for delivery
 	Database string   `cbor:"2,keyasint" json:"database"`
-	Aliases  []string `cbor:"3,keyasint,omitempty" json:"aliases,omitempty"` // further addresses
-	// Sources are the imports that contain the mailbox. It is empty if an administrator has created the mailbox.
+	Aliases  []string `cbor:"3,keyasint,omitempty" json:"aliases,omitempty"` // additional addresses
+	// Sources lists the imports that contain the mailbox. It may be empty if an
+	// administrator created the mailbox.
 	Sources []Source `cbor:"4,keyasint,omitempty" json:"sources,omitempty"`
 }
 
-// Group is one version of a distribution group. If its members change, it gets a new version.
+// Group is one version of a distribution group. Changing its members creates a
+// new version.
 type Group struct {
 	Address string `cbor:"1,keyasint" json:"address"`
 	Version uint64 `cbor:"2,keyasint" json:"version"`
-	// Members are addresses of mailboxes, groups, and recipients in other domains.
+	// Members lists the addresses of mailboxes, other groups and external recipients.
 	Members []string `cbor:"3,keyasint" json:"members"`
-	// Sources are the imports that contain the group. It is empty if an administrator has created the group.
+	// Sources lists the imports that contain the group. It is empty if an
+	// administrator created the group.
 	Sources []string `cbor:"4,keyasint,omitempty" json:"sources,omitempty"`
 }
 
-// Key returns the name by which the domain is stored and found.
+// Key returns the directory key for d.
 func (d Domain) Key() string { return DomainKey(d.Name) }
 
-// Validate returns an error for the first invalid field. It does not check whether the database
-// exists.
+// Validate returns an error describing the first invalid field. It doesn't
+// check that the database exists.
 func (d Domain) Validate() error {
 	switch {
 	case d.Name == DefaultRoute && d.Kind == Accepted && (!d.AnyMailbox || d.Verify):
@@ -142,11 +163,12 @@ func (d Domain) Validate() error {
 	return fmt.Errorf("kind: must be accepted or relay, got %d", d.Kind)
 }
 
-// Key returns the address by which the mailbox is stored.
+// Key returns the directory key for m's primary address.
 func (m Mailbox) Key() string { return AddressKey(m.Address) }
 
-// Keys returns the keys of all addresses of the mailbox, its own first. No other object may have
-// one of them.
+// Keys returns the keys for m's primary address and its aliases, in that order.
+// These must be unique in the directory, except that a group that includes
+// itself may share a mailbox's address.
 func (m Mailbox) Keys() []string {
 	keys := []string{m.Key()}
 	for _, a := range m.Aliases {
@@ -155,7 +177,7 @@ func (m Mailbox) Keys() []string {
 	return keys
 }
 
-// Validate returns an error for the first invalid field.
+// Validate returns an error describing the first invalid field.
 func (m Mailbox) Validate() error {
 	if err := checkAddress("address", m.Address); err != nil {
 		return err
@@ -172,16 +194,16 @@ func (m Mailbox) Validate() error {
 		known[AddressKey(a)] = true
 	}
 	if m.Database == "" {
-		return nil // the domain decides
+		return nil // fall back to the domain's database or next hop
 	}
 	return checkName("database", m.Database)
 }
 
-// Key returns the address by which the group is stored.
+// Key returns the directory key for g.
 func (g Group) Key() string { return AddressKey(g.Address) }
 
-// Validate returns an error for the first invalid field. A group must have members, because mail to
-// it would disappear otherwise.
+// Validate returns an error describing the first invalid field. An empty group
+// is invalid because mail sent to it would vanish.
 func (g Group) Validate() error {
 	if err := checkAddress("address", g.Address); err != nil {
 		return err
@@ -197,14 +219,16 @@ func (g Group) Validate() error {
 	return nil
 }
 
-// CheckHome returns an error if a mailbox or a group cannot have an address, because its domain does
-// not exist, or belongs to another mail system and has no list. find returns a domain by its key.
-func CheckHome(find func(key string) (Domain, bool), address string) error {
+// CheckAddressDomain checks that a mailbox or group can be created at address.
+// It returns an error if the address is invalid, or if its domain is unlisted
+// or is a relay domain without a recipient list. lookup returns the domain with
+// the given key.
+func CheckAddressDomain(lookup func(key string) (Domain, bool), address string) error {
 	a, err := mail.ParseAddress(address)
 	if err != nil {
 		return fmt.Errorf("%q is not a valid address", address)
 	}
-	switch d, ok := find(DomainKey(a.Domain)); {
+	switch d, ok := lookup(DomainKey(a.Domain)); {
 	case !ok || a.Domain == DefaultRoute:
 		return fmt.Errorf("domain %s is not in the directory; add it first: %s",
 			DomainKey(a.Domain), mail.ShellCommand("mailraft directory domain add", DomainKey(a.Domain), "--database", "NAME"))
@@ -227,11 +251,11 @@ func isValidDomain(s string) bool {
 	return err == nil && !strings.HasSuffix(s, ".") && a.Domain != ""
 }
 
-const nameMax = 64
+const maxNameLength = 64
 
 func checkName(field, s string) error {
-	if s == "" || len(s) > nameMax {
-		return fmt.Errorf("%s: must be 1 to %d characters long", field, nameMax)
+	if s == "" || len(s) > maxNameLength {
+		return fmt.Errorf("%s: must be 1 to %d characters long", field, maxNameLength)
 	}
 	if !mail.IsSafeName(s) {
 		return fmt.Errorf("%s: %q may contain only letters, digits, dots, hyphens and underscores", field, s)

@@ -7,29 +7,33 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file finds the destination of each recipient when a message is accepted: a mailbox database, the
-// next server of another mail system, or none. Start at Resolve. Every member runs this code when it applies
-// the log entry, so the result may depend only on the directory, which has an entry for each domain, mailbox and group.
-// A domain or an address is "listed" if the directory has an entry for it.
+// Resolve routes each recipient when a message is accepted. Every member runs
+// it while applying the same log entry, so the result must depend only on the
+// directory.
 //
-// The domain of an address decides:
+// Routing depends on the recipient's domain:
 //
-//  1. An accepted domain has its mailboxes and groups here. See match.go.
-//  2. Mail for a relay domain goes to the next hop of that domain, a server of another mail system. If the directory
-//     also has the addresses of that domain (Domain.HasList), match.go applies to it as well.
-//  3. Any other domain uses the default route, which is the domain named "*", if there is one.
+//  1. In an accepted domain, the address is matched against the directory's
+//     mailboxes and groups. See match.go.
+//  2. In a relay domain, mail goes to the domain's next hop. If the directory
+//     lists the domain's recipients (Domain.HasList), they're matched first, as
+//     for an accepted domain.
+//  3. Any other domain uses the default route ("*"), if there is one.
 
-// Lookup finds the objects of the directory, as of one log index.
+// Lookup provides read access to the directory as of a single log index. Its
+// methods take normalized keys (see [Key] and [DomainKey]) and return false if
+// there is no such entry.
 type Lookup interface {
 	Domain(key string) (Domain, bool)
-	Mailbox(key string) (Mailbox, bool)                  // by its address or one of its aliases
+	Mailbox(key string) (Mailbox, bool)                  // by primary address or alias
 	Group(key string, version uint64) (g Group, ok bool) // version may be CurrentVersion
 }
 
-// CurrentVersion asks Lookup.Group for the current version of a group.
+// CurrentVersion selects a group's latest version in [Lookup.Group].
 const CurrentVersion = 0
 
-// SingleHop is a Lookup without addresses, in which all mail goes to one next hop.
+// SingleHop is a Lookup that relays all mail to the given next hop. It has no
+// mailboxes or groups.
 type SingleHop string
 
 // Domain implements Lookup.
@@ -43,39 +47,40 @@ func (SingleHop) Mailbox(string) (Mailbox, bool) { return Mailbox{}, false }
 // Group implements Lookup.
 func (SingleHop) Group(string, uint64) (Group, bool) { return Group{}, false }
 
-// Kind is the kind of destination of a recipient.
+// Kind is the type of a recipient's destination.
 type Kind uint8
 
-// The kinds of destinations.
+// Destination kinds.
 const (
-	ToMailbox Kind = 1 // to a mailbox database
-	ToRelay   Kind = 2 // to the next hop of another mail system
-	Failed    Kind = 3 // none; the recipient fails with Reply
+	ToMailbox Kind = 1 // deliver to a mailbox database
+	ToRelay   Kind = 2 // relay to a next hop
+	Failed    Kind = 3 // undeliverable; see Resolved.Reply
 )
 
 var kindNames = map[Kind]string{ToMailbox: "mailbox", ToRelay: "relay", Failed: "failed"}
 
-// String returns the kind in lower case.
+// String returns the kind's lowercase name.
 func (k Kind) String() string { return kindNames[k] }
 
-// Resolved is a recipient with its destination.
+// Resolved is a recipient and its destination.
 type Resolved struct {
-	Original string // recipient in the envelope
-	Address  string // address of the mailbox, or the address in another domain as given
+	Original string // envelope recipient that it was resolved from
+	Address  string // the mailbox's address, or an external address as given
 	Kind     Kind
-	Database string      // it is set for ToMailbox
-	Detail   string      // ToMailbox: "+detail" as the sender or a group has written it, if Address lacks it
-	NextHop  string      // it is set for ToRelay
-	Listed   bool        // ToRelay: the domain is listed, so the next hop is not that of the default route
-	Reply    *mail.Reply // it is set for Failed, and gives the reason
-	Via      []string    // groups that contain Address, the outermost first, at most 16; must not be changed
+	Database string      // for ToMailbox
+	Detail   string      // for ToMailbox: "+detail" from the sender or a group, unless it's part of Address
+	NextHop  string      // for ToRelay
+	Listed   bool        // for ToRelay: NextHop comes from a listed domain, not the default route
+	Reply    *mail.Reply // for Failed: the reason
+	Via      []string    // up to 16 groups that Address was expanded from, outermost first; read-only
 }
 
-// Key identifies a recipient within its message: recipients with the same key get the message once.
+// Key returns the key used to deduplicate a message's recipients.
 //
-// The key of a relayed recipient keeps the case of the local part, because the other mail system may
-// distinguish it (RFC 5321 §2.4). That key also begins with ">", because after a domain has moved, a
-// mailbox and a relayed recipient may have the same address.
+// For a relayed recipient, the key preserves the case of the local part, which
+// may matter to the other system (RFC 5321 §2.4). It's also prefixed with ">",
+// because a mailbox and a relayed recipient can have the same address after a
+// domain has moved.
 func (r Resolved) Key() string {
 	if a, err := mail.ParseAddress(r.Address); err == nil && r.Kind == ToRelay {
 		return ">" + mail.Address{Local: a.Local, Domain: DomainKey(a.Domain)}.String()
@@ -83,20 +88,25 @@ func (r Resolved) Key() string {
 	return AddressKey(r.Address)
 }
 
-// Resolve finds the destinations of the recipients in an envelope. It expands groups up to limit
-// group members. If rest is not empty, continue with Expand. relay means that the client may send to
-// domains that are not listed. Without relay, such recipients of the envelope fail, but members of
-// groups can still use the default route.
+// Resolve returns the destinations for a message's envelope recipients,
+// expanding up to limit group members. If remaining is not empty, pass it to
+// [Expand] to continue.
 //
-// Each recipient is returned once. If it is in the envelope and in a group, it belongs to the
-// envelope. If it is in several groups, it belongs to the first group.
-func Resolve(l Lookup, recipients []string, relay bool, limit int) (now []Resolved, rest []GroupRef) {
+// relay specifies whether the client may send to unlisted domains. If it's
+// false, envelope recipients in those domains fail, but group members can still
+// use the default route.
+//
+// Each recipient is returned only once. One that appears both in the envelope
+// and in a group is attributed to the envelope, and one that appears in several
+// groups is attributed to the first.
+func Resolve(l Lookup, recipients []string, relay bool, limit int) (resolved []Resolved, remaining []GroupRef) {
 	l = &groupCache{Lookup: l}
 	x := newExpansion(l, nil)
 
-	// Add the single recipients at once, and collect the groups, which are expanded after them.
+	// Add individual recipients before expanding any groups, so that they take
+	// precedence over duplicates in a group.
 	var groups []GroupRef
-	named := map[string]bool{} // keys of the groups that the envelope has named so far
+	named := map[string]bool{} // keys of the groups seen in the envelope so far
 	for _, original := range recipients {
 		a, err := mail.ParseAddress(original)
 		if err != nil {
@@ -107,39 +117,42 @@ func Resolve(l Lookup, recipients []string, relay bool, limit int) (now []Resolv
 
 		r, g := resolveAddress(l, a)
 		if g == nil {
-			if _, listed := findDomain(l, a); !listed && !relay {
-				r = Resolved{Address: a.String(), Kind: Failed, Reply: newRelayDenial(a)}
+			if _, listed := lookupDomain(l, a); !listed && !relay {
+				r = Resolved{Address: a.String(), Kind: Failed, Reply: relayDenied(a)}
 			}
 			r.Original = original
 			x.add(r)
 			continue
 		}
 
-		if named[g.Key()] { // by another address
+		if named[g.Key()] { // another address for the same group
 			continue
 		}
 		named[g.Key()] = true
 		groups = append(groups, GroupRef{Address: g.Key(), Version: g.Version, Original: original, Detail: r.Detail})
 	}
 
-	slices.Reverse(groups) // the last one is expanded first
+	slices.Reverse(groups) // groups is a stack, so the first group must come last
 	return x.run(groups, limit)
 }
 
-// ResolveOne returns the destination of one address, which may be in any domain. It returns false for a group.
+// ResolveOne returns the destination for a single address, with relaying
+// allowed. It returns false if the address is a group.
 func ResolveOne(l Lookup, address string) (Resolved, bool) {
 	const relay, limit = true, 1
-	found, rest := Resolve(l, []string{address}, relay, limit)
-	if len(found) != 1 || len(rest) > 0 || len(found[0].Via) > 0 {
+	found, remaining := Resolve(l, []string{address}, relay, limit)
+	if len(found) != 1 || len(remaining) > 0 || len(found[0].Via) > 0 {
 		return Resolved{}, false
 	}
 	return found[0], true
 }
 
-// IsMoved reports whether a change of the directory takes the mail for an address away from all its destinations: the
-// mail is refused afterwards, or goes to other databases, next hops or people. It returns false if the mail was refused before.
+// IsMoved reports whether a directory change diverts mail for address from all
+// of its previous destinations, so that it's now rejected or goes to entirely
+// different databases, next hops or recipients. It returns false if the address
+// was already being rejected.
 func IsMoved(before, after Lookup, address string) bool {
-	const relay, limit = true, 1000 // the first members of a large group stand for all of them
+	const relay, limit = true, 1000 // only sample the first members of a large group
 	type destination struct{ recipient, database, nextHop string }
 
 	destinations := map[destination]bool{}
@@ -157,8 +170,9 @@ func IsMoved(before, after Lookup, address string) bool {
 	return len(destinations) > 0 && !slices.ContainsFunc(next, stays)
 }
 
-// groupCache reads each group only once, because groups are large, and a client can invent any number of addresses
-// that lead to the same group.
+// groupCache is a Lookup that caches the current version of each group. Groups
+// can be large, and a client can make up any number of addresses that resolve
+// to the same one.
 type groupCache struct {
 	Lookup
 	current map[string]Group
@@ -179,18 +193,20 @@ func (c *groupCache) Group(key string, version uint64) (Group, bool) {
 	return g, ok
 }
 
-// resolveAddress returns the destination of an address, without Original and Via. If the address leads to a group,
-// it returns the group, and a Resolved that has only the Detail.
+// resolveAddress returns the destination for a, leaving Original and Via unset.
+// If a resolves to a group, it returns the group and a Resolved with only
+// Detail set.
 func resolveAddress(l Lookup, a mail.Address) (Resolved, *Group) {
 	m := findMatch(l, a)
 	if m.group != nil {
 		return Resolved{Detail: m.detail}, m.group
 	}
-	return m.findDestination(l), nil
+	return m.destination(l), nil
 }
 
-// findDomain returns the domain of an address. It never returns the default route.
-func findDomain(l Lookup, a mail.Address) (Domain, bool) {
+// lookupDomain returns the entry for a's domain. It doesn't fall back to the
+// default route.
+func lookupDomain(l Lookup, a mail.Address) (Domain, bool) {
 	key := DomainKey(a.Domain)
 	if key == "" || key == DefaultRoute {
 		return Domain{}, false
@@ -198,18 +214,22 @@ func findDomain(l Lookup, a mail.Address) (Domain, bool) {
 	return l.Domain(key)
 }
 
-// Relocate returns the destination that the directory has now for the address of a recipient that was
-// resolved before. It returns false if there is none, or if the address belongs to a group now.
+// Relocate returns the current destination for a recipient that was resolved
+// earlier. It returns false if the address no longer has one, or is now a group
+// that doesn't include itself.
 //
-// listed means that the domain of the address was listed when the recipient was resolved. Relocate then does not relay by
-// the default route, because mail of a domain that was removed by mistake must not leave the boundary.
+// listed specifies whether the recipient's domain was listed when it was first
+// resolved. If so, Relocate won't relay it through the default route, because
+// removing a domain by mistake must not send its mail out of the cluster.
 //
-// Unlike Resolve, it expands no groups, and follows neither alias domains nor catch-alls. For example:
+// Unlike Resolve, Relocate doesn't expand groups or follow alias domains and
+// catch-alls. For example:
 //
-//   - Alice forwards her mail to Bob and keeps it, by a group that contains her own address. Relocate returns her
-//     mailbox. If it expanded the group again, Bob would get the message twice.
-//   - Alice's mailbox is removed while mail for it is queued. The catch-all of her domain does not get that mail,
-//     because it was accepted for her.
+//   - If Alice forwards her mail to Bob and keeps a copy, using a group that
+//     includes her own address, Relocate returns just her mailbox. Expanding
+//     the group again would send Bob a duplicate.
+//   - If Alice's mailbox is removed while she has queued mail, that mail
+//     doesn't go to the domain's catch-all, since it was accepted for her.
 func Relocate(l Lookup, address string, listed bool) (r Resolved, ok bool) {
 	a, err := mail.ParseAddress(address)
 	if err != nil {
@@ -220,26 +240,27 @@ func Relocate(l Lookup, address string, listed bool) (r Resolved, ok bool) {
 	switch {
 	case listed && !m.hasDomain:
 		return r, false
-	case m.domain.Kind == Relay: // the next hop decides about accepted mail, even if the address is no longer listed
+	case m.domain.Kind == Relay: // already accepted, so let the next hop decide even if it's no longer listed
 		return m.domain.relay(a), true
-	case m.group != nil && !m.group.KeepsMail():
+	case m.group != nil && !m.group.IncludesSelf():
 		return r, false
 	}
 
-	r = m.findDestination(l)
+	r = m.destination(l)
 	return r, r.Kind != Failed
 }
 
-// FindDatabase returns the database of the mailbox with an address. It returns false if the address
-// does not belong to a mailbox.
-func FindDatabase(l Lookup, address string) (database string, ok bool) {
+// MailboxDatabase returns the database that holds the mailbox for address, or
+// false if the address isn't a mailbox.
+func MailboxDatabase(l Lookup, address string) (database string, ok bool) {
 	const listed = true
 	r, ok := Relocate(l, address, listed)
 	return r.Database, ok && r.Kind == ToMailbox
 }
 
-// IsAlias reports whether the mail for an address goes only to other addresses: to the mailbox that has it as an alias, or to the
-// members of a group.
+// IsAlias reports whether mail for address is only delivered to other
+// addresses, because it's either a mailbox's alias or a group that doesn't
+// include itself.
 func IsAlias(l Lookup, address string) bool {
 	a, err := mail.ParseAddress(address)
 	if err != nil {
@@ -248,7 +269,7 @@ func IsAlias(l Lookup, address string) bool {
 
 	m := findListed(l, a)
 	switch {
-	case m.group != nil && !m.group.KeepsMail():
+	case m.group != nil && !m.group.IncludesSelf():
 		return true
 	case m.mailbox == nil:
 		return false

@@ -10,11 +10,11 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// tables is a directory in memory.
+// tables is an in-memory directory.
 type tables struct {
 	domains   map[string]Domain
 	mailboxes map[string]Mailbox
-	groups    map[string][]Group // all versions, the current one at the end
+	groups    map[string][]Group // all versions, with the current one last
 }
 
 func (t *tables) Domain(key string) (Domain, bool)   { d, ok := t.domains[key]; return d, ok }
@@ -77,7 +77,7 @@ func example() *tables {
 	return t
 }
 
-// text describes a recipient on one line: original > groups > address kind destination.
+// text formats a recipient on one line: original > groups > address kind destination.
 func text(r Resolved) string {
 	where := r.Database + r.NextHop
 	if r.Kind == Failed {
@@ -161,9 +161,8 @@ func TestResolve(t *testing.T) {
 	}
 }
 
-// The default route is only for clients that may relay, and for members of groups.
-// A group may have thousands of members, and anyone can invent details.
-func TestGroupIsReadOnceForInventedDetails(t *testing.T) {
+// A group can have thousands of members, and any sender can make up subaddresses.
+func TestGroupIsReadOnceForManySubaddresses(t *testing.T) {
 	lookups := func(details int) int {
 		recipients := make([]string, details)
 		for i := range recipients {
@@ -178,7 +177,7 @@ func TestGroupIsReadOnceForInventedDetails(t *testing.T) {
 	}
 }
 
-// groupCounter counts how many groups were found.
+// groupCounter counts successful group lookups.
 type groupCounter struct {
 	Lookup
 	found int
@@ -192,6 +191,7 @@ func (c *groupCounter) Group(key string, version uint64) (Group, bool) {
 	return g, ok
 }
 
+// The default route is only available to clients that may relay, and to group members.
 func TestDefaultRouteNeedsPermission(t *testing.T) {
 	recipients := []string{"x@far.example", "X@[192.0.2.1]", "y@partner.example", "nested@corp.example"}
 	now, _ := Resolve(example(), recipients, false, 1000)
@@ -328,7 +328,7 @@ func TestKey(t *testing.T) {
 	}
 }
 
-func TestFindUnlisted(t *testing.T) {
+func TestNeedsVerification(t *testing.T) {
 	l := example()
 	l.domain(Domain{Name: "asked.example", Kind: Accepted, Verify: true, Database: "DB2"})
 	l.domain(Domain{Name: "hop.example", Kind: Relay, Verify: true, NextHop: "smtp://exchange:25"})
@@ -352,7 +352,7 @@ func TestFindUnlisted(t *testing.T) {
 			t.Fatal(err)
 		}
 		got := ""
-		if r, ok := FindUnlisted(l, a); ok {
+		if r, ok := NeedsVerification(l, a); ok {
 			got = r.Address + " " + r.Database + r.NextHop
 		}
 		if got != want {
@@ -380,10 +380,10 @@ func TestDefaultRouteToDatabase(t *testing.T) {
 	if got, _ := Resolve(l, []string{a.String()}, true, 1); text(got[0]) != "Anna+Shop@New.example > anna+Shop@new.example mailbox DB1" {
 		t.Errorf("the mail goes to: %s", text(got[0]))
 	}
-	if database, _ := FindDatabase(l, "anna@new.example"); database != "DB1" {
+	if database, _ := MailboxDatabase(l, "anna@new.example"); database != "DB1" {
 		t.Errorf("a resubmission would go to %q", database)
 	}
-	if user := FindUserOfDetail(l, a); user != "anna@new.example" {
+	if user := SubaddressUser(l, a); user != "anna@new.example" {
 		t.Errorf("the detail is counted for %q", user)
 	}
 }

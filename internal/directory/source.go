@@ -2,28 +2,34 @@ package directory
 
 import "slices"
 
-// Source records that an import has added a mailbox or some of its aliases. An import is a named list of
-// addresses, for example from another mail system, which an administrator loads again whenever it has
-// changed. The import must then remove what is no longer in the list, but nothing that an administrator or
-// another import has added. Therefore each mailbox remembers its sources.
+// Source records that an import contributed a mailbox or some of its aliases.
 //
-// The rules:
+// An import is a named address list, typically from another mail system, that
+// an administrator reloads whenever it changes. Reloading must remove entries
+// that have left the list without touching those added manually or by another
+// import. Each mailbox tracks its sources to make this possible:
 //
-//  1. An alias that no source lists was added by an administrator ("by hand"). No import removes it.
-//  2. Any other alias stays as long as at least one source lists it.
-//  3. A mailbox that imports have created stays as long as one of them contains it. A mailbox that an
-//     administrator has created always stays. It has no sources at all, or a Source without a name.
+//   - An alias that isn't in any source was added manually. Imports never
+//     remove it.
+//   - Any other alias is kept as long as at least one source lists it.
+//   - An imported mailbox is kept as long as at least one import contains it.
+//   - A manually created mailbox is always kept. It has either no sources or an
+//     unnamed one.
 type Source struct {
-	// Name is the name of the import. A Source without a name stands for the administrator who has created
-	// the mailbox. It exists only if an import has added aliases to that mailbox.
+	// Name is the name of the import. An unnamed source marks a manually
+	// created mailbox, and is only present if an import has added aliases to
+	// it.
 	Name string `cbor:"1,keyasint,omitempty" json:"name"`
-	// Aliases are the aliases that the import contains, except those that an administrator has added.
+	// Aliases lists the mailbox's aliases in this import, excluding any that
+	// were added manually.
 	Aliases []string `cbor:"2,keyasint,omitempty" json:"aliases,omitempty"`
 }
 
-// MergeImport returns the mailbox after an import that contains it as m. old is the mailbox before,
-// and exists is false if there was none. The result keeps the aliases that administrators and other imports
-// have added. If m.Aliases is nil, the import says nothing about aliases, and they stay as they are.
+// MergeImport merges m, as listed in the import named source, with the existing
+// mailbox old and returns the result. exists is false if the mailbox is new.
+// Aliases added manually or by other imports are preserved. If m.Aliases is
+// nil, the import doesn't specify aliases, and the existing ones are left
+// alone.
 func (m Mailbox) MergeImport(old Mailbox, exists bool, source string) Mailbox {
 	if !exists {
 		m.Sources = []Source{{Name: source, Aliases: m.Aliases}}
@@ -32,7 +38,7 @@ func (m Mailbox) MergeImport(old Mailbox, exists bool, source string) Mailbox {
 
 	sources := slices.Clone(old.Sources)
 	if sources == nil {
-		sources = []Source{{}} // an administrator has created the mailbox
+		sources = []Source{{}} // mark the mailbox as manually created
 	}
 	i := slices.IndexFunc(sources, func(s Source) bool { return s.Name == source })
 	if i < 0 {
@@ -40,10 +46,11 @@ func (m Mailbox) MergeImport(old Mailbox, exists bool, source string) Mailbox {
 		sources = append(sources, Source{Name: source})
 	}
 
-	// An alias that an administrator has added does not become the import's, so that a later import cannot remove it.
+	// Don't let the import claim manually added aliases, or a later reload
+	// could remove them.
 	if m.Aliases != nil {
-		byHand := slices.DeleteFunc(slices.Clone(old.Aliases), func(a string) bool { return isImported(old.Sources, a) })
-		sources[i].Aliases = slices.DeleteFunc(slices.Clone(m.Aliases), func(a string) bool { return containsAddress(byHand, a) })
+		manual := slices.DeleteFunc(slices.Clone(old.Aliases), func(a string) bool { return isImported(old.Sources, a) })
+		sources[i].Aliases = slices.DeleteFunc(slices.Clone(m.Aliases), func(a string) bool { return containsAddress(manual, a) })
 	}
 
 	return Mailbox{
@@ -54,11 +61,12 @@ func (m Mailbox) MergeImport(old Mailbox, exists bool, source string) Mailbox {
 	}
 }
 
-// DropImport returns the mailbox after an import that does not contain it any more. It returns false
-// if nothing else needs the mailbox.
+// DropImport returns m without the contributions of the named import, which no
+// longer lists it. It returns false if the mailbox should be deleted because
+// that was its only source.
 func (m Mailbox) DropImport(source string) (Mailbox, bool) {
 	sources := slices.DeleteFunc(slices.Clone(m.Sources), func(s Source) bool { return s.Name == source })
-	if len(sources) == 0 { // either this was the last import, or an administrator has created the mailbox
+	if len(sources) == 0 { // keep the mailbox only if it was created manually
 		return m, len(m.Sources) == 0
 	}
 	m.Aliases = mergeAliases(m, sources)
@@ -66,8 +74,8 @@ func (m Mailbox) DropImport(source string) (Mailbox, bool) {
 	return m, true
 }
 
-// KeepSources returns the mailbox after an administrator has changed old to m. Imports forget the
-// aliases that the administrator has removed.
+// KeepSources returns m, a manually edited version of old, with old's sources
+// carried over. Aliases that the edit removed are dropped from those sources.
 func (m Mailbox) KeepSources(old Mailbox) Mailbox {
 	m.Sources = slices.Clone(old.Sources)
 	for i, s := range m.Sources {
@@ -78,7 +86,7 @@ func (m Mailbox) KeepSources(old Mailbox) Mailbox {
 	return m
 }
 
-// SourceNames returns the names of the imports that contain the mailbox.
+// SourceNames returns the names of the imports that contain m.
 func (m Mailbox) SourceNames() (names []string) {
 	for _, s := range m.Sources {
 		if s.Name != "" {
@@ -88,7 +96,7 @@ func (m Mailbox) SourceNames() (names []string) {
 	return names
 }
 
-// AliasesFrom returns the aliases that an import has added.
+// AliasesFrom returns the aliases contributed by the named import.
 func (m Mailbox) AliasesFrom(source string) []string {
 	for _, s := range m.Sources {
 		if s.Name == source && source != "" {
@@ -98,18 +106,19 @@ func (m Mailbox) AliasesFrom(source string) []string {
 	return nil
 }
 
-// IsByHand reports whether an administrator has created the mailbox.
-func (m Mailbox) IsByHand() bool {
+// IsManual reports whether m was created by an administrator rather than an import.
+func (m Mailbox) IsManual() bool {
 	return len(m.Sources) == 0 || slices.ContainsFunc(m.Sources, func(s Source) bool { return s.Name == "" })
 }
 
-// HasAliasByHand reports whether an administrator has given the mailbox this alias.
-func (m Mailbox) HasAliasByHand(alias string) bool {
+// HasManualAlias reports whether m has the given alias and it was added by an
+// administrator rather than an import.
+func (m Mailbox) HasManualAlias(alias string) bool {
 	return containsAddress(m.Aliases, alias) && !isImported(m.Sources, alias)
 }
 
-// mergeAliases returns the aliases of a mailbox after its sources have changed: those that an
-// administrator has added, and those of all sources.
+// mergeAliases returns the aliases that old should have once its sources are
+// replaced: its manually added aliases plus those from the new sources.
 func mergeAliases(old Mailbox, sources []Source) (aliases []string) {
 	for _, a := range old.Aliases {
 		if !isImported(old.Sources, a) || isImported(sources, a) {
@@ -126,14 +135,15 @@ func mergeAliases(old Mailbox, sources []Source) (aliases []string) {
 	return aliases
 }
 
-// simplifySources returns nil if only an administrator needs the mailbox. It removes imports that
-// contain a mailbox of an administrator without adding aliases, because they change nothing.
+// simplifySources drops the imports that add no aliases to a manually created
+// mailbox, since they have no effect on it. It returns nil if no imports
+// remain. The sources of an imported mailbox are returned unchanged.
 func simplifySources(sources []Source) []Source {
-	if !(Mailbox{Sources: sources}).IsByHand() {
+	if !(Mailbox{Sources: sources}).IsManual() {
 		return sources
 	}
 	sources = slices.DeleteFunc(sources, func(s Source) bool { return s.Name != "" && len(s.Aliases) == 0 })
-	if len(sources) == 1 { // only the administrator's source is left
+	if len(sources) == 1 { // only the unnamed source is left
 		return nil
 	}
 	return sources

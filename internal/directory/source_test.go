@@ -6,9 +6,9 @@ import (
 	"testing"
 )
 
-// Each step is an import, or a change by an administrator whose source is empty. The aliases are
-// names without a domain; "-" means that the import does not contain the mailbox any more, and "?"
-// that it says nothing about aliases.
+// Each step is an import or, if its source is empty, a change by an
+// administrator. Aliases are given without a domain. "-" means that the import
+// no longer contains the mailbox, and "?" that it doesn't specify aliases.
 func TestImportsRemoveOnlyWhatTheyHaveAdded(t *testing.T) {
 	for _, tt := range []struct {
 		name  string

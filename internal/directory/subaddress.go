@@ -21,9 +21,10 @@ func DelimitersFor(setting string) string {
 	return cmp.Or(strings.Join(strings.FieldsFunc(setting, isInvalid), ""), NoDelimiters)
 }
 
-// BaseAddress returns the key of anna@example.org for the subaddress
-// anna+shop@example.org (RFC 5233), whose mail was delivered to mailbox. It
-// returns "" unless both addresses are known to lead to the same place.
+// BaseAddress strips the detail from a subaddress (RFC 5233) and returns the
+// resulting key, such as anna@example.org for anna+shop@example.org. mailbox is
+// where the subaddress's mail was delivered. The result is "" unless both
+// addresses are known to resolve to the same place.
 func BaseAddress(l Lookup, address, mailbox string) string {
 	a, err := mail.ParseAddress(address)
 	if err != nil || !strings.ContainsAny(a.Local, ValidDelimiters) {
@@ -37,7 +38,7 @@ func BaseAddress(l Lookup, address, mailbox string) string {
 		return ""
 	case m.isListed() && m.detail == "": // a mailbox, alias or group in its own right
 		return ""
-	case m.group == nil && m.domain.RefusesUnlisted() && AddressKey(m.findDestination(l).Address) != AddressKey(mailbox):
+	case m.group == nil && m.domain.RejectsUnlisted() && AddressKey(m.destination(l).Address) != AddressKey(mailbox):
 		return "" // a separate mailbox or alias that has since been removed
 	}
 	return Key(user)

@@ -6,14 +6,17 @@ import (
 	"syscall"
 )
 
-// These functions lock an open file or directory against other processes: see flock(2). Closing the file ends the lock too.
+// These functions wrap flock(2) to take an exclusive advisory lock on an open
+// file or directory. Closing the file also releases the lock.
 
-// TryLock takes the lock if it is free, and reports whether it has.
+// TryLock tries to lock f without blocking and reports whether it succeeded.
 func TryLock(f *os.File) bool {
 	return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) == nil
 }
 
-// AwaitLock waits for the lock without polling. If ctx ends first, the caller must close the file, because the wait goes on.
+// AwaitLock blocks until it has locked f or ctx is done. In the latter case,
+// the flock call keeps waiting in the background and may still succeed, so the
+// caller must close f.
 func AwaitLock(ctx context.Context, f *os.File) error {
 	fd, result := int(f.Fd()), make(chan error, 1)
 	go func() {
@@ -32,5 +35,5 @@ func AwaitLock(ctx context.Context, f *os.File) error {
 	}
 }
 
-// Unlock ends the lock.
-func Unlock(f *os.File) { _ = syscall.Flock(int(f.Fd()), syscall.LOCK_UN) } // it fails only for a closed file
+// Unlock releases the lock on f.
+func Unlock(f *os.File) { _ = syscall.Flock(int(f.Fd()), syscall.LOCK_UN) } // can only fail if f is closed

@@ -11,21 +11,26 @@ import (
 	"syscall"
 )
 
-// ErrForeign means that a data directory belongs to another user.
-var ErrForeign = errors.New("the directory belongs to another user")
+// ErrWrongOwner indicates that a data directory is owned by another user.
+var ErrWrongOwner = errors.New("the directory belongs to another user")
 
-// LockDir locks a data directory for this process until unlock is called, because two processes
-// would destroy each other's data. It creates a missing directory.
+// LockDir takes an exclusive lock on a data directory, creating the directory
+// if necessary, so that two processes can't corrupt each other's data. Call
+// unlock to release the lock.
+//
+// It fails immediately if the lock is already held. It returns [ErrWrongOwner]
+// if we lack permission to open the lock file, or if we're running as root and
+// another user owns the directory.
 func LockDir(dir string) (unlock func(), err error) {
 	if err := MakeDir(dir); err != nil {
 		return nil, err
 	}
 	f, err := os.OpenFile(lockFile(dir), os.O_CREATE|os.O_RDWR|syscall.O_NOFOLLOW, 0o600)
 	if errors.Is(err, fs.ErrPermission) {
-		if owner := ownerOf(lockFile(dir)); owner != noOwner { // root has used the directory before
-			return nil, newForeignError(dir, owner)
+		if owner := ownerOf(lockFile(dir)); owner != noOwner { // for example, left by an earlier run as root
+			return nil, newWrongOwnerError(dir, owner)
 		}
-		return nil, newForeignError(dir, ownerOf(dir))
+		return nil, newWrongOwnerError(dir, ownerOf(dir))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("lock data directory: %w", err)
@@ -39,9 +44,10 @@ func LockDir(dir string) (unlock func(), err error) {
 
 func lockFile(dir string) string { return filepath.Join(dir, "LOCK") }
 
-// MakeDir creates a data directory if it does not exist. It returns ErrForeign if this
-// process is root and the directory belongs to another user. That user could not read files that
-// root creates, and could place links that make root overwrite any file of the host.
+// MakeDir creates a data directory if it doesn't exist. When running as root,
+// it returns [ErrWrongOwner] if another user owns the directory. That user
+// wouldn't be able to read the files we create, and could plant links that
+// trick us into overwriting any file on the host.
 func MakeDir(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("create data directory: %w", err)
@@ -49,15 +55,15 @@ func MakeDir(dir string) error {
 	owner := ownerOf(dir)
 	isForeign := owner != rootUID && owner != noOwner
 	if os.Geteuid() == rootUID && isForeign {
-		return newForeignError(dir, owner)
+		return newWrongOwnerError(dir, owner)
 	}
 	return nil
 }
 
-func newForeignError(dir string, owner int) error {
+func newWrongOwnerError(dir string, owner int) error {
 	return fmt.Errorf("data directory %s: %w: owned by %s, but running as %s; "+
 		"run as the owner (sudo -u) or change the ownership of all files (chown -R)",
-		dir, ErrForeign, userName(owner), userName(os.Geteuid()))
+		dir, ErrWrongOwner, userName(owner), userName(os.Geteuid()))
 }
 
 const (
@@ -65,7 +71,8 @@ const (
 	noOwner = -1
 )
 
-// ownerOf returns the user id of the owner of a file, or noOwner if the file does not exist.
+// ownerOf returns the UID of a file's owner, or noOwner if the file is missing
+// or inaccessible.
 func ownerOf(path string) int {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -82,7 +89,8 @@ func userName(uid int) string {
 	return "user " + id
 }
 
-// LockForReading locks a data directory like LockDir, but creates no files.
+// LockForReading takes the same exclusive lock as [LockDir], but never creates
+// anything. If the lock file doesn't exist, it succeeds without locking.
 func LockForReading(dir string) (unlock func(), err error) {
 	f, err := os.Open(lockFile(dir))
 	if errors.Is(err, os.ErrNotExist) {

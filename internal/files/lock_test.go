@@ -24,7 +24,8 @@ func TestDirectoryIsLockedForOneProcess(t *testing.T) {
 	unlock()
 }
 
-// Root would create files that the owner of the directory cannot read, and would follow the links of that owner.
+// Root would create files that the directory's owner can't read, and would
+// follow that user's symlinks.
 func TestRootDoesNotUseTheDirectoryOfAnotherUser(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can give files away")
@@ -34,7 +35,7 @@ func TestRootDoesNotUseTheDirectoryOfAnotherUser(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := LockDir(dir)
-	if !errors.Is(err, ErrForeign) || !strings.Contains(err.Error(), "owned by user 4321, but running as root") {
+	if !errors.Is(err, ErrWrongOwner) || !strings.Contains(err.Error(), "owned by user 4321, but running as root") {
 		t.Errorf("got error %v, want ErrForeign with both users", err)
 	}
 	if left, _ := os.ReadDir(dir); len(left) > 0 {
@@ -43,7 +44,7 @@ func TestRootDoesNotUseTheDirectoryOfAnotherUser(t *testing.T) {
 	if err := os.Symlink("/etc/passwd", lockFile(dir)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := LockDir(dir); !errors.Is(err, ErrForeign) {
+	if _, err := LockDir(dir); !errors.Is(err, ErrWrongOwner) {
 		t.Errorf("got error %v with a link to a file of root, want ErrForeign", err)
 	}
 }

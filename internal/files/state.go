@@ -10,9 +10,9 @@ import (
 	"sync"
 )
 
-// ReadState decodes a JSON state file that the caller can do without. It returns
-// the zero value if the file is missing, unreadable or corrupt, and logs the
-// latter two. read is os.ReadFile or a substitute.
+// ReadState reads and decodes an optional JSON state file. It returns the zero
+// value if the file is missing, unreadable or corrupt, and logs a warning in
+// the last two cases. read is normally os.ReadFile.
 func ReadState[T any](read func(string) ([]byte, error), path string) (value T) {
 	text, err := read(path)
 	err = cmp.Or(err, json.Unmarshal(text, &value))
@@ -23,12 +23,13 @@ func ReadState[T any](read func(string) ([]byte, error), path string) (value T) 
 	return value
 }
 
-// stateLog is process-wide, because state is mostly read by small accessors
-// that are shared by the daemons and the CLI and have no logger.
+// stateLog holds the logger for state file warnings. It's global because most
+// state is read by small accessors that are shared by the daemons and the CLI
+// and have no logger of their own.
 var stateLog = struct {
 	sync.Mutex
 	warn     func(msg string, args ...any)
-	reported map[string]bool // by path
+	reported map[string]bool // paths whose current failure has been logged
 }{reported: map[string]bool{}}
 
 // SetStateLogger sends warnings about state files to warn instead of stderr.
@@ -38,8 +39,10 @@ func SetStateLogger(warn func(msg string, args ...any)) {
 	stateLog.warn = warn
 }
 
-// ReportState records the outcome of reading a state file. Some files are
-// polled, so an error is only logged once until the file is fixed or removed.
+// ReportState logs a warning if err, the result of reading the state file at
+// path, is anything other than nil or fs.ErrNotExist. Since some files are
+// polled, it doesn't warn about the same path again until the file has been
+// fixed or removed.
 func ReportState(path string, err error) {
 	const msg = "ignoring unreadable state file; check the disk and the file's permissions"
 

@@ -6,9 +6,12 @@ import (
 	"mailraft/internal/platform"
 )
 
-// IsSameVersion reports whether two results of os.Stat show that a file was neither replaced nor changed. Nil stands
-// for a missing file. A new file can have the size and the modification time of the old one, so the inode is compared
-// as well. The change time shows new permissions, which can make an unreadable file readable.
+// IsSameVersion reports whether two os.Stat results describe the same,
+// unmodified file. A nil argument represents a missing file.
+//
+// Besides the size and mtime, it compares the inode, since a replacement file
+// can match on both, and the ctime, since a permission change can make an
+// unreadable file readable.
 func IsSameVersion(a, b os.FileInfo) bool {
 	if a == nil || b == nil {
 		return a == b

@@ -8,18 +8,22 @@ import (
 	"slices"
 )
 
-// Watch decides when files must be read again, so that a new certificate or password takes effect without a restart.
-// The zero Watch has read nothing. It is not safe for concurrent use.
+// Watch detects changes to a set of files, so that a new certificate or
+// password can take effect without a restart. The zero value is ready to use,
+// and will load the files on the first call to Reload. A Watch is not safe for
+// concurrent use.
 type Watch struct {
-	Err  error         // why the present files cannot be used; nil if they are in use
-	seen []os.FileInfo // the files before they were last read; an element is nil if the file was missing
+	Err  error         // error from the last read; nil if the current files are in use
+	seen []os.FileInfo // state of each file just before the last read; nil for a missing file
 }
 
-// Reload calls read if one of the files has changed. It also does so if read has last failed with an *fs.PathError,
-// because an error of the disk or the system can pass without a change of the files.
+// Reload calls read if any of the files has changed, and stores the result in
+// w.Err. It also retries if the last read failed with an *fs.PathError, since a
+// disk or system error can clear up without the files changing.
 //
-// Reload returns true if there is something to log: the files were read, or Err differs from the previous error.
-func (w *Watch) Reload(read func() error, paths ...string) (isNews bool) {
+// It reports whether there's anything new to log: either a successful read or a
+// different error than before.
+func (w *Watch) Reload(read func() error, paths ...string) (shouldLog bool) {
 	var now []os.FileInfo
 	for _, path := range paths {
 		info, _ := os.Stat(path)

@@ -1,4 +1,9 @@
-// Package files locks data directories, and writes files so that they survive a power failure.
+// Package files provides file system helpers for state that has to survive a
+// crash or power failure.
+//
+// [WriteFile] and [Commit] replace files atomically and durably, [LockDir]
+// keeps other processes out of a data directory, [ReadState] loads optional
+// state files, and [Watch] reloads files when they change.
 package files
 
 import (
@@ -9,10 +14,12 @@ import (
 	"syscall"
 )
 
-// TemporaryPrefix begins the names of the temporary files of WriteOwned.
+// TemporaryPrefix is the name prefix for temporary files created by [WriteOwned].
 const TemporaryPrefix = ".mailraft"
 
-// WriteFile atomically replaces a small private file. The temporary file has a fixed name, so that crashes leave at most one.
+// WriteFile atomically and durably replaces a small file, creating it with mode 0600.
+// It always uses the temporary file path+".tmp", so repeated crashes leave at
+// most one behind.
 func WriteFile(path string, b []byte) error {
 	f, err := os.OpenFile(path+".tmp", os.O_CREATE|os.O_TRUNC|os.O_WRONLY|syscall.O_NOFOLLOW, 0o600)
 	if err == nil {
@@ -25,8 +32,9 @@ func WriteFile(path string, b []byte) error {
 	return nil
 }
 
-// WriteOwned atomically replaces a small file, and gives it an owner and a mode. The temporary file has a random name, because
-// other users may be able to write to the directory.
+// WriteOwned atomically and durably replaces a small file, giving it the
+// specified owner and mode. It uses a random temporary filename because the
+// directory may be writable by other users.
 func WriteOwned(path string, b []byte, uid, gid int, mode os.FileMode) error {
 	f, err := os.CreateTemp(filepath.Dir(path), TemporaryPrefix)
 	if err != nil {
@@ -36,8 +44,12 @@ func WriteOwned(path string, b []byte, uid, gid int, mode os.FileMode) error {
 	return Commit(f, path, errors.Join(err, f.Chown(uid, gid), f.Chmod(mode)))
 }
 
-// Commit closes a temporary file, and renames it to path, so that a power failure leaves either the old or the new contents.
-// The new contents are durable when it returns. If writing has failed with err, or if a step fails, it removes the temporary file.
+// Commit syncs and closes the temporary file f and renames it to path. A power
+// failure leaves either the old or the new contents in place, and the new
+// contents are durable once Commit returns nil.
+//
+// err is the result of writing f. If it's non-nil, or if the sync, close or
+// rename fails, Commit removes the temporary file and returns the error.
 func Commit(f *os.File, path string, err error) error {
 	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
 		err = os.Rename(f.Name(), path)
@@ -48,13 +60,14 @@ func Commit(f *os.File, path string, err error) error {
 	return SyncDir(filepath.Dir(path))
 }
 
-// IsDiskFull reports whether err is due to a lack of space, inodes or quota.
+// IsDiskFull reports whether err was caused by running out of disk space,
+// inodes or quota.
 func IsDiskFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
 // MakePublicDir creates a directory if necessary and sets its mode to 0755. It
-// refuses a symlink, which could trick root into exposing the target.
+// fails if path is a symlink, which could trick root into exposing the target.
 func MakePublicDir(path string) error {
 	if err := os.MkdirAll(path, 0o755); err != nil {
 		return err
@@ -67,8 +80,9 @@ func MakePublicDir(path string) error {
 	return errors.Join(dir.Chmod(0o755), dir.Close())
 }
 
-// SyncDir makes the names in a directory durable. Without it, a power failure can undo the creation or
-// the renaming of a file, even if the file itself was synced.
+// SyncDir flushes a directory's entries to disk. Without this, a power failure
+// can undo the creation or renaming of a file even if the file itself was
+// synced.
 func SyncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {

@@ -1,10 +1,10 @@
-// Package fixedport reserves local addresses for the servers of tests and of the demo, which must
-// keep their port while they restart, or read their port from a configuration file.
+// Package fixedport reserves loopback ports for test and demo servers that need
+// to keep their port across restarts or read it from a configuration file.
 //
-// A port that the system picks is not suitable, because the system can assign it to
-// an outgoing connection while the server is stopped. Therefore this package uses
-// only ports outside the range of the system, and never returns a port twice, even
-// to different processes.
+// Listening on port 0 isn't good enough, because the kernel can reuse an
+// ephemeral port for an outgoing connection while the server is stopped. This
+// package picks ports outside the ephemeral range instead, and never hands out
+// a reserved port again, even to another process.
 package fixedport
 
 import (
@@ -15,40 +15,43 @@ import (
 	"mailraft/internal/platform"
 )
 
-// tries limits the number of ports that are checked before Addr gives up.
-const tries = 1000
+// maxAttempts is the number of random ports to try before giving up.
+const maxAttempts = 1000
 
-// Addr returns a free address on 127.0.0.1. It is reserved until this process ends.
+// Addr returns a free host:port address on 127.0.0.1. The port remains reserved
+// until the process exits.
 func Addr() (string, error) { return AddrOfRange(1) }
 
-// AddrOfRange is like Addr, but reserves count consecutive ports, and returns the address of the first one.
+// AddrOfRange is like [Addr], but reserves count consecutive ports and returns
+// the address of the first.
 func AddrOfRange(count int) (string, error) {
 	text, err := platform.ReadPortRange()
 	if err != nil {
 		return "", fmt.Errorf("find a port: %w", err)
 	}
 
-	low, high := outside(string(text))
-	for range tries {
+	low, high := nonEphemeralRange(string(text))
+	for range maxAttempts {
 		first, isFree := low+rand.IntN(high-low+2-count), true
 		for port := first; port < first+count && isFree; port++ {
 			ok, err := platform.ReservePort(port)
 			if err != nil {
 				return "", fmt.Errorf("reserve port %d: %w", port, err)
 			}
-			isFree = ok && unused(fmt.Sprintf("127.0.0.1:%d", port))
+			isFree = ok && canListen(fmt.Sprintf("127.0.0.1:%d", port))
 		}
 		if isFree {
 			return fmt.Sprintf("127.0.0.1:%d", first), nil
 		}
 	}
 
-	return "", fmt.Errorf("find a port: %d ports between %d and %d are in use", tries, low, high)
+	return "", fmt.Errorf("find a port: %d ports between %d and %d are in use", maxAttempts, low, high)
 }
 
-// outside returns the larger of the two port ranges that the system does not pick
-// from, or all unprivileged ports if both ranges are too small.
-func outside(text string) (low, high int) {
+// nonEphemeralRange parses the ephemeral port range in text and returns the
+// larger of the ranges below and above it, inclusive. If text is invalid or
+// both ranges are too small, it falls back to all ports from 5000 up.
+func nonEphemeralRange(text string) (low, high int) {
 	const first, last, enough = 5000, 65535, 1000
 	var from, to int
 	if _, err := fmt.Sscan(text, &from, &to); err != nil {
@@ -64,8 +67,8 @@ func outside(text string) (low, high int) {
 	return low, high
 }
 
-// unused reports whether no program listens on the address.
-func unused(addr string) bool {
+// canListen reports whether addr is available to listen on.
+func canListen(addr string) bool {
 	l, err := net.Listen("tcp", addr)
 	if err != nil {
 		return false

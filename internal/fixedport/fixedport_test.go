@@ -13,7 +13,7 @@ func TestAddr(t *testing.T) {
 	if err != nil {
 		t.Skip(err)
 	}
-	low, high := outside(string(text))
+	low, high := nonEphemeralRange(string(text))
 	seen := map[string]bool{}
 	for range 50 {
 		addr, err := Addr()
@@ -39,7 +39,7 @@ func TestAddr(t *testing.T) {
 	}
 }
 
-func TestOutside(t *testing.T) {
+func TestNonEphemeralRange(t *testing.T) {
 	for _, c := range []struct {
 		text      string
 		low, high int
@@ -51,7 +51,7 @@ func TestOutside(t *testing.T) {
 		{"5500 65000", 5000, 65535},
 		{"", 5000, 65535},
 	} {
-		low, high := outside(c.text)
+		low, high := nonEphemeralRange(c.text)
 		if low != c.low || high != c.high {
 			t.Errorf("%q: %s; want %d to %d", c.text, fmt.Sprintf("%d to %d", low, high), c.low, c.high)
 		}

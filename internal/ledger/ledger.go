@@ -1,10 +1,12 @@
-// Package ledger lets tests and the demo prove that no mail is lost. It sends test mail and records
-// every acknowledged message. Afterwards it compares the mailboxes with this record.
+// Package ledger lets tests and the demo verify that no mail is lost.
 //
-// Each message has a marker and random content, so that missing, changed and
-// duplicate messages are found. Like a mail server, the sender retries messages that
-// were not acknowledged, with another member. The package uses only SMTP and
-// Maildirs, so it works with any mail server.
+// A [Sender] submits test messages and records them in a [Ledger], retrying on
+// another server until each one is acknowledged. [Ledger.Audit] then compares
+// the mailboxes with that record. Every message has a unique marker and random
+// content, so the audit can detect lost, corrupted and duplicate messages.
+//
+// The package relies only on SMTP and Maildir, so it works with any mail
+// server.
 package ledger
 
 import (
@@ -22,26 +24,26 @@ import (
 	"time"
 )
 
-// Marker is the header field that identifies a message. It is the first field that is
-// sent, so all fields above it were added on the way.
+// Marker is the name of the header that identifies a test message. It's sent as
+// the first header, so anything above it was added in transit.
 const Marker = "X-Ledger"
 
-// Entry is one message.
+// Entry records one test message.
 type Entry struct {
 	Marker   string
-	Sum      [sha256.Size]byte // checksum of the content, with LF as line end
-	Acked    time.Time         // time of the 250, or zero
-	QueueID  string            // from the text of the 250
-	Target   string            // address of the server that sent the 250
-	Attempts int               // number of times that the content was sent, completely or in part
+	Sum      [sha256.Size]byte // checksum of the content, with LF line endings
+	Acked    time.Time         // when the 250 reply arrived; zero if unacknowledged
+	QueueID  string            // parsed from the 250 reply
+	Target   string            // address of the server that acknowledged it
+	Attempts int               // number of times the content was sent, even partially
 }
 
-// Ledger records all messages of a test. It is safe for concurrent use.
+// Ledger records all the messages sent during a test. It is safe for concurrent use.
 type Ledger struct {
-	mu      sync.Mutex
-	entries map[string]*Entry
-	acks    int      // number of acknowledged entries
-	refused []string // permanent replies; valid messages must not get any
+	mu         sync.Mutex
+	entries    map[string]*Entry
+	acks       int      // number of acknowledged entries
+	rejections []string // 5xx replies, which valid messages should never get
 }
 
 // New returns an empty ledger.
@@ -68,17 +70,17 @@ func (l *Ledger) recordAck(e *Entry, target, id string, at time.Time) {
 	l.acks++
 }
 
-func (l *Ledger) recordRefusal(text string) {
+func (l *Ledger) recordRejection(text string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.refused = append(l.refused, text)
+	l.rejections = append(l.rejections, text)
 }
 
-// Refusals returns all 5xx replies.
-func (l *Ledger) Refusals() []string {
+// Rejections returns all the 5xx replies received so far.
+func (l *Ledger) Rejections() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return slices.Clone(l.refused)
+	return slices.Clone(l.rejections)
 }
 
 // Accepted returns the number of acknowledged messages.
@@ -90,21 +92,21 @@ func (l *Ledger) Accepted() int {
 
 // Audit is the result of comparing the mailboxes with the ledger.
 type Audit struct {
-	Accepted   int      // acknowledged messages
-	Delivered  int      // acknowledged messages that are in a mailbox
-	Lost       []string // markers of acknowledged messages that are in no mailbox
-	Damaged    []string // markers of messages with changed content
-	Duplicates int      // messages that have arrived once more
-	// Explained counts the duplicates of messages that were sent more than once,
-	// because the reply was lost or temporary.
+	Accepted   int      // number of acknowledged messages
+	Delivered  int      // acknowledged messages found in a mailbox
+	Lost       []string // markers of acknowledged messages not found in any mailbox
+	Corrupted  []string // markers of messages whose content was altered
+	Duplicates int      // extra copies beyond the first of each message
+	// Explained is the number of Duplicates that may be due to our own retries
+	// after a lost reply or a temporary failure.
 	Explained      int
-	Unacknowledged int // messages in a mailbox that were not acknowledged
+	Unacknowledged int // messages that were delivered but never acknowledged
 }
 
-// Audit reads every Maildir below dirs and compares it with the ledger.
+// Audit reads all the Maildirs under dirs and compares their messages with the ledger.
 func (l *Ledger) Audit(dirs ...string) (Audit, error) {
 	var a Audit
-	arrived := map[string][][sha256.Size]byte{} // the checksums of the files, by marker
+	arrived := map[string][][sha256.Size]byte{} // checksums of the delivered copies, by marker
 	for _, dir := range dirs {
 		err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 			if errors.Is(err, fs.ErrNotExist) {
@@ -120,7 +122,7 @@ func (l *Ledger) Audit(dirs ...string) (Audit, error) {
 			if errors.Is(err, fs.ErrNotExist) {
 				return nil
 			}
-			marker, sum := Read(text)
+			marker, sum := Fingerprint(text)
 			arrived[marker] = append(arrived[marker], sum)
 			return err
 		})
@@ -134,7 +136,7 @@ func (l *Ledger) Audit(dirs ...string) (Audit, error) {
 	for marker, e := range l.entries {
 		for _, sum := range arrived[marker] {
 			if sum != e.Sum {
-				a.Damaged = append(a.Damaged, marker)
+				a.Corrupted = append(a.Corrupted, marker)
 			}
 		}
 
@@ -172,13 +174,13 @@ func (l *Ledger) Entries() (list []Entry) {
 	return list
 }
 
-// Read returns the marker of a delivered message, and the checksum of the message
-// from the marker to the end. The marker is empty if the ledger did not send the
-// message.
-func Read(text []byte) (marker string, sum [sha256.Size]byte) {
+// Fingerprint returns a delivered message's marker and checksum. The checksum
+// covers everything from the Marker header onward, ignoring headers added in
+// transit. marker is empty if text isn't a test message.
+func Fingerprint(text []byte) (marker string, sum [sha256.Size]byte) {
 	text = bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
 	for line := range bytes.Lines(text) {
-		if len(line) <= 1 { // end of the header
+		if len(line) <= 1 { // end of the headers
 			break
 		}
 		if value, ok := strings.CutPrefix(string(line), Marker+": "); ok {

@@ -20,33 +20,33 @@ import (
 	"mailraft/internal/await"
 )
 
-// Sender sends test messages in several concurrent SMTP sessions, and records in a Ledger which of them were
-// acknowledged, so that a test can check later that none of these is lost. Like a real mail server, it
-// retries a message at the next target until a server acknowledges it.
+// Sender sends test messages over concurrent SMTP sessions and records them,
+// along with their acknowledgments, in a Ledger. Like a real mail server, it
+// retries each message on the next target until one accepts it.
 type Sender struct {
-	Ledger    *Ledger
-	Targets   []string // host:port of each server; after a failure the next one is tried
-	From      string   // reverse-path
-	Recipient func(n int) string
-	Size      func(n int) int // approximate body size of message n in bytes
-	Count     int             // number of messages; 0 sends until the context ends
-	Sessions  int             // concurrent sessions
-	Timeout   time.Duration   // for one transaction; 0 means one minute
-	Pause     time.Duration   // before a retry
-	Every     time.Duration   // minimum interval between the messages of a session
-	Progress  func(accepted int)
+	Ledger     *Ledger
+	Targets    []string // host:port of each server, tried in turn after a failure
+	From       string   // envelope sender
+	Recipient  func(n int) string
+	Size       func(n int) int // approximate body size of message n, in bytes
+	Count      int             // number of messages; 0 to send until the context is done
+	Sessions   int             // number of concurrent sessions
+	Timeout    time.Duration   // per transaction; defaults to one minute
+	RetryDelay time.Duration   // wait between attempts
+	Interval   time.Duration   // minimum time between messages in each session
+	Progress   func(accepted int)
 
-	next atomic.Int64 // number of the next message
-	run  string       // random; makes the markers of different runs differ
+	next  atomic.Int64 // number of the next message
+	runID string       // random prefix that keeps markers unique across runs
 }
 
-// perSession is the number of messages on one connection.
-const perSession = 20
+// messagesPerConn is the number of messages to send before reconnecting.
+const messagesPerConn = 20
 
-// Run sends until Count messages are acknowledged, or ctx ends. Messages without an
-// acknowledgement stay in the ledger.
+// Run sends messages until Count have been acknowledged or ctx is done.
+// Unacknowledged messages remain in the ledger.
 func (s *Sender) Run(ctx context.Context) {
-	s.run = rand.Text()[:12]
+	s.runID = rand.Text()[:12]
 	s.next.Store(0)
 	var wg sync.WaitGroup
 	for i := range s.Sessions {
@@ -65,18 +65,18 @@ func (s *Sender) runSession(ctx context.Context, target int) {
 		}
 		began := time.Now()
 		c = s.sendUntilAccepted(ctx, c, n, &target)
-		await.Sleep(ctx, s.Every-time.Since(began))
+		await.Sleep(ctx, s.Interval-time.Since(began))
 	}
 }
 
-// sendUntilAccepted sends message n and retries it until a server acknowledges it. It returns the connection
-// for the next message, which may be nil.
+// sendUntilAccepted sends message n, retrying until it's acknowledged or ctx is
+// done. It returns the connection to reuse for the next message, or nil.
 func (s *Sender) sendUntilAccepted(ctx context.Context, c *conn, n int, target *int) *conn {
 	text, e := s.compose(n)
 	for ctx.Err() == nil {
 		addr := s.Targets[*target%len(s.Targets)]
 		var err error
-		if c == nil || c.sent >= perSession {
+		if c == nil || c.sent >= messagesPerConn {
 			c.close()
 			c, err = s.dial(ctx, addr)
 		}
@@ -91,18 +91,19 @@ func (s *Sender) sendUntilAccepted(ctx context.Context, c *conn, n int, target *
 			return c
 		}
 
-		if refusal, ok := errors.AsType[*textproto.Error](err); ok && refusal.Code >= 500 {
-			s.Ledger.recordRefusal(refusal.Error())
+		if rejection, ok := errors.AsType[*textproto.Error](err); ok && rejection.Code >= 500 {
+			s.Ledger.recordRejection(rejection.Error())
 		}
 		c.close()
 		c = nil
 		*target++
-		await.Sleep(ctx, s.Pause)
+		await.Sleep(ctx, s.RetryDelay)
 	}
 	return c
 }
 
-// SendOnce sends message n to a server on a new connection, and does not retry. It returns the marker of the message.
+// SendOnce makes a single attempt to send message n to addr over a new
+// connection. It returns the message's marker even on failure.
 func (s *Sender) SendOnce(ctx context.Context, addr string, n int) (marker string, err error) {
 	text, e := s.compose(n)
 	c, err := s.dial(ctx, addr)
@@ -121,7 +122,7 @@ func (s *Sender) sendMessage(c *conn, e *Entry, n int, text []byte) error {
 	if err := c.smtp.Rcpt(s.Recipient(n)); err != nil {
 		return err
 	}
-	s.Ledger.countAttempt(e) // from here on the server may have the message
+	s.Ledger.countAttempt(e) // from this point on, the server may have the message
 	id, err := c.data(text)
 	if err != nil {
 		return err
@@ -131,19 +132,19 @@ func (s *Sender) sendMessage(c *conn, e *Entry, n int, text []byte) error {
 	return nil
 }
 
-// compose creates a message with random content, and adds it to the ledger.
+// compose generates message n with a random body and adds it to the ledger.
 func (s *Sender) compose(n int) ([]byte, *Entry) {
-	marker := fmt.Sprintf("%s-%d", s.run, n)
+	marker := fmt.Sprintf("%s-%d", s.runID, n)
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "%s: %s\r\nFrom: <%s>\r\nTo: <%s>\r\nSubject: message %d\r\nMessage-ID: <%s@ledger.invalid>\r\nDate: Thu, 01 Jan 2026 00:00:00 +0000\r\n\r\n",
 		Marker, marker, s.From, s.Recipient(n), n, marker)
 	raw := make([]byte, s.Size(n)*3/4)
 	_, _ = rand.Read(raw)
-	for line := range slices.Chunk(raw, 57) { // 76 characters
+	for line := range slices.Chunk(raw, 57) { // 76 characters per line in base64
 		b.WriteString(base64.StdEncoding.EncodeToString(line) + "\r\n")
 	}
-	b.WriteString(".dot\r\n..dots\r\n") // lines that begin with a dot test SMTP's dot-stuffing
-	_, sum := Read(b.Bytes())
+	b.WriteString(".dot\r\n..dots\r\n") // exercise SMTP dot-stuffing
+	_, sum := Fingerprint(b.Bytes())
 	e := &Entry{Marker: marker, Sum: sum}
 	s.Ledger.add(e)
 	return b.Bytes(), e
@@ -151,7 +152,7 @@ func (s *Sender) compose(n int) ([]byte, *Entry) {
 
 func (s *Sender) timeout() time.Duration { return cmp.Or(s.Timeout, time.Minute) }
 
-// conn is one SMTP session.
+// conn is an SMTP client connection.
 type conn struct {
 	addr string
 	nc   net.Conn
@@ -177,8 +178,8 @@ func (s *Sender) dial(ctx context.Context, addr string) (*conn, error) {
 	return &conn{addr: addr, nc: nc, smtp: c}, nil
 }
 
-// data sends the content and returns the queue ID from the 250. It does not use
-// net/smtp for this, because net/smtp does not return the text of the reply.
+// data sends the message content and returns the queue ID from the 250 reply.
+// We can't use smtp.Client.Data because it discards the reply text.
 func (c *conn) data(text []byte) (id string, err error) {
 	t := c.smtp.Text
 	if err := t.PrintfLine("DATA"); err != nil {

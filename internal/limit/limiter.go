@@ -1,6 +1,13 @@
-// Package limit is a rate limiter: it limits how often clients may do something. It has a token bucket for each client
-// network, and its memory is bounded for any number of networks. The caller decides which events are limited, and how to
-// reply to a client. A Meter measures how often something happens.
+// Package limit provides rate and concurrency limits for clients, and related
+// measurements.
+//
+// A [Limiter] enforces a [Rate] with one token bucket per client network, using
+// bounded memory. [Slots] caps the number of concurrent connections, evicting
+// idle or slow ones to admit new ones. Callers decide which events to limit and
+// how to respond to the client.
+//
+// [Meter] measures event rates and [Stopwatch] measures disk write latency,
+// both for status reports.
 package limit
 
 import (
@@ -12,21 +19,24 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// NetworksMax is the number of networks that one Limiter remembers. Each needs about 450
-// bytes.
-const NetworksMax = 50_000
+// MaxNetworks is the maximum number of networks that a Limiter tracks. Each
+// takes about 450 bytes.
+const MaxNetworks = 50_000
 
-// Limiter enforces a rate for each network.
+// Limiter is a token bucket rate limiter with a separate bucket for each
+// network. It is safe for concurrent use.
 //
-// To bound its memory, it forgets a network as soon as the bucket of the network is full again, because
-// a new bucket is full too. Above NetworksMax it also forgets the network that was seen longest ago. That
-// does not help an attacker with so many networks, because each network starts with a full bucket anyway.
+// To bound memory use, it evicts a network once it has been idle long enough
+// for an empty bucket to refill, since a new bucket starts out full anyway.
+// Beyond MaxNetworks, it also evicts the least recently used network. This
+// gains an attacker nothing, as anyone with that many networks already gets a
+// full bucket for each.
 type Limiter struct {
 	rate Rate
 
 	mu       sync.Mutex
 	networks map[netip.Prefix]*list.Element
-	recent   *list.List // of *network, the last seen first
+	recent   *list.List // LRU list of *network, most recent first
 }
 
 type network struct {
@@ -35,12 +45,12 @@ type network struct {
 	lastSeen time.Time
 }
 
-// New returns a Limiter. With the zero Rate it allows everything.
+// New returns a Limiter that enforces r. If r is zero, it allows everything.
 func New(r Rate) *Limiter {
 	return &Limiter{rate: r, networks: map[netip.Prefix]*list.Element{}, recent: list.New()}
 }
 
-// Allow takes a token from the network's bucket. It returns false if the bucket is empty.
+// Allow takes a token from the network's bucket and reports whether one was available.
 func (l *Limiter) Allow(prefix netip.Prefix, now time.Time) bool {
 	if l.rate.IsZero() {
 		return true
@@ -50,23 +60,25 @@ func (l *Limiter) Allow(prefix netip.Prefix, now time.Time) bool {
 	return l.useBucket(prefix, now).AllowN(now, 1)
 }
 
-// Delay takes a token from the network's bucket, and returns how long the client must wait
-// for it. If that is longer than most, Delay takes no token and returns false.
-func (l *Limiter) Delay(prefix netip.Prefix, now time.Time, most time.Duration) (wait time.Duration, ok bool) {
+// Delay reserves a token from the network's bucket and returns how long the
+// client must wait for it. If the wait would exceed maxWait, it reserves
+// nothing and returns false.
+func (l *Limiter) Delay(prefix netip.Prefix, now time.Time, maxWait time.Duration) (wait time.Duration, ok bool) {
 	if l.rate.IsZero() {
 		return 0, true
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	r := l.useBucket(prefix, now).ReserveN(now, 1)
-	if wait = r.DelayFrom(now); wait > most {
+	if wait = r.DelayFrom(now); wait > maxWait {
 		r.CancelAt(now)
 		return 0, false
 	}
 	return wait, true
 }
 
-// Backlog returns the time until the last delay ends that Delay has given to a network. It takes no token.
+// Backlog returns the time remaining until all of the network's waits from
+// [Limiter.Delay] have elapsed. It doesn't take a token.
 func (l *Limiter) Backlog(prefix netip.Prefix, now time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -77,17 +89,18 @@ func (l *Limiter) Backlog(prefix netip.Prefix, now time.Time) time.Duration {
 	return e.Value.(*network).bucket.ReserveN(now, 0).DelayFrom(now)
 }
 
-// useBucket returns the bucket of a network, and notes that it was used. The caller holds mu.
+// useBucket returns the network's bucket, marks it as used, and evicts old
+// networks. l.mu must be held.
 func (l *Limiter) useBucket(prefix netip.Prefix, now time.Time) *rate.Limiter {
-	n := l.findNetwork(prefix)
+	n := l.ensureNetwork(prefix)
 	n.lastSeen = now
-	l.forgetNetworks(now)
+	l.evictNetworks(now)
 	return n.bucket
 }
 
-// findNetwork returns the network, which is added if it is new. It becomes the last seen
-// one. The caller holds mu.
-func (l *Limiter) findNetwork(prefix netip.Prefix) *network {
+// ensureNetwork returns the entry for prefix, creating it if necessary, and
+// moves it to the front of the LRU list. l.mu must be held.
+func (l *Limiter) ensureNetwork(prefix netip.Prefix) *network {
 	if e := l.networks[prefix]; e != nil {
 		l.recent.MoveToFront(e)
 		return e.Value.(*network)
@@ -98,12 +111,13 @@ func (l *Limiter) findNetwork(prefix netip.Prefix) *network {
 	return n
 }
 
-// forgetNetworks bounds the memory. It removes networks that were idle for as long as an empty bucket needs
-// to fill, and the oldest networks above NetworksMax. The caller holds mu.
-func (l *Limiter) forgetNetworks(now time.Time) {
+// evictNetworks removes networks that have been idle long enough for an empty
+// bucket to refill, as well as the least recently used ones in excess of
+// MaxNetworks. l.mu must be held.
+func (l *Limiter) evictNetworks(now time.Time) {
 	for e := l.recent.Back(); e != nil; e = l.recent.Back() {
 		n := e.Value.(*network)
-		if len(l.networks) <= NetworksMax && now.Sub(n.lastSeen) < l.rate.Per {
+		if len(l.networks) <= MaxNetworks && now.Sub(n.lastSeen) < l.rate.Per {
 			return
 		}
 		l.recent.Remove(e)

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// host returns the network of a single IPv4 address.
+// host returns a prefix containing a single IPv4 address.
 func host(i uint32) netip.Prefix {
 	var b [4]byte
 	binary.BigEndian.PutUint32(b[:], i)
@@ -75,7 +75,8 @@ func TestZeroRateAllowsEverything(t *testing.T) {
 	}
 }
 
-// A single client must stay limited while 400,000 other networks fill the memory.
+// A client must remain rate-limited while 400,000 other networks fill the
+// limiter's memory.
 func TestMemoryIsBounded(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
@@ -97,10 +98,10 @@ func TestMemoryIsBounded(t *testing.T) {
 		}
 		l.Allow(host(i), now)
 	}
-	if n := len(l.networks); n > NetworksMax {
-		t.Errorf("%d networks are remembered, want at most %d", n, NetworksMax)
+	if n := len(l.networks); n > MaxNetworks {
+		t.Errorf("%d networks are remembered, want at most %d", n, MaxNetworks)
 	}
-	if size := heapSize() - before; size > 600*NetworksMax {
+	if size := heapSize() - before; size > 600*MaxNetworks {
 		t.Errorf("%d networks use %d bytes, want at most 600 each", len(l.networks), size)
 	}
 	if allowed != 100 {

@@ -5,18 +5,19 @@ import (
 	"time"
 )
 
-// meterSeconds is the time over which a Meter measures.
+// meterSeconds is the length of a Meter's sliding window.
 const meterSeconds = 10
 
-// Meter measures how often something happens at present, such as deliveries per second, for the status
-// that administrators see. It keeps one count for each of the last seconds. The zero Meter is ready for use.
+// Meter measures the current rate of an event, such as deliveries per second,
+// over a sliding window. The zero value is ready to use, and a Meter is safe
+// for concurrent use.
 type Meter struct {
 	mu     sync.Mutex
 	second int64                 // Unix time of the newest count
-	counts [meterSeconds + 1]int // for each of the last seconds, at its Unix time modulo the length
+	counts [meterSeconds + 1]int // ring buffer of per-second counts, indexed by Unix time
 }
 
-// Add counts n events that happen now.
+// Add records n events at the current time.
 func (m *Meter) Add(n int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -24,20 +25,20 @@ func (m *Meter) Add(n int) {
 	m.counts[m.second%int64(len(m.counts))] += n
 }
 
-// PerSecond returns the number of events per second, over the last ten complete seconds.
+// PerSecond returns the average event rate over the last ten complete seconds.
 func (m *Meter) PerSecond() float64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.advance()
-	sum := -m.counts[m.second%int64(len(m.counts))] // the current second is not complete
+	sum := -m.counts[m.second%int64(len(m.counts))] // exclude the current, partial second
 	for _, n := range m.counts {
 		sum += n
 	}
 	return float64(sum) / meterSeconds
 }
 
-// advance moves the meter to the current second, and clears the counts that have become too old. If the
-// clock was set back, it clears all counts. The caller holds mu.
+// advance moves the window up to the current second, clearing expired counts.
+// If the clock has gone backward, it clears them all. m.mu must be held.
 func (m *Meter) advance() {
 	now := time.Now().Unix()
 	if now < m.second || now-m.second > int64(len(m.counts)) {

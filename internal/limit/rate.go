@@ -9,15 +9,16 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Rate is a limit that an administrator configures, such as 600 messages per minute from one client. It
-// allows Count events in the time Per. The events may all happen at once. The zero Rate means no limit.
+// Rate is a configured rate limit, such as 600 messages per minute. It allows
+// Count events per period Per, with bursts of up to Count. The zero value means
+// unlimited.
 type Rate struct {
 	Count int
 	Per   time.Duration
 }
 
-// ParseRate parses a rate such as "600/1m" or "10/s". The result for "none" is the zero
-// Rate.
+// ParseRate parses a rate such as "600/1m" or "10/s". It returns the zero Rate
+// for "none".
 func ParseRate(text string) (Rate, error) {
 	if text == "none" {
 		return Rate{}, nil
@@ -37,7 +38,7 @@ func ParseRate(text string) (Rate, error) {
 	return Rate{Count: n, Per: d}, nil
 }
 
-// String returns the rate in the form that ParseRate accepts.
+// String formats r in the syntax accepted by [ParseRate].
 func (r Rate) String() string {
 	if r.IsZero() {
 		return "none"
@@ -45,5 +46,5 @@ func (r Rate) String() string {
 	return fmt.Sprintf("%d/%s", r.Count, mail.FormatDuration(r.Per))
 }
 
-// IsZero reports whether there is no limit.
+// IsZero reports whether r is unlimited.
 func (r Rate) IsZero() bool { return r == Rate{} }

@@ -5,25 +5,27 @@ import (
 	"time"
 )
 
-// HangTime is how long a write must have been running before it counts as hanging.
-const HangTime = 10 * time.Second
+// HangThreshold is how long a write can run before it's considered hung.
+const HangThreshold = 10 * time.Second
 
-// Stopwatch measures writes that follow each other. A slow or frozen disk returns no errors, so only
-// this measurement lets the status name it. The zero value is ready to use.
+// Stopwatch measures the latency of consecutive, non-overlapping disk writes. A
+// slow or frozen disk doesn't return errors, so timing is the only way to
+// report it in the status. The zero value is ready to use, and a Stopwatch is
+// safe for concurrent use.
 type Stopwatch struct {
 	mu           sync.Mutex    // guards all fields
-	began, ended time.Time     // of the last write; began is zero while no write runs
-	last, before time.Duration // taken by the last two writes
+	began, ended time.Time     // start of the current write (zero if none) and end of the last one
+	last, before time.Duration // durations of the last two writes
 }
 
-// Start records that a write begins.
+// Start records the start of a write.
 func (w *Stopwatch) Start() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.began = time.Now()
 }
 
-// Stop records that the write has ended.
+// Stop records the end of the current write.
 func (w *Stopwatch) Stop() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -31,15 +33,17 @@ func (w *Stopwatch) Stop() {
 	w.began, w.ended = time.Time{}, time.Now()
 }
 
-// Delay returns how long writes take at present, or 0 if there were none lately. Unless a write hangs, it is the
-// shorter of the last two, because a healthy disk also pauses now and then.
-func (w *Stopwatch) Delay() time.Duration {
+// Latency returns the current write latency, or 0 if there have been no recent
+// writes. If a write is hung, that's the time it has taken so far. Otherwise
+// it's the shorter of the last two writes, since even a healthy disk stalls
+// occasionally.
+func (w *Stopwatch) Latency() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	switch {
-	case !w.began.IsZero() && time.Since(w.began) >= HangTime:
+	case !w.began.IsZero() && time.Since(w.began) >= HangThreshold:
 		return time.Since(w.began)
-	case time.Since(w.ended) > 2*HangTime:
+	case time.Since(w.ended) > 2*HangThreshold:
 		return 0
 	}
 	return min(w.last, w.before)

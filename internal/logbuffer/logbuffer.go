@@ -1,6 +1,9 @@
-// Package logbuffer is an asynchronous writer with a bounded buffer. It keeps a process working while the reader of its log
-// stalls. A write to a full pipe blocks, and so would every goroutine that logs a line. So the lines wait in memory, another
-// goroutine writes them, and lines that do not fit are dropped and counted.
+// Package logbuffer provides a non-blocking log writer, so that a process keeps
+// running when whatever reads its log stalls.
+//
+// Writing to a full pipe would block every goroutine that logs. Instead, a
+// [Buffer] queues lines in memory and writes them in the background. If the
+// queue fills up, further lines are dropped and counted.
 package logbuffer
 
 import (
@@ -12,47 +15,50 @@ import (
 )
 
 const (
-	pendingMax = 8 << 20          // bytes; enough for a burst, such as the lines of a large import
-	flushTime  = 2 * time.Second  // how long an exit waits for the reader
-	faultTime  = 10 * time.Minute // how long dropped lines count as a fault
+	maxPending   = 8 << 20          // bytes; enough for a burst such as a large import
+	flushTimeout = 2 * time.Second  // how long Close waits for the reader
+	faultWindow  = 10 * time.Minute // how long dropped lines are reported by Faults
 )
 
-// Stderr is the buffer in front of standard error. A process that uses it must call Close before it exits.
+// Stderr buffers writes to standard error. A process that uses it must call
+// Close before exiting.
 var Stderr = &Buffer{out: os.Stderr}
 
-// Buffer is a writer that never blocks.
+// Buffer is an io.Writer that never blocks. It is safe for concurrent use.
 type Buffer struct {
 	out io.Writer
 
 	mu        sync.Mutex
 	pending   []byte
 	closed    bool
-	written   chan struct{} // closed when all lines are written; nil if no goroutine is writing
-	dropped   int           // lines since the start
-	reported  int           // the part of dropped that was passed to reportGap
+	written   chan struct{} // closed once pending has drained; nil if no writer goroutine is running
+	dropped   int           // total number of lines dropped
+	reported  int           // how many of those have been passed to reportGap
 	lastDrop  time.Time
 	reportGap func(lines int)
 }
 
-// Use sets a function that is called when the reader continues after lines were dropped.
+// Use marks b as the process's log output. When writing resumes after lines
+// have been dropped, b calls reportGap with their number.
 func (b *Buffer) Use(reportGap func(lines int)) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.reportGap = reportGap
 }
 
-// IsUsed reports whether Use was called.
+// IsUsed reports whether [Buffer.Use] has been called.
 func (b *Buffer) IsUsed() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.reportGap != nil
 }
 
-// Write implements io.Writer. It queues whole lines, or drops all of them. It never fails.
+// Write queues one or more complete lines, or drops them all if the buffer is
+// full or closed. It never returns an error.
 func (b *Buffer) Write(lines []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.closed || len(b.pending) >= pendingMax {
+	if b.closed || len(b.pending) >= maxPending {
 		b.dropped += bytes.Count(lines, []byte("\n"))
 		b.lastDrop = time.Now()
 		return len(lines), nil
@@ -65,7 +71,7 @@ func (b *Buffer) Write(lines []byte) (int, error) {
 	return len(lines), nil
 }
 
-// writePending writes lines until none are pending.
+// writePending writes queued lines until none are left. It runs in its own goroutine.
 func (b *Buffer) writePending() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -74,17 +80,18 @@ func (b *Buffer) writePending() {
 		b.pending, b.reported = nil, b.dropped
 		b.mu.Unlock()
 		if gap > 0 && reportGap != nil {
-			reportGap(gap) // its line follows these lines, which is where the gap is
+			reportGap(gap) // anything it logs is queued after these lines, right where the gap is
 		}
-		_, _ = b.out.Write(lines) // there is no other place to report an error
+		_, _ = b.out.Write(lines) // there's nowhere to report an error
 		b.mu.Lock()
 	}
 	close(b.written)
 	b.written = nil
 }
 
-// Close waits until all lines are written, but at most flushTime. Later lines are dropped, so that
-// the reason for an exit is at the end of the log.
+// Close waits up to flushTimeout for the queued lines to be written. Later
+// writes are dropped, so that the reason for exiting stays at the end of the
+// log.
 func (b *Buffer) Close() {
 	b.mu.Lock()
 	b.closed = true
@@ -95,22 +102,23 @@ func (b *Buffer) Close() {
 	}
 	select {
 	case <-written:
-	case <-time.After(flushTime):
+	case <-time.After(flushTimeout):
 	}
 }
 
-// Dropped returns the number of lines that were dropped.
+// Dropped returns the total number of lines dropped.
 func (b *Buffer) Dropped() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.dropped
 }
 
-// Faults returns a text for the status if lines were dropped lately, and otherwise nil.
+// Faults returns a warning for the status report if lines were dropped in the
+// last ten minutes, or nil otherwise.
 func (b *Buffer) Faults() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if time.Since(b.lastDrop) > faultTime {
+	if time.Since(b.lastDrop) > faultWindow {
 		return nil
 	}
 	return []string{"log lines were dropped in the last ten minutes because the log reader stalled; " +

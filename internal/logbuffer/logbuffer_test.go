@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// reader takes half a second for each write, and does not begin before resumed is closed.
+// reader simulates a slow log consumer. Each write blocks until resumed is
+// closed, and takes half a second.
 type reader struct {
 	resumed chan struct{}
 	text    strings.Builder
@@ -29,7 +30,7 @@ func TestStalledReaderLosesOnlyCountedLines(t *testing.T) {
 		io.WriteString(b, "first\n")
 		synctest.Wait()
 		line := strings.Repeat("x", 1023) + "\n"
-		for range pendingMax/len(line) + 7 {
+		for range maxPending/len(line) + 7 {
 			io.WriteString(b, line)
 		}
 		if b.Dropped() != 7 || len(b.Faults()) != 1 {
@@ -39,10 +40,10 @@ func TestStalledReaderLosesOnlyCountedLines(t *testing.T) {
 		close(r.resumed)
 		time.Sleep(time.Minute)
 		b.Close()
-		if r.text.String() != "first\n"+strings.Repeat(line, pendingMax/len(line))+"dropped 7\n" {
+		if r.text.String() != "first\n"+strings.Repeat(line, maxPending/len(line))+"dropped 7\n" {
 			t.Errorf("the reader got %d bytes, but not all queued lines and then the number of dropped ones", r.text.Len())
 		}
-		time.Sleep(faultTime)
+		time.Sleep(faultWindow)
 		if faults := b.Faults(); faults != nil {
 			t.Errorf("the fault stays: %q", faults)
 		}

@@ -6,33 +6,39 @@ import (
 	"unicode/utf8"
 )
 
-// Address is the address of a mailbox, as in MAIL and RCPT. Addresses come from clients that we do not
-// trust, and are later written into commands to other servers. So ParseAddress rejects what is not safe
-// there, and String adds the quotes that are needed.
+// Address is a mailbox address as it appears in the SMTP MAIL and RCPT
+// commands.
+//
+// Addresses come from untrusted clients and end up in the commands we send to
+// other servers. To prevent command injection, ParseAddress rejects unsafe
+// characters and String quotes the local part where necessary.
 type Address struct {
-	Local  string // decoded: without enclosing quotes and escapes
-	Domain string // without a dot at the end; empty only for postmaster (RFC 5321 §4.5.1)
+	Local  string // unquoted and unescaped
+	Domain string // no trailing dot; empty only for a bare "postmaster" (RFC 5321 §4.5.1)
 }
 
-// ErrAddress means that a text is not a Mailbox of RFC 5321 §4.1.2.
+// ErrAddress is returned for a string that isn't a valid Mailbox as defined in
+// RFC 5321 §4.1.2.
 var ErrAddress = errors.New("malformed address")
 
-// Limits of RFC 5321 §4.5.3.1, in bytes. We do not enforce the one for the local part, 64,
-// because bulk mailers and ticket systems use longer ones.
+// Length limits from RFC 5321 §4.5.3.1, in bytes. We don't enforce the 64-byte
+// limit on local parts, because bulk mailers and ticket systems exceed it.
 const (
-	domainMax = 255
-	pathMax   = 254 // 256 with the angle brackets
-	labelMax  = 63  // one part of a domain (RFC 1035 §2.3.4)
+	maxDomain = 255
+	maxPath   = 254 // 256 including the angle brackets
+	maxLabel  = 63  // per domain label (RFC 1035 §2.3.4)
 )
 
-// ParseAddress parses an address without angle brackets. It accepts quoted local parts, address
-// literals such as [192.0.2.1], and UTF-8 (RFC 6531). It rejects ASCII control characters,
-// even in quotes.
+// ParseAddress parses an address without its angle brackets, and returns
+// ErrAddress if it's malformed. It accepts quoted local parts, address literals
+// such as [192.0.2.1], and UTF-8 (RFC 6531). ASCII control characters are
+// rejected even when quoted.
 //
-// It also accepts dots at any place of a local part without quotes, as in a..b@example.org. The
-// standard requires quotes there, but mobile operators have given out such addresses.
+// An unquoted local part may have dots in any position, as in a..b@example.org.
+// The RFC requires quotes in that case, but mobile carriers have issued such
+// addresses.
 func ParseAddress(s string) (Address, error) {
-	if len(s) > pathMax || !utf8.ValidString(s) {
+	if len(s) > maxPath || !utf8.ValidString(s) {
 		return Address{}, ErrAddress
 	}
 	if strings.EqualFold(s, "postmaster") {
@@ -49,8 +55,8 @@ func ParseAddress(s string) (Address, error) {
 	return Address{Local: local, Domain: domain}, nil
 }
 
-// String returns the address as used between angle brackets. It quotes the local part if
-// necessary, so that a ">" or space in it cannot be taken for syntax.
+// String returns the address without angle brackets. The local part is quoted
+// if necessary, so that a space or ">" in it can't be mistaken for SMTP syntax.
 func (a Address) String() string {
 	if a.Domain == "" {
 		return quoteLocal(a.Local)
@@ -58,8 +64,8 @@ func (a Address) String() string {
 	return quoteLocal(a.Local) + "@" + a.Domain
 }
 
-// NormalizeAddress returns an address as Address.String does. It returns s unchanged if it is not
-// an address.
+// NormalizeAddress returns s in the form produced by Address.String, or
+// unchanged if it isn't a valid address.
 func NormalizeAddress(s string) string {
 	a, err := ParseAddress(s)
 	if err != nil {
@@ -68,10 +74,12 @@ func NormalizeAddress(s string) string {
 	return a.String()
 }
 
-// UTF8 reports whether the address needs SMTPUTF8.
+// UTF8 reports whether the address contains non-ASCII characters and therefore
+// requires SMTPUTF8 (RFC 6531).
 func (a Address) UTF8() bool { return !IsASCII(a.Local) || !IsASCII(a.Domain) }
 
-// parseLocal decodes the local part at the beginning of s, and returns the rest of s.
+// parseLocal decodes the local part at the start of s, and returns it along
+// with the remaining input.
 func parseLocal(s string) (local, rest string, ok bool) {
 	if !strings.HasPrefix(s, `"`) {
 		i := strings.IndexByte(s, '@')
@@ -105,8 +113,8 @@ func quoteLocal(s string) string {
 	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(s) + `"`
 }
 
-// isDotString reports whether a local part needs no quotes: it is a Dot-string of RFC 5321
-// §4.1.2, which may contain UTF-8 (RFC 6531 §3.3).
+// isDotString reports whether s is a Dot-string (RFC 5321 §4.1.2), that is, a
+// local part that needs no quoting. UTF-8 is allowed (RFC 6531 §3.3).
 func isDotString(s string) bool {
 	for atom := range strings.SplitSeq(s, ".") {
 		if atom == "" || !isAtom(atom) {
@@ -116,22 +124,23 @@ func isDotString(s string) bool {
 	return true
 }
 
-// isAtom reports whether all characters of s are allowed in an Atom of RFC 5321 §4.1.2.
+// isAtom reports whether s contains only characters allowed in an Atom (RFC
+// 5321 §4.1.2).
 func isAtom(s string) bool { return IsPrintable(s) && !strings.ContainsAny(s, ` ()<>[]:;@\,"`) }
 
 func isValidDomain(d string) bool {
-	if d == "" || len(d) > domainMax {
+	if d == "" || len(d) > maxDomain {
 		return false
 	}
 
-	if literal, ok := strings.CutPrefix(d, "["); ok { // such as [192.0.2.1]
+	if literal, ok := strings.CutPrefix(d, "["); ok { // address literal, such as [192.0.2.1]
 		literal, ok = strings.CutSuffix(literal, "]")
 		isPlain := IsASCII(literal) && IsPrintable(literal) && !strings.ContainsAny(literal, "[]\\ <>@\"")
 		return ok && literal != "" && isPlain
 	}
 
 	for label := range strings.SplitSeq(d, ".") {
-		if label == "" || len(label) > labelMax || label[0] == '-' || label[len(label)-1] == '-' {
+		if label == "" || len(label) > maxLabel || label[0] == '-' || label[len(label)-1] == '-' {
 			return false
 		}
 		for _, c := range []byte(label) {

@@ -63,8 +63,8 @@ func TestNormalizeAddress(t *testing.T) {
 	}
 }
 
-// An address that is parsed and encoded again stays the same, and nothing in it can be taken for
-// SMTP syntax.
+// Parsed addresses must survive a round trip, and mustn't contain anything that
+// could be mistaken for SMTP syntax.
 func FuzzAddress(f *testing.F) {
 	for _, s := range []string{"a@b.c", `"x> y"@b.c`, `"\\\""@[1.2.3.4]`, "postmaster", "ü@ü.c"} {
 		f.Add(s)

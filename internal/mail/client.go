@@ -1,52 +1,64 @@
 package mail
 
-// All SMTP clients share the disks of the members, and the connections to mailbox servers. So that no client can
-// use them up, each message and each question is charged to a Client. One rule divides whatever is short: a client
-// gets more only while it uses less than the free remainder. So the largest clients wait first, and always leave room.
+// SMTP clients share the members' disk space and the connections used to verify
+// recipients with mailbox servers. To stop any one client from exhausting
+// either, every message and recipient lookup is charged to a Client.
+//
+// When a resource runs low, a client only gets more while it's using less than
+// what is still free. This throttles the heaviest users first and always leaves
+// some capacity for everyone else.
 
-// Client is the party that is charged for what an SMTP session uses. It is never a sender address, because anybody
-// can forge those. The zero Client stands for the members themselves.
+// Client is the identity that an SMTP session's resource usage is charged to.
+// It's never based on the sender address, which anyone can forge. The zero
+// value represents the cluster itself.
 type Client struct {
 	Kind ClientKind `cbor:"1,keyasint"`
 	Name string     `cbor:"2,keyasint"`
 }
 
-// ClientKind says how far a client is trusted. The numbers are stored: never change them.
+// ClientKind is a client's level of trust. The values are persisted and must
+// not change.
 type ClientKind uint8
 
-// The kinds of clients.
+// Client kinds.
 const (
-	// ListedClient may relay without a password, or is exempt from limits. Its name is its address. It may be a gateway
-	// with the mail of many senders, so it is never deferred before other clients.
-	ListedClient ClientKind = 1
-	// UserClient has authenticated, and is not exempt. Its name is that of the user.
+	// TrustedClient is a client that may relay without authenticating, or is
+	// exempt from limits. Its Name is its IP address. It may be a gateway
+	// carrying mail for many senders, so it's never deferred ahead of other
+	// clients.
+	TrustedClient ClientKind = 1
+	// UserClient is an authenticated client that isn't exempt from limits. Its
+	// Name is the username.
 	UserClient ClientKind = 2
-	// StrangerClient is any other client. Its name is its IPv4 /24 or IPv6 /48, because one customer of a provider may
-	// have all these addresses.
-	StrangerClient ClientKind = 3
+	// UntrustedClient is any other client. Its Name is its IPv4 /24 or IPv6 /48
+	// network, since a single ISP customer may control that whole range.
+	UntrustedClient ClientKind = 3
 )
 
-// Space is the free disk space of a member and its two limits, disk.space-min and disk.space-medium, in bytes.
+// Space holds a member's free disk space and its configured thresholds, in bytes.
 type Space struct {
-	Free        int64 // negative if it is unknown
+	Free int64 // negative if unknown
+	// Min and Medium are the disk.space-min and disk.space-medium settings.
 	Min, Medium int64
 }
 
-// ShortBelow returns the free space below which the largest clients are deferred. It is well above Medium, so that a
-// flood of mail does not pause resubmission.
-func (s Space) ShortBelow() int64 { return 2 * s.Medium }
+// LowThreshold returns the amount of free space below which we start deferring
+// the heaviest clients. It's well above Medium so that a flood of incoming mail
+// doesn't cause resubmission to pause.
+func (s Space) LowThreshold() int64 { return 2 * s.Medium }
 
-// IsShort reports whether the largest clients are deferred.
-func (s Space) IsShort() bool { return s.Free >= 0 && s.Free < s.ShortBelow() }
+// IsLow reports whether free space is known to be below LowThreshold.
+func (s Space) IsLow() bool { return s.Free >= 0 && s.Free < s.LowThreshold() }
 
-// Defers reports whether a client must wait, given the bytes that its mail occupies. The lower half of the space between
-// Min and Medium is a reserve that strangers cannot use.
-func (s Space) Defers(c Client, stored int64) bool {
+// ShouldDefer reports whether to defer new mail from c, whose messages
+// currently occupy stored bytes. The lower half of the range between Min and
+// Medium is a reserve that untrusted clients can't use.
+func (s Space) ShouldDefer(c Client, stored int64) bool {
 	switch c.Kind {
 	case UserClient:
-		return s.IsShort() && stored > s.Free-s.Min
-	case StrangerClient:
-		return s.IsShort() && stored > s.Free-(s.Min+s.Medium)/2
+		return s.IsLow() && stored > s.Free-s.Min
+	case UntrustedClient:
+		return s.IsLow() && stored > s.Free-(s.Min+s.Medium)/2
 	}
 	return false
 }

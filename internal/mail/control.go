@@ -8,19 +8,20 @@ import (
 	"unicode"
 )
 
-// IsControl reports whether a character can control a terminal or change the direction of the
-// text around it. Hosts that we do not trust must not write such characters to logs or
-// terminals.
+// IsControl reports whether r is a control character or a bidirectional text
+// control. Untrusted hosts could use these to manipulate a terminal or disguise
+// text, so they must not reach logs or terminals unescaped.
 func IsControl(r rune) bool {
-	if r <= unicode.MaxLatin1 { // saves a search for nearly every character of every log line
+	if r <= unicode.MaxLatin1 { // fast path: skip the table lookup for nearly all logged text
 		return unicode.IsControl(r)
 	}
 	return unicode.Is(unicode.Bidi_Control, r)
 }
 
-// EscapingWriter makes text from other hosts safe for logs and terminals. It writes control characters as
-// escapes such as \u009b, which are valid in JSON. Tabs and line ends stay. Each call of Write must
-// contain whole characters.
+// EscapingWriter makes untrusted text safe for logs and terminals. It replaces
+// control characters, other than tab and newline, with JSON-compatible escapes
+// such as \u009b. Callers must not split a UTF-8 sequence across calls to
+// Write.
 type EscapingWriter struct{ io.Writer }
 
 // Write implements io.Writer.
@@ -43,8 +44,9 @@ func (w EscapingWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// NewJSONEncoder returns an encoder whose output is safe for terminals. It does not escape the angle
-// brackets of addresses.
+// NewJSONEncoder returns an encoder whose output is safe to print to a
+// terminal. HTML escaping is disabled to keep the angle brackets around
+// addresses readable.
 func NewJSONEncoder(w io.Writer) *json.Encoder {
 	e := json.NewEncoder(EscapingWriter{Writer: w})
 	e.SetEscapeHTML(false)

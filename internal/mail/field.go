@@ -7,40 +7,45 @@ import (
 	"strings"
 )
 
-// This file finds the fields in the header of a message. The code that receives a message and the code that
-// delivers it (see Overlay) must agree on what a field is, even if the header is malformed.
+// This file splits a message into header fields and a body. Both the receiving
+// code and the delivery code (see Overlay) use it, because they must agree on
+// where each field starts and ends, even in a malformed header.
 
-// FieldPart is the kind of a part of a message, see FieldScanner.
+// FieldPart classifies a chunk of a message returned by FieldScanner.
 type FieldPart uint8
 
-// The kinds of parts.
+// Kinds of chunk.
 const (
 	PartNone      FieldPart = iota // more input is needed
-	PartField                      // the beginning of a header field
-	PartMore                       // more of that field: the rest of its line, or further lines
-	PartOmitted                    // all or part of a field that is left out
-	PartSeparator                  // the empty line after the header
-	PartBody                       // the body, or text that ends the header without an empty line
+	PartField                      // the start of a header field
+	PartMore                       // the rest of that field, including continuation lines
+	PartOmitted                    // all or part of an omitted field, or an mbox "From " line
+	PartSeparator                  // the blank line that ends the header
+	PartBody                       // body text, possibly with no blank line before it
 )
 
-// FieldScanner splits a message that arrives in pieces into header fields and body
-// (RFC 5322 §2.1). It buffers at most the beginnings of two lines.
+// FieldScanner incrementally splits a message into header fields and a body
+// (RFC 5322 §2.1). Pass the input to Next in chunks of any size, then call End.
+// It never buffers more than the first few hundred bytes of two lines. The zero
+// value is ready to use.
 type FieldScanner struct {
-	Omit        []string // names of fields to leave out, in upper or lower case
-	Unseparated bool     // the body has begun without an empty line before it
+	Omit        []string // field names to report as PartOmitted; case-insensitive
+	Unseparated bool     // set by the scanner if no blank line preceded the body
 
-	lineStart []byte    // beginning of a line whose kind is not known yet
-	fromLine  []byte    // first line "From …", which is deferred until the next line shows whether a header follows
-	inLine    bool      // within a line whose kind is known
-	more      FieldPart // kind of further lines of the present field; PartNone before the first field
-	inBody    bool
+	lineStart    []byte    // buffered start of a line that can't be classified yet
+	fromLine     []byte    // initial "From " line, held back until we know whether a field follows
+	inLine       bool      // partway through a line that's already classified
+	continuation FieldPart // kind to report for the rest of the current field; PartNone before the first field
+	inBody       bool
 }
 
-// lineStartMax is the part of a line in which the name of a field must end.
-const lineStartMax = 256
+// maxLineStart is the number of bytes examined to classify a line. A field's
+// name and colon must fit within it.
+const maxLineStart = 256
 
-// Next returns the first part of p and its kind. Call it again with the rest. PartNone means
-// that more input is needed. The part is valid until the next call.
+// Next returns the next chunk of the message, its kind, and the unconsumed
+// remainder of p, which the caller should pass to the following call. PartNone
+// means that more input is needed. The chunk is only valid until the next call.
 func (s *FieldScanner) Next(p []byte) (kind FieldPart, part, rest []byte) {
 	if len(p) == 0 {
 		return PartNone, nil, nil
@@ -55,22 +60,23 @@ func (s *FieldScanner) Next(p []byte) (kind FieldPart, part, rest []byte) {
 	}
 	if s.inLine {
 		s.inLine = !endsLine(line)
-		return s.more, line, p[len(line):]
+		return s.continuation, line, p[len(line):]
 	}
 	if s.fromLine != nil {
 		return s.flushFromLine(line, p)
 	}
 
-	// A new line begins. If this piece has too little of it to tell its kind, collect it in lineStart.
-	if len(s.lineStart) == 0 && (endsLine(line) || isDecided(line)) {
+	// We're at the start of a line. If p doesn't hold enough of it to classify,
+	// buffer what we have in lineStart.
+	if len(s.lineStart) == 0 && (endsLine(line) || canClassify(line)) {
 		kind, part = s.beginOrDefer(line)
 		return kind, part, p[len(line):]
 	}
 
-	n := min(len(line), lineStartMax-len(s.lineStart))
+	n := min(len(line), maxLineStart-len(s.lineStart))
 	s.lineStart = append(s.lineStart, line[:n]...)
 	line = s.lineStart
-	if !endsLine(line) && !isDecided(line) {
+	if !endsLine(line) && !canClassify(line) {
 		return PartNone, nil, nil
 	}
 
@@ -79,10 +85,12 @@ func (s *FieldScanner) Next(p []byte) (kind FieldPart, part, rest []byte) {
 	return kind, part, p[n:]
 }
 
-// beginOrDefer returns the kind of a line and the line, or PartNone if it defers the line. A first line "From …"
-// without the usual date may be the separator of an mbox file, or the beginning of a text without a header.
+// beginOrDefer classifies and returns a new line, or holds it back and returns
+// PartNone. It holds back an initial "From " line that doesn't have the usual
+// mbox date, since that could be either an mbox separator or the start of a
+// message with no header.
 func (s *FieldScanner) beginOrDefer(line []byte) (FieldPart, []byte) {
-	isFirstLine := s.more == PartNone && endsLine(line) && len(line) <= lineStartMax
+	isFirstLine := s.continuation == PartNone && endsLine(line) && len(line) <= maxLineStart
 	if isFirstLine && beginsWithFrom(line) && fieldNameLength(line) == 0 && !mboxLine.Match(line) {
 		s.fromLine = bytes.Clone(line)
 		return PartNone, nil
@@ -90,11 +98,14 @@ func (s *FieldScanner) beginOrDefer(line []byte) (FieldPart, []byte) {
 	return s.beginLine(line), line
 }
 
-// flushFromLine returns the line that was deferred, as soon as the next line is known. p begins with that line.
+// flushFromLine returns the held-back "From " line once the following line can
+// be classified. The "From " line is omitted if a header field follows, and is
+// body text otherwise. line is the part of the following line at the start of
+// p.
 func (s *FieldScanner) flushFromLine(line, p []byte) (kind FieldPart, part, rest []byte) {
-	next := slices.Concat(s.lineStart, line[:min(len(line), lineStartMax-len(s.lineStart))])
+	next := slices.Concat(s.lineStart, line[:min(len(line), maxLineStart-len(s.lineStart))])
 	switch {
-	case !endsLine(next) && !isDecided(next):
+	case !endsLine(next) && !canClassify(next):
 		s.lineStart = next
 		return PartNone, nil, nil
 	case fieldNameLength(next) == 0:
@@ -109,9 +120,10 @@ func beginsWithFrom(line []byte) bool {
 	return bytes.HasPrefix(bytes.TrimLeft(line, ">"), []byte("From "))
 }
 
-// End returns the last part, which may have been buffered. Call it at the end of the message.
+// End returns any chunk that's still buffered, or PartNone. Call it at the end
+// of the message.
 func (s *FieldScanner) End() (kind FieldPart, part []byte) {
-	if s.fromLine != nil { // no field follows, so the line is text
+	if s.fromLine != nil { // no field follows, so it's body text
 		part = slices.Concat(s.fromLine, s.lineStart)
 		s.fromLine, s.lineStart = nil, nil
 		s.inBody, s.Unseparated = true, true
@@ -124,29 +136,29 @@ func (s *FieldScanner) End() (kind FieldPart, part []byte) {
 	return s.beginLine(part), part
 }
 
-// InHeader reports whether the header has not ended yet.
+// InHeader reports whether the scanner has yet to reach the end of the header.
 func (s *FieldScanner) InHeader() bool { return !s.inBody }
 
-// beginLine returns the kind of a line from its beginning.
+// beginLine classifies a line from its first bytes and updates the scanner's state.
 func (s *FieldScanner) beginLine(line []byte) FieldPart {
 	name := line[:fieldNameLength(line)]
 	switch {
-	case s.more != PartNone && isBlank(line[0]): // a further line of a folded field
+	case s.continuation != PartNone && isBlank(line[0]): // continuation of a folded field
 		s.inLine = !endsLine(line)
-		return s.more
+		return s.continuation
 	case len(name) > 0:
 		s.inLine = !endsLine(line)
 		if slices.ContainsFunc(s.Omit, func(omit string) bool { return strings.EqualFold(omit, string(name)) }) {
-			s.more = PartOmitted
+			s.continuation = PartOmitted
 			return PartOmitted
 		}
-		s.more = PartMore
+		s.continuation = PartMore
 		return PartField
-	case s.more == PartNone && mboxLine.Match(line): // only above the first field
+	case s.continuation == PartNone && mboxLine.Match(line): // only recognized before the first field
 		return PartOmitted
 	}
 
-	s.inBody = true // any other line ends the header
+	s.inBody = true // anything else ends the header
 	if string(line) == "\r\n" || string(line) == "\n" {
 		return PartSeparator
 	}
@@ -154,39 +166,43 @@ func (s *FieldScanner) beginLine(line []byte) FieldPart {
 	return PartBody
 }
 
-// mboxLine matches the line that separates messages in an mbox file. Some programs send
-// this line above the header. It is left out, because it would end the header there, and mail
-// programs would show the fields below it as text.
+// mboxLine matches an mbox "From " separator, which some programs send before
+// the header. We drop it because it would otherwise end the header, and mail
+// clients would display the real fields as body text.
 var mboxLine = regexp.MustCompile(`^>*From .* \w{3} \w{3} [ \d]\d \d\d:\d\d.* \d{4}\r?\n$`)
 
 func endsLine(line []byte) bool { return len(line) > 0 && line[len(line)-1] == '\n' }
 
 func isBlank(c byte) bool { return c == ' ' || c == '\t' }
 
-// isDecided reports whether the beginning of a line is enough to know its kind.
-func isDecided(line []byte) bool {
-	if len(line) >= lineStartMax || isBlank(line[0]) {
+// canClassify reports whether line, which may be incomplete, is long enough to
+// classify.
+func canClassify(line []byte) bool {
+	if len(line) >= maxLineStart || isBlank(line[0]) {
 		return true
 	}
 	if beginsWithFrom(line) {
-		return false // mboxLine needs the whole line
+		return false // mboxLine can only match a complete line
 	}
 	name, rest := cutFieldName(line)
-	// The byte after the name decides. Only a CR at the very beginning does not, because LF may follow.
+	// The first non-blank byte after the name settles it. The exception is a CR
+	// at the start of the line, which may be the first half of a CRLF.
 	return len(rest) > 0 && (rest[0] != '\r' || name > 0)
 }
 
-// fieldNameLength returns the length of the field name at the beginning of a line, or 0 if the
-// line does not begin a field. There may be spaces before the colon (RFC 5322 §4.5).
+// fieldNameLength returns the length of the field name at the start of line, or
+// 0 if line doesn't start a field. Whitespace is allowed before the colon (RFC
+// 5322 §4.5).
 func fieldNameLength(line []byte) int {
-	name, rest := cutFieldName(line[:min(len(line), lineStartMax)])
+	name, rest := cutFieldName(line[:min(len(line), maxLineStart)])
 	if len(rest) == 0 || rest[0] != ':' {
 		return 0
 	}
 	return name
 }
 
-// cutFieldName returns how many bytes at the beginning of a line may be a field name, and the rest without leading blanks.
+// cutFieldName returns the number of leading bytes in line that are valid in a
+// field name, and the remainder with leading spaces and tabs removed.
 func cutFieldName(line []byte) (length int, rest []byte) {
 	for length < len(line) && isNameByte(line[length]) {
 		length++

@@ -2,12 +2,14 @@ package mail
 
 import "strings"
 
-// ExpungedFolder is the IMAP folder in which a mailbox server keeps deleted mail for some days. After a
-// failover, members search the mailboxes and send missing mail again. This folder lets them tell mail that
-// the user has deleted from mail that the server has lost.
+// ExpungedFolder is the IMAP folder where a mailbox server retains deleted mail
+// for a few days. After a failover, members search the mailboxes and resubmit
+// anything that's missing. This folder lets them distinguish mail that the user
+// deleted from mail that the server lost.
 const ExpungedFolder = "Expunged"
 
-// IsExpungedFolder reports whether a folder is ExpungedFolder, with or without a prefix such as "INBOX.".
+// IsExpungedFolder reports whether name refers to ExpungedFolder, ignoring any
+// prefix such as "INBOX.".
 func IsExpungedFolder(name string) bool {
 	return name[strings.LastIndexAny(name, "./")+1:] == ExpungedFolder
 }

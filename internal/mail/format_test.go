@@ -73,7 +73,7 @@ func TestClientCannotChangeReceivedField(t *testing.T) {
 	}
 }
 
-func TestReceivedNamesOnlyRecipient(t *testing.T) {
+func TestReceivedOmitsMultipleRecipients(t *testing.T) {
 	if two := string(Trace{}.Received(ID{}, 0, []string{"a@b.c", "d@e.f"})); strings.Contains(two, "for <") {
 		t.Errorf("the field names a recipient, although there are two:\n%s", two)
 	}

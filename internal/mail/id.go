@@ -11,34 +11,40 @@ import (
 	"strings"
 )
 
-// This file defines the ids of messages, of their stored bytes, and of members.
+// This file defines the identifiers for messages (ID), stored message content
+// (ContentID) and cluster members (MemberID).
 
-// ID is the queue id of a message, which the client gets with the reply 250. It is unique in the boundary, and ids in
-// byte order are in the order of time. It is not the Message-ID of the header.
+// ID is a message's queue ID, which is returned to the client in the 250 reply.
+// It's unrelated to the Message-ID header. IDs are unique within a cluster, and
+// sort chronologically when compared as bytes.
 //
-// It consists of the state machine's time in milliseconds (6 bytes), the index of the log entry
-// that created the message (7 bytes), and the position within the entry (2 bytes), all big
-// endian.
+// An ID consists of three big-endian integers:
+//
+//   - the state machine's time, in milliseconds (6 bytes)
+//   - the index of the Raft log entry that created the message (7 bytes)
+//   - the message's position within that entry (2 bytes)
 type ID [15]byte
 
-// encoding is Crockford's base 32 in lower case. It preserves the order, and has no letters that
-// look like digits.
+// encoding is lowercase Crockford base32, which preserves sort order and omits
+// letters that look like digits.
 var encoding = base32.NewEncoding("0123456789abcdefghjkmnpqrstvwxyz").WithPadding(base32.NoPadding)
 
-// ErrID means that a text is not a queue id, content id or member id.
+// ErrID is wrapped by the errors returned for a malformed queue ID, content ID
+// or member ID.
 var ErrID = errors.New("malformed ID")
 
-// NewID returns the id of the n-th message, from 0, that the log entry at index created at time
-// t.
+// NewID returns the ID for the nth message (counting from 0) created at time t
+// by the log entry at index.
 func NewID(t Time, index uint64, n int) (id ID) {
-	// Each number is shifted to the beginning of eight bytes, whose rest the next number overwrites.
+	// Order matters: the first two writes are left-aligned in 8 bytes, and the
+	// following write overwrites their unused low bytes.
 	binary.BigEndian.PutUint64(id[:], uint64(t)<<16)
 	binary.BigEndian.PutUint64(id[6:], index<<8)
 	binary.BigEndian.PutUint16(id[13:], uint16(n))
 	return id
 }
 
-// ParseID parses the text that String returns.
+// ParseID parses a queue ID in the format produced by ID.String.
 func ParseID(s string) (ID, error) {
 	var id ID
 	if len(s) != 24 {
@@ -50,22 +56,23 @@ func ParseID(s string) (ID, error) {
 	return id, nil
 }
 
-// Time returns the state machine's time when the message was created.
+// Time returns the message's creation time, according to the state machine's clock.
 func (id ID) Time() Time { return Time(binary.BigEndian.Uint64(id[:]) >> 16) }
 
 // Index returns the index of the log entry that created the message.
 func (id ID) Index() uint64 { return binary.BigEndian.Uint64(id[6:]) >> 8 }
 
-// IsZero reports whether no id is set.
+// IsZero reports whether id is unset.
 func (id ID) IsZero() bool { return id == ID{} }
 
-// Compare returns -1, 0 or 1, depending on whether id sorts before other, like it, or after it.
+// Compare returns -1 if id sorts before other, 0 if they're equal, and +1 otherwise.
 func (id ID) Compare(other ID) int { return bytes.Compare(id[:], other[:]) }
 
-// String returns the id as 24 letters and digits, as used in replies, logs and commands.
+// String returns the 24-character form used in SMTP replies, logs and commands.
 func (id ID) String() string { return encoding.EncodeToString(id[:]) }
 
-// MarshalText implements encoding.TextMarshaler. The zero id becomes an empty text.
+// MarshalText implements encoding.TextMarshaler. The zero ID is encoded as an
+// empty string.
 func (id ID) MarshalText() ([]byte, error) {
 	if id.IsZero() {
 		return nil, nil
@@ -83,14 +90,16 @@ func (id *ID) UnmarshalText(b []byte) (err error) {
 	return err
 }
 
-// ContentID identifies stored content. Every submission has its own id. So the state machine recognizes a repeated
-// Accept command, and creates the message only once.
+// ContentID identifies a message's stored content. Each submission gets its
+// own, which lets the state machine recognize a retried Accept command and
+// avoid creating the message twice.
 //
-// The first 6 bytes are the clock of the member in milliseconds, so that ids of the same time
-// are together in indexes. The clock need not be right. The rest is random.
+// The first 6 bytes are the member's local time in milliseconds, and the rest
+// are random. The timestamp only improves index locality, so the clock doesn't
+// need to be accurate.
 type ContentID [16]byte
 
-// NewContentID returns an id with the given time and ten random bytes.
+// NewContentID returns an ID made from now and 10 bytes read from rand.
 func NewContentID(now Time, rand io.Reader) (ContentID, error) {
 	var id ContentID
 	binary.BigEndian.PutUint64(id[:], uint64(now)<<16)
@@ -100,7 +109,7 @@ func NewContentID(now Time, rand io.Reader) (ContentID, error) {
 	return id, nil
 }
 
-// ParseContentID parses the text that String returns.
+// ParseContentID parses a content ID in the format produced by ContentID.String.
 func ParseContentID(s string) (ContentID, error) {
 	var id ContentID
 	if len(s) != 26 {
@@ -112,13 +121,13 @@ func ParseContentID(s string) (ContentID, error) {
 	return id, nil
 }
 
-// IsZero reports whether no id is set.
+// IsZero reports whether id is unset.
 func (id ContentID) IsZero() bool { return id == ContentID{} }
 
-// Compare returns -1, 0 or 1, depending on whether id sorts before other, like it, or after it.
+// Compare returns -1 if id sorts before other, 0 if they're equal, and +1 otherwise.
 func (id ContentID) Compare(other ContentID) int { return bytes.Compare(id[:], other[:]) }
 
-// String returns the id as 26 letters and digits.
+// String returns the ID as 26 base32 characters.
 func (id ContentID) String() string { return encoding.EncodeToString(id[:]) }
 
 // MarshalText implements encoding.TextMarshaler.
@@ -130,13 +139,15 @@ func (id *ContentID) UnmarshalText(b []byte) (err error) {
 	return err
 }
 
-// MemberID identifies a member by its data directory. It is a random number, which Raft uses as the
-// server id, and which administrators see as the "queue database id". A member that has lost its
-// directory returns with the same name and a new id, so no other member expects it to have the old
-// data. Zero means no member.
+// MemberID is a random number that identifies a member's data directory. Raft
+// uses it as the server ID, and administrators see it as the "queue database
+// ID". The zero value means no member.
+//
+// A member that loses its data directory rejoins with the same name but a new
+// ID, so the others don't expect it to have its old data.
 type MemberID uint64
 
-// NewMemberID returns a random id that is not zero.
+// NewMemberID returns a random nonzero ID.
 func NewMemberID(rand io.Reader) (MemberID, error) {
 	var b [8]byte
 	for {
@@ -149,7 +160,7 @@ func NewMemberID(rand io.Reader) (MemberID, error) {
 	}
 }
 
-// ParseMemberID parses the text that String returns.
+// ParseMemberID parses a member ID in the format produced by MemberID.String.
 func ParseMemberID(s string) (MemberID, error) {
 	v, err := strconv.ParseUint(s, 16, 64)
 	if err != nil || len(s) != 16 {
@@ -158,15 +169,17 @@ func ParseMemberID(s string) (MemberID, error) {
 	return MemberID(v), nil
 }
 
-// String returns the id as 16 hexadecimal digits.
+// String returns the ID as 16 hexadecimal digits.
 func (m MemberID) String() string { return fmt.Sprintf("%016x", uint64(m)) }
 
-// Contact returns ID@ADDRESS, the text by which members call each other. The id says which member
-// must answer, and the address only where to look first. So a call never reaches another member
-// that has taken over the address.
+// Contact returns the "ID@ADDRESS" string that members use to call each other.
+// The ID determines which member may respond, and the address is only the first
+// place to try. This prevents a call from reaching a different member that has
+// taken over the address.
 func (m MemberID) Contact(addr string) string { return m.String() + "@" + addr }
 
-// SplitContact returns the parts of a contact. For a plain address, the id is zero.
+// SplitContact splits a string produced by MemberID.Contact. Given a plain
+// address, it returns a zero ID and the address unchanged.
 func SplitContact(contact string) (id MemberID, addr string) {
 	text, addr, _ := strings.Cut(contact, "@")
 	id, err := ParseMemberID(text)
@@ -176,7 +189,8 @@ func SplitContact(contact string) (id MemberID, addr string) {
 	return id, addr
 }
 
-// MarshalText implements encoding.TextMarshaler. Zero becomes an empty text.
+// MarshalText implements encoding.TextMarshaler. The zero ID is encoded as an
+// empty string.
 func (m MemberID) MarshalText() ([]byte, error) {
 	if m == 0 {
 		return nil, nil

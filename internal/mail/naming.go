@@ -2,17 +2,20 @@ package mail
 
 import "strings"
 
-// Naming is how a mailbox server turns the address of a delivery into the name that it looks up in its user database.
+// Naming describes how a mailbox server maps a recipient address to the
+// username that it looks up in its user database.
 type Naming struct {
-	Delimiters  string `cbor:"1,keyasint,omitempty" json:"delimiters,omitempty"`   // each of these characters begins a detail
-	IsLowerCase bool   `cbor:"2,keyasint,omitempty" json:"lower_case,omitempty"`   // it changes ASCII letters to lower case
-	DropsDomain bool   `cbor:"3,keyasint,omitempty" json:"drops_domain,omitempty"` // its names have no domain
-	// it changes addresses in another way, so that no address is known to lead to a certain mailbox
+	Delimiters  string `cbor:"1,keyasint,omitempty" json:"delimiters,omitempty"`   // characters that start a subaddress, such as "+"
+	IsLowerCase bool   `cbor:"2,keyasint,omitempty" json:"lower_case,omitempty"`   // ASCII letters are lowercased
+	DropsDomain bool   `cbor:"3,keyasint,omitempty" json:"drops_domain,omitempty"` // usernames don't include the domain
+	// IsUnknown is set if the server rewrites addresses in some other way, in
+	// which case we can't tell which mailbox any address belongs to.
 	IsUnknown bool `cbor:"4,keyasint,omitempty" json:"unknown,omitempty"`
 }
 
-// NameOf returns the name that the mailbox server looks up for an address.
-func (n Naming) NameOf(a Address) string {
+// Username returns the name that the mailbox server looks up for a. The result
+// is unreliable if n.IsUnknown is set.
+func (n Naming) Username(a Address) string {
 	name := a.Local
 	if i := strings.IndexAny(name, n.Delimiters); i >= 0 {
 		name = name[:i]

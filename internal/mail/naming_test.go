@@ -9,7 +9,7 @@ func TestNamingImitatesTheMailboxServer(t *testing.T) {
 		"Änna-lee@example.org":   {Delimiters: "+", IsLowerCase: true},
 		"Änna":                   {Delimiters: "+-", DropsDomain: true},
 	} {
-		if got := naming.NameOf(address); got != want {
+		if got := naming.Username(address); got != want {
 			t.Errorf("%+v: got %s, want %s", naming, got, want)
 		}
 	}

@@ -5,16 +5,18 @@ import (
 	"strings"
 )
 
-// This file has the SMTP parameters with which a sender controls delivery status notifications (DSN,
-// RFC 3461). They are stored with the message, because a notification may be due days later.
+// This file defines the SMTP parameters that let a sender control delivery
+// status notifications (DSNs, RFC 3461). They're stored with the message, since
+// a DSN may not be due until days later.
 
-// Notify is a set of events about which the sender wants to be notified (RFC 3461 §4.1). Zero
-// means the defaults, see Wants. The numbers are stored, so they must not change.
+// Notify is the value of the NOTIFY parameter: the set of events for which the
+// sender wants a DSN (RFC 3461 §4.1). Zero selects the default; see Wants. The
+// values are persisted and must not change.
 type Notify uint8
 
-// The events.
+// NOTIFY keywords.
 const (
-	NotifyNever Notify = 1 << iota // must not be combined with other events
+	NotifyNever Notify = 1 << iota // can't be combined with the others
 	NotifySuccess
 	NotifyFailure
 	NotifyDelay
@@ -22,8 +24,9 @@ const (
 
 var notifyNames = []string{"NEVER", "SUCCESS", "FAILURE", "DELAY"}
 
-// ParseNotify parses the keywords of a NOTIFY parameter. It returns false if a keyword is unknown or
-// repeated, or if NEVER is combined with another keyword.
+// ParseNotify parses the keywords of a NOTIFY parameter, ignoring case. It
+// returns false if there are none, if one is unknown or repeated, or if NEVER
+// is combined with another.
 func ParseNotify(words []string) (n Notify, ok bool) {
 	for _, w := range words {
 		i := slices.IndexFunc(notifyNames, func(name string) bool { return strings.EqualFold(w, name) })
@@ -35,8 +38,8 @@ func ParseNotify(words []string) (n Notify, ok bool) {
 	return n, n != 0 && (n&NotifyNever == 0 || n == NotifyNever)
 }
 
-// Words returns the keywords of the set, in a fixed order.
-func (n Notify) Words() []string {
+// Keywords returns the keywords in n, in a fixed order.
+func (n Notify) Keywords() []string {
 	var words []string
 	for i, name := range notifyNames {
 		if n&(1<<i) != 0 {
@@ -46,14 +49,14 @@ func (n Notify) Words() []string {
 	return words
 }
 
-// String returns the value of the parameter, or "" if the sender did not use it.
-func (n Notify) String() string { return strings.Join(n.Words(), ",") }
+// String returns the NOTIFY parameter's value, or "" if the sender didn't specify one.
+func (n Notify) String() string { return strings.Join(n.Keywords(), ",") }
 
 // MarshalText implements encoding.TextMarshaler.
 func (n Notify) MarshalText() ([]byte, error) { return []byte(n.String()), nil }
 
-// Wants reports whether the sender wants to be notified about an event. The defaults are failure
-// and delay (RFC 3461 §4.1).
+// Wants reports whether the sender wants a DSN for event. The default is to
+// report failures and delays (RFC 3461 §4.1).
 func (n Notify) Wants(event Notify) bool {
 	if n == 0 {
 		n = NotifyFailure | NotifyDelay
@@ -61,8 +64,9 @@ func (n Notify) Wants(event Notify) bool {
 	return n&event != 0
 }
 
-// WithoutSuccess returns the set for the members of a group. The sender gets one notice about the
-// group, and not one about the success of each member (RFC 3461 §5.2.7.3 (c)).
+// WithoutSuccess returns the NOTIFY value to use for the members of an expanded
+// group. The sender gets a single success DSN for the group, rather than one
+// per member (RFC 3461 §5.2.7.3 (c)).
 func (n Notify) WithoutSuccess() Notify {
 	if n == NotifySuccess {
 		return NotifyNever
@@ -70,11 +74,12 @@ func (n Notify) WithoutSuccess() Notify {
 	return n &^ NotifySuccess
 }
 
-// Return is the part of the message that a notice of failure contains (RFC 3461 §4.3). The
-// numbers are stored, so they must not change.
+// Return is the value of the RET parameter, which selects how much of the
+// original message a bounce includes (RFC 3461 §4.3). The values are persisted
+// and must not change.
 type Return uint8
 
-// The values of RET.
+// RET values.
 const (
 	ReturnDefault Return = 0
 	ReturnFull    Return = 1
@@ -83,23 +88,24 @@ const (
 
 var returnNames = map[Return]string{ReturnFull: "FULL", ReturnHeaders: "HDRS"}
 
-// String returns the value of the parameter, or "" if the sender did not use it.
+// String returns the RET parameter's value, or "" if the sender didn't specify one.
 func (r Return) String() string { return returnNames[r] }
 
 // MarshalText implements encoding.TextMarshaler.
 func (r Return) MarshalText() ([]byte, error) { return []byte(r.String()), nil }
 
-// Limits of RFC 3461 §4.2 and §4.4, in bytes as sent in the command.
+// Maximum lengths of the ENVID and ORCPT parameters, in bytes as sent in the
+// command (RFC 3461 §4.4 and §4.2).
 const (
-	EnvelopeIDMax = 100
-	OriginalMax   = 500
+	MaxENVID = 100
+	MaxORCPT = 500
 )
 
-// DSNParams contains the parameters NOTIFY and ORCPT of one recipient (RFC 3461 §4.1 and §4.2).
+// DSNParams holds a recipient's NOTIFY and ORCPT parameters (RFC 3461 §4.1 and §4.2).
 type DSNParams struct {
 	Notify   Notify `cbor:"1,keyasint,omitempty"`
-	Original string `cbor:"2,keyasint,omitempty"` // ORCPT decoded, with its type: "rfc822;bob@example.org"
+	Original string `cbor:"2,keyasint,omitempty"` // decoded ORCPT, including the address type: "rfc822;bob@example.org"
 }
 
-// IsZero reports whether RCPT had neither parameter.
+// IsZero reports whether both parameters are unset.
 func (p DSNParams) IsZero() bool { return p == DSNParams{} }

@@ -1,27 +1,29 @@
 package mail
 
-// This file describes what a delivery attempt has achieved. The member (server of the cluster) that has made
-// the attempt puts an AttemptResult into the Raft log, so that all members know which recipients are done.
+// This file defines the results of a delivery attempt. The member that made the
+// attempt commits an AttemptResult to the Raft log, so that every member knows
+// which recipients are finished.
 //
-// Three fields of an Outcome sound alike, but answer different questions:
+// Three Outcome fields are easily confused:
 //
-//   - Uncertain: did the message arrive? The reply to it was lost, so a retry may deliver it twice.
-//   - Doubt: is a refusal final? The server has refused, but the recipient is deferred instead of bounced.
-//   - Duplicate: was the delivery needed? It counts as done, but the mailbox had the message before.
-//
-// The activation of a database is a number that rises whenever another copy becomes the active one.
+//   - Uncertain: the final reply was lost, so we don't know whether the message
+//     arrived. A retry may deliver it twice.
+//   - Doubt: the server rejected the recipient, but we don't trust the
+//     rejection yet, so we defer instead of bouncing.
+//   - Duplicate: the delivery counts as successful, but the mailbox already had
+//     the message.
 
-// Result is the result of an attempt to deliver to one recipient. The numbers are stored, so
-// they must not change.
+// Result is the status of one recipient after a delivery attempt. The values
+// are persisted and must not change.
 type Result uint8
 
-// The results.
+// Delivery results.
 const (
-	Delivered Result = 1 // to a mailbox server
-	Relayed   Result = 2 // to another mail system
-	Deferred  Result = 3 // will be tried again
-	Failed    Result = 4 // for good
-	Expired   Result = 5 // failed, because message-expiration-timeout has passed
+	Delivered Result = 1 // accepted by a mailbox server
+	Relayed   Result = 2 // accepted by another mail system
+	Deferred  Result = 3 // will be retried
+	Failed    Result = 4 // failed permanently
+	Expired   Result = 5 // still undelivered after message-expiration-timeout
 )
 
 var resultNames = map[Result]string{
@@ -32,88 +34,99 @@ var resultNames = map[Result]string{
 	Expired:   "expired",
 }
 
-// String returns the result in lower case.
+// String returns the result's name in lowercase.
 func (r Result) String() string { return resultNames[r] }
 
 // MarshalText implements encoding.TextMarshaler.
 func (r Result) MarshalText() ([]byte, error) { return []byte(r.String()), nil }
 
-// Final reports whether the recipient will not be tried again.
+// Final reports whether the recipient is finished and won't be retried.
 func (r Result) Final() bool { return r != Deferred }
 
-// IsSuccess reports whether a mailbox or the next hop has taken the message.
+// IsSuccess reports whether a mailbox server or next hop accepted the message.
 func (r Result) IsSuccess() bool { return r == Delivered || r == Relayed }
 
-// IsFailure reports whether delivery was given up.
+// IsFailure reports whether the recipient failed permanently or expired.
 func (r Result) IsFailure() bool { return r == Failed || r == Expired }
 
-// Outcome is the result of one attempt for one recipient.
+// Outcome describes a delivery attempt for one recipient.
 type Outcome struct {
-	Recipient  int    `cbor:"1,keyasint"` // position in the message
-	Result     Result `cbor:"2,keyasint"`
-	Reply      Reply  `cbor:"3,keyasint"`           // last reply of the server, or of this member
-	Remote     string `cbor:"4,keyasint,omitempty"` // the server that has replied, with its address, or a Maildir
-	Copy       string `cbor:"5,keyasint,omitempty"` // the copy of the mailbox database, that is, one of its servers
-	Activation uint64 `cbor:"6,keyasint,omitempty"` // of that copy when the attempt began; rises with each failover
-	Next       Time   `cbor:"7,keyasint,omitempty"` // of a deferred recipient: time of the next attempt
+	Recipient int    `cbor:"1,keyasint"` // index into the message's recipients
+	Result    Result `cbor:"2,keyasint"`
+	Reply     Reply  `cbor:"3,keyasint"`           // the server's last reply, or one generated locally
+	Remote    string `cbor:"4,keyasint,omitempty"` // name and address of the server that replied, or a Maildir
+	Copy      string `cbor:"5,keyasint,omitempty"` // the database copy that was tried
+	// Activation is the database's activation number when the attempt started.
+	// It increases whenever another copy becomes active.
+	Activation uint64 `cbor:"6,keyasint,omitempty"`
+	Next       Time   `cbor:"7,keyasint,omitempty"` // when to retry, if deferred
 	Duplicate  bool   `cbor:"8,keyasint,omitempty"` // delivered, but the mailbox already had the message
-	Took       int64  `cbor:"9,keyasint,omitempty"` // duration of the attempt in milliseconds
+	Took       int64  `cbor:"9,keyasint,omitempty"` // duration of the attempt, in milliseconds
 
-	// NotifiesSender means that the server notifies the sender of the success.
+	// NotifiesSender is set if the receiving server will send the success DSN,
+	// so we don't have to.
 	NotifiesSender bool `cbor:"10,keyasint,omitempty"`
-	// TLS has version and cipher suite of the connection to Remote, such as "TLSv1.3
-	// TLS_AES_128_GCM_SHA256", or "no TLS: " and the reason. It is empty for a Maildir, and if
-	// there was no connection.
+	// TLS is the connection's protocol version and cipher suite, such as
+	// "TLSv1.3 TLS_AES_128_GCM_SHA256", or "no TLS: " followed by the reason.
+	// It's empty for a Maildir or if no connection was made.
 	TLS string `cbor:"11,keyasint,omitempty"`
-	// Uncertain means that the server did not reply after the whole message was sent, so the
-	// recipient may already have it.
+	// Uncertain is set if we sent the whole message but got no reply, so it may
+	// have been delivered.
 	Uncertain bool `cbor:"12,keyasint,omitempty"`
-	// Queue is the destination of the attempt, such as "db/DB1". The recipient may have got
-	// another destination since the attempt began.
+	// Queue is the destination that was tried, such as "db/DB1". The recipient
+	// may have been rerouted since the attempt started.
 	Queue QueueKey `cbor:"13,keyasint,omitempty"`
-	// Missing means that the mailbox was searched for the message before this delivery, and did not have it.
+	// Missing is set if we searched the mailbox before this delivery and the
+	// message wasn't there.
 	Missing bool `cbor:"14,keyasint,omitempty"`
-	// Doubt is set if the recipient is deferred because its refusal is not certain.
+	// Doubt is set if the recipient was deferred because we don't trust the
+	// server's rejection.
 	Doubt Doubt `cbor:"15,keyasint,omitempty"`
-	// Encrypted means that the connection to Remote used TLS.
+	// Encrypted is set if the connection to Remote used TLS.
 	Encrypted bool `cbor:"16,keyasint,omitempty"`
 }
 
-// Doubt describes why a server's refusal of a recipient does not cause a bounce yet. It is stored with the
-// recipient, so that the next attempt knows it, even if another member makes that attempt. The zero value means
-// that there is no doubt.
+// Doubt records why a rejected recipient hasn't been bounced yet. For example,
+// a server whose user database is down may reject valid users. It's stored with
+// the recipient so that it's available to the next attempt, even if another
+// member makes it. The zero value means there's no doubt.
 type Doubt struct {
-	// Since is the time of the first in a series of refusals that left open whether the recipient exists.
+	// Since is the time of the first of a series of rejections after which we
+	// couldn't determine whether the recipient exists.
 	Since Time `cbor:"1,keyasint,omitempty"`
-	// RecipientExists means that the server has accepted the recipient right after it refused the message.
+	// RecipientExists is set if the server accepted the recipient in a check
+	// made right after it rejected the message.
 	RecipientExists bool `cbor:"2,keyasint,omitempty"`
 }
 
-// AttemptResult contains the results of one attempt to deliver a message.
+// AttemptResult reports one attempt to deliver a message.
 type AttemptResult struct {
 	ID       ID        `cbor:"1,keyasint"`
 	Outcomes []Outcome `cbor:"2,keyasint"`
-	// DSN is the notice to the sender about failed and expired recipients. It is accepted together with the
-	// outcomes or not at all, so that no recipient fails without its notice.
-	DSN *Submission `cbor:"3,keyasint,omitempty"`
+	// Bounce is the DSN for failed and expired recipients. It's committed
+	// atomically with Outcomes, so a recipient can't fail without its bounce
+	// being queued.
+	Bounce *Submission `cbor:"3,keyasint,omitempty"`
 
-	// Notified lists the other events, such as delays, about which the sender no longer has to be notified.
-	// Notice is the message about these events. It is nil if no notice can be written or sent.
-	Notified []NoticeEvent `cbor:"4,keyasint,omitempty"`
-	Notice   *Submission   `cbor:"5,keyasint,omitempty"`
+	// Notified lists the other events, such as delays, for which the sender is
+	// no longer owed a DSN. StatusDSN is the message that reports them, or nil
+	// if one couldn't be generated or sent.
+	Notified  []DSNEvent  `cbor:"4,keyasint,omitempty"`
+	StatusDSN *Submission `cbor:"5,keyasint,omitempty"`
 
-	Fault *Fault `cbor:"6,keyasint,omitempty"` // set if the attempt ended in a fault
+	Fault *Fault `cbor:"6,keyasint,omitempty"` // set if the attempt ended in a crash or internal error
 }
 
-// NoticeEvent is an event about which the sender must be notified.
-type NoticeEvent struct {
-	Recipient int    `cbor:"1,keyasint,omitempty"` // position in the message; for an expansion, in the envelope
-	Event     Notify `cbor:"2,keyasint,omitempty"` // success or delay; 0: the expansion of a group
+// DSNEvent is a successful delivery, delay or group expansion that must be
+// reported to the sender.
+type DSNEvent struct {
+	Recipient int    `cbor:"1,keyasint,omitempty"` // index into the message's recipients, or the envelope's for an expansion
+	Event     Notify `cbor:"2,keyasint,omitempty"` // NotifySuccess, NotifyDelay, or 0 for an expansion
 }
 
-// Fault is a crash of the member, or an internal error, that an attempt to deliver a message
-// may have caused.
+// Fault describes a member crash or internal error that may have been caused by
+// trying to deliver a message.
 type Fault struct {
-	Count int    `cbor:"1,keyasint"` // attempts in a row that ended in a fault, with this one
+	Count int    `cbor:"1,keyasint"` // consecutive attempts that ended this way, including this one
 	Text  string `cbor:"2,keyasint"`
 }

@@ -5,27 +5,30 @@ import (
 	"io"
 )
 
-// Overlay has our own corrections of the header of a message. They cannot be made in the stored content,
-// because the members store the content while it arrives, and it never changes afterwards. Instead, the
-// overlay is applied whenever the message is delivered, resubmitted, exported or quoted in a report.
+// Overlay is a set of changes to a message's header. Members store content as
+// it streams in and never modify it, so the changes are kept separately and
+// applied whenever the message is delivered, resubmitted, exported or quoted in
+// a DSN.
 //
-// An overlay also inserts the empty line between header and body if the content has none.
+// Applying an overlay also inserts the blank line between the header and body
+// if it's missing. A nil *Overlay makes no changes.
 type Overlay struct {
-	Grown int64    `cbor:"2,keyasint,omitempty"` // bytes that the overlay adds; negative if it removes more
-	Omit  []string `cbor:"3,keyasint,omitempty"` // names of the fields that are left out, in upper or lower case
-	Added string   `cbor:"4,keyasint,omitempty"` // whole fields with CRLF, which go above all others
+	SizeDelta int64    `cbor:"2,keyasint,omitempty"` // net change in size, in bytes; may be negative
+	Omit      []string `cbor:"3,keyasint,omitempty"` // names of fields to remove; case-insensitive
+	Added     string   `cbor:"4,keyasint,omitempty"` // complete CRLF-terminated fields to prepend
 }
 
-// Size returns the size of a message whose content has n bytes.
+// Size returns the size of n bytes of content once the overlay is applied.
 func (o *Overlay) Size(n int64) int64 {
 	if o == nil {
 		return n
 	}
-	return n + o.Grown
+	return n + o.SizeDelta
 }
 
-// Apply returns a reader for the content with the changes of the overlay. It can seek to the
-// beginning only. If o is nil, Apply returns the content itself.
+// Apply returns a reader that yields content with the overlay applied. The
+// reader only supports seeking to the start. If o is nil, Apply returns content
+// itself.
 func (o *Overlay) Apply(content io.ReadSeeker) io.ReadSeeker {
 	if o == nil {
 		return content
@@ -37,7 +40,8 @@ func (o *Overlay) newReader(content io.ReadSeeker) *overlayReader {
 	return &overlayReader{source: content, overlay: o, out: []byte(o.Added), scanner: FieldScanner{Omit: o.Omit}}
 }
 
-// overlayReader applies an overlay while the message is read, so that the message need not be in memory.
+// overlayReader applies an overlay on the fly, without loading the whole
+// message into memory.
 type overlayReader struct {
 	source  io.ReadSeeker
 	overlay *Overlay
@@ -45,9 +49,9 @@ type overlayReader struct {
 	scanner FieldScanner
 
 	buf []byte
-	in  []byte // part of buf that was not scanned yet
-	out []byte // result that was not returned yet
-	err error  // of source
+	in  []byte // unscanned part of buf
+	out []byte // output waiting to be returned by Read
+	err error  // from the last read of source
 }
 
 const overlayBufferSize = 8 << 10
@@ -73,7 +77,8 @@ func (r *overlayReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// fill reads the next bytes of the source. At the end of the source, it also scans the rest of the header.
+// fill reads more input from the source. At EOF, it also scans any remaining
+// header and flushes the scanner.
 func (r *overlayReader) fill() {
 	if r.buf == nil {
 		r.buf = make([]byte, overlayBufferSize)
@@ -97,9 +102,11 @@ func (r *overlayReader) scanPart() {
 	r.addPart(kind, part)
 }
 
-// addPart adds a part of the header, or the first part below it, to the result.
+// addPart appends a chunk from the scanner to the output, unless it's omitted.
+// The scanner only runs until the header ends, so a PartBody here means the
+// blank line is missing.
 func (r *overlayReader) addPart(kind FieldPart, part []byte) {
-	if kind == PartBody { // without an empty line, readers would take this text for header fields
+	if kind == PartBody { // without a blank line, readers would parse the body as header fields
 		r.out = append(r.out, '\r', '\n')
 	}
 	if kind != PartOmitted {
@@ -107,7 +114,7 @@ func (r *overlayReader) addPart(kind FieldPart, part []byte) {
 	}
 }
 
-// Seek implements io.Seeker, for the beginning.
+// Seek implements io.Seeker, but only supports rewinding to the start.
 func (r *overlayReader) Seek(offset int64, whence int) (int64, error) {
 	if offset != 0 || whence != io.SeekStart {
 		return 0, errors.New("a message with modified headers can only be read from the start")

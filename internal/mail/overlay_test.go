@@ -71,7 +71,7 @@ func TestOverlayOmitsFields(t *testing.T) {
 	}
 }
 
-// readSeeker adds a Seek method that must not be called.
+// readSeeker adds a Seek method that mustn't be called.
 type readSeeker struct {
 	io.Reader
 	io.Seeker
@@ -109,7 +109,7 @@ func TestOverlayReturnsReadErrors(t *testing.T) {
 	}
 }
 
-// The fields and the result of an overlay do not depend on the size of the reads.
+// An overlay's fields and output mustn't depend on the read size.
 func FuzzOverlay(f *testing.F) {
 	f.Add("Received: a\r\n\tb\r\nSubject: x\r\n\r\nbody\r\n", uint8(3))
 	f.Add("Subject: x\r\nno field\r\n", uint8(1))
@@ -136,11 +136,11 @@ func FuzzOverlay(f *testing.F) {
 	})
 }
 
-// parsed is a message divided into its parts.
+// parsed is a message split into its parts.
 type parsed struct {
-	mbox   string // lines of an mbox file above the header
+	mbox   string // mbox lines before the header
 	fields []string
-	rest   string // the empty line and the body
+	rest   string // the blank line and the body
 }
 
 func splitFields(content string, n int) (p parsed) {
@@ -170,7 +170,8 @@ func splitFields(content string, n int) (p parsed) {
 	return p
 }
 
-// separated returns the message with an empty line below the header, made in the simplest way for comparison.
+// separated returns the message with a blank line after the header. It's a
+// naive reference implementation.
 func (p parsed) separated() string {
 	header := strings.Join(p.fields, "")
 	if p.rest != "" && !strings.HasPrefix(p.rest, "\r\n") && !strings.HasPrefix(p.rest, "\n") {

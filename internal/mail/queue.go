@@ -2,47 +2,50 @@ package mail
 
 import "strings"
 
-// QueueKey names a queue, such as "db/DB1" or "relay/smtp://mx.example.org". Recipients wait in a separate
-// queue for each destination: a mailbox database, or a next hop, which is a server of another mail system.
-// The key is stored in the replicated state, and administrators use it in commands.
+// QueueKey names a delivery queue, such as "db/DB1" or
+// "relay/smtp://mx.example.org". Recipients are queued separately for each
+// destination, which is either a mailbox database or a next hop (a server in
+// another mail system). Keys are stored in the replicated state and used in
+// admin commands.
 type QueueKey string
 
-// The queues that lead to no server.
+// Special queues that aren't associated with a server.
 const (
-	// FailQueue has the recipients that are being returned to the sender: addresses that did not
-	// resolve, and recipients that an operator has bounced.
+	// FailQueue holds recipients that are waiting to be bounced, because their
+	// address didn't resolve or an administrator bounced them.
 	FailQueue QueueKey = "fail"
 
-	// UnroutedQueue has the recipients that have no destination in the directory any more. They wait
-	// until the directory has a destination again, or until the message expires.
+	// UnroutedQueue holds recipients that no longer have a destination in the
+	// directory. They remain there until they have one again or the message
+	// expires.
 	UnroutedQueue QueueKey = "unrouted"
 
-	// NoticeQueue has the messages whose senders must be sent a DSN about a success or a delay.
-	NoticeQueue QueueKey = "notice"
+	// DSNQueue holds messages whose sender is owed a success DSN or delay warning.
+	DSNQueue QueueKey = "notice"
 )
 
-// EveryQueue stands for all queues when an administrator suspends delivery.
+// EveryQueue is a wildcard that an administrator uses to suspend all queues.
 const EveryQueue QueueKey = ""
 
 // QueueKind is the part of a QueueKey before the slash.
 type QueueKind string
 
-// The kinds of queues that lead to a server.
+// Kinds of queue that deliver to a server.
 const (
 	QueueDatabase QueueKind = "db"       // new mail for a mailbox database
-	QueueResubmit QueueKind = "resubmit" // mail that is sent again, because a mailbox database may have lost it
+	QueueResubmit QueueKind = "resubmit" // resubmitted mail that a mailbox database may have lost
 	QueueRelay    QueueKind = "relay"    // mail for a next hop
 )
 
-// Key returns the key of the queue of this kind for a database or a next hop.
+// Key returns the key for a queue of kind k, where name is a database or next hop.
 func (k QueueKind) Key(name string) QueueKey { return QueueKey(string(k) + "/" + name) }
 
-// DatabaseQueues returns both queues of a mailbox database.
+// DatabaseQueues returns a mailbox database's queues for new and resubmitted mail.
 func DatabaseQueues(database string) []QueueKey {
 	return []QueueKey{QueueDatabase.Key(database), QueueResubmit.Key(database)}
 }
 
-// Kind returns the kind of the queue, or "" if the queue leads to no server.
+// Kind returns the queue's kind, or "" for a special queue such as FailQueue.
 func (k QueueKey) Kind() QueueKind {
 	kind, _, ok := strings.Cut(string(k), "/")
 	if !ok {
@@ -51,13 +54,15 @@ func (k QueueKey) Kind() QueueKind {
 	return QueueKind(kind)
 }
 
-// Name returns the database or the next hop of the queue, or "" if the queue leads to no server.
+// Name returns the queue's database or next hop, or "" for a special queue such
+// as FailQueue.
 func (k QueueKey) Name() string {
 	_, name, _ := strings.Cut(string(k), "/")
 	return name
 }
 
-// Database returns the database of the queue, or "" if the queue does not lead to a database.
+// Database returns the database that the queue delivers to, or "" if it isn't a
+// database or resubmit queue.
 func (k QueueKey) Database() string {
 	if k.Kind() != QueueDatabase && k.Kind() != QueueResubmit {
 		return ""
@@ -65,7 +70,8 @@ func (k QueueKey) Database() string {
 	return k.Name()
 }
 
-// NextHop returns the next hop of the queue, or "" if the queue does not lead to a next hop.
+// NextHop returns the next hop that the queue delivers to, or "" if it isn't a
+// relay queue.
 func (k QueueKey) NextHop() string {
 	if k.Kind() != QueueRelay {
 		return ""
@@ -73,8 +79,8 @@ func (k QueueKey) NextHop() string {
 	return k.Name()
 }
 
-// Covers reports whether a suspension of k stops the delivery from a queue. Suspending the new mail
-// of a database also suspends its resubmitted mail.
+// Covers reports whether suspending k also suspends queue. Suspending a
+// database's queue for new mail suspends its resubmit queue too.
 func (k QueueKey) Covers(queue QueueKey) bool {
 	if k.Kind() == QueueDatabase {
 		return k.Name() == queue.Database()
@@ -82,6 +88,7 @@ func (k QueueKey) Covers(queue QueueKey) bool {
 	return k == EveryQueue || k == queue
 }
 
-// RecipientsPerEntry limits the work of one log entry, because new mail waits while an entry is applied. An entry takes
-// no further message if its messages have this many recipients, whether it changes these recipients or not.
+// RecipientsPerEntry bounds the work done by a single log entry, since new mail
+// has to wait while an entry is applied. No more messages are added to an entry
+// once it has this many recipients in total, including those it doesn't modify.
 const RecipientsPerEntry = 2000

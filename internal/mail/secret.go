@@ -2,25 +2,31 @@ package mail
 
 import "strings"
 
-// A server may quote a login in its reply. Replies are logged, stored, shown to the helpdesk and returned to senders,
-// so the client must remove its secrets before it passes a reply on.
+// A server may echo our credentials in its reply to a login. Replies are
+// logged, stored, shown to helpdesk staff and included in bounces, so our
+// clients must redact any secrets before passing a reply on.
 
-// secretPartSize is the least number of characters that a text must share with a secret, so that this is no accident.
-const secretPartSize = 8
+// minSecretMatch is the shortest match with a secret, in bytes, that we don't
+// consider a coincidence.
+const minSecretMatch = 8
 
-// Secrets are the forms in which a server may quote a password or a token: as it is, and as it was sent.
+// Secrets lists the forms in which a server might echo a password or token,
+// both in plain text and as encoded on the wire.
 type Secrets []string
 
-// AreQuotedIn reports whether a text contains a part of a secret, in any case. A server may cut a quotation, or divide
-// it into lines. Use it only for the reply to a login. If strangers could choose the text and see the result, they
-// could guess a secret part by part.
-func (s Secrets) AreQuotedIn(text string) bool {
+// AppearIn reports whether text contains part of any secret, ignoring case and
+// whitespace. It looks for partial matches because a server may truncate or
+// wrap what it echoes.
+//
+// Only use it on the reply to a login. An attacker who could choose the text
+// and observe the result could guess a secret a piece at a time.
+func (s Secrets) AppearIn(text string) bool {
 	fold := func(x string) string { return strings.ToLower(strings.Join(strings.Fields(x), "")) }
 	text = fold(text)
 
 	for _, secret := range s {
 		secret = fold(secret)
-		size := min(len(secret), secretPartSize)
+		size := min(len(secret), minSecretMatch)
 		for start := 0; size > 0 && start+size <= len(secret); start++ {
 			if strings.Contains(text, secret[start:start+size]) {
 				return true
@@ -30,16 +36,17 @@ func (s Secrets) AreQuotedIn(text string) bool {
 	return false
 }
 
-// Hide returns a text without the complete secrets in it. It skips very short secrets, because they occur in ordinary
-// words and status codes, where a gap would give them away.
-func (s Secrets) Hide(text string) string {
+// Redact replaces each complete secret in text with "[hidden]". It skips very
+// short secrets, which could occur in ordinary words or status codes, where the
+// gap would give them away.
+func (s Secrets) Redact(text string) string {
 	for _, secret := range s {
-		if len(secret) >= secretPartSize {
+		if len(secret) >= minSecretMatch {
 			text = strings.ReplaceAll(text, secret, "[hidden]")
 		}
 	}
 	return text
 }
 
-// WithheldReply replaces the text of a reply in which secrets are quoted.
+// WithheldReply is the replacement text for a reply that contains a secret.
 const WithheldReply = "(text withheld because it contains the password or token)"

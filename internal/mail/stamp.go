@@ -8,35 +8,37 @@ import (
 	"strings"
 )
 
-// Stamp identifies a message in a mailbox. After a mailbox database has failed over to its copy on another
-// server, members send recent mail again. Stamps show which of this mail a mailbox already has, so that the
-// user does not get it twice. Each delivery to a mailbox database has a stamp in its header:
+// Stamp identifies a delivered message in a mailbox. When a mailbox database
+// fails over to another copy, members resubmit recent mail. Stamps reveal which
+// messages a mailbox already has, so that the user doesn't get them twice.
+// Every delivery to a mailbox database adds one to the header:
 //
 //	X-Mailraft-Id: QUEUE-ID; activation=3; repeated
 //
-// No other field can identify a message. Senders choose the Message-ID, and mailbox servers quote the
-// sender's address in their Received field. If a message has several stamps, only the topmost counts.
+// No standard header field is safe for this purpose. The sender chooses the
+// Message-ID, and mailbox servers copy the sender's address into their Received
+// field. If a message has several stamps, only the topmost counts.
 type Stamp struct {
-	ID         ID     // of the message as it was accepted, also when it is sent again
-	Activation uint64 // of the copy that got this delivery; rises each time another copy becomes the active one
-	// Repeated means that the mailbox may already have the message from an earlier delivery.
-	// If it has, this delivery is not needed.
+	ID         ID     // the original queue ID, even for a resubmitted message
+	Activation uint64 // the receiving copy's activation number, which increases whenever the active copy changes
+	// Repeated is set if an earlier delivery may already have put the message
+	// in the mailbox, in which case this one is redundant.
 	Repeated bool
 }
 
-// Names of the header fields that only mailraft writes. Members remove them from incoming mail, so that a
-// sender cannot forge them.
+// Header fields reserved for mailraft. Members strip them from incoming mail so
+// that senders can't forge them.
 const (
 	StampField    = "X-Mailraft-Id"
 	ResubmitField = "X-Mailraft-Resubmit"
 )
 
-// DuplicateKeyword is the IMAP keyword for mail that mailraft itself has put into ExpungedFolder: a duplicate, which
-// is a second delivery of a message to the same mailbox. Mail with this keyword proves neither that the
-// user has the message, nor that the user has deleted it.
+// DuplicateKeyword is the IMAP keyword on duplicate deliveries that mailraft
+// itself has put in ExpungedFolder. A message with this keyword isn't evidence
+// that the user has the original, or that they deleted it.
 const DuplicateKeyword = "$MailraftDuplicate"
 
-// Field returns the header field with its CRLF.
+// Field formats the stamp as a header field, including the trailing CRLF.
 func (s Stamp) Field() []byte {
 	field := fmt.Appendf(nil, "%s: %s; activation=%d", StampField, s.ID, s.Activation)
 	if s.Repeated {
@@ -45,21 +47,23 @@ func (s Stamp) Field() []byte {
 	return append(field, "\r\n"...)
 }
 
-// headerMax is how many bytes ReadStamp reads. The stamp and the fields that a delivery writes above it
-// are always shorter.
-const headerMax = 16 << 10
+// maxHeader is the number of bytes searched for a stamp. The stamp and any
+// fields added above it during delivery always fit.
+const maxHeader = 16 << 10
 
-// ReadStamp returns the topmost stamp in the header of a delivered message. It returns false if there is none.
+// ReadStamp returns the topmost stamp in a delivered message's header. It
+// returns false if the stamp is missing or malformed.
 func ReadStamp(message io.Reader) (Stamp, bool) {
 	return ParseStamp(readTopField(message, StampField))
 }
 
-// IsResubmission reports whether a resubmit request has sent a delivered message.
+// IsResubmission reports whether a delivered message was sent by a resubmit request.
 func IsResubmission(message io.Reader) bool { return readTopField(message, ResubmitField) != "" }
 
-// readTopField returns the value of the topmost header field with a name, or "".
+// readTopField returns the value of the first header field with the given name,
+// or "" if there is none.
 func readTopField(message io.Reader, field string) string {
-	lines := bufio.NewScanner(io.LimitReader(message, headerMax))
+	lines := bufio.NewScanner(io.LimitReader(message, maxHeader))
 	for lines.Scan() && lines.Text() != "" {
 		if name, value, _ := strings.Cut(lines.Text(), ":"); strings.EqualFold(name, field) {
 			return value
@@ -68,7 +72,8 @@ func readTopField(message io.Reader, field string) string {
 	return ""
 }
 
-// ParseStamp parses the value of a StampField. It returns false if the value does not begin with a queue id.
+// ParseStamp parses the value of a StampField header. It returns false if the
+// value doesn't start with a queue ID.
 func ParseStamp(value string) (Stamp, bool) {
 	words := strings.Fields(strings.ReplaceAll(value, ";", " "))
 	if len(words) == 0 {
@@ -80,7 +85,7 @@ func ParseStamp(value string) (Stamp, bool) {
 	}
 	s := Stamp{ID: id}
 	if len(words) > 1 {
-		s.Activation, _ = strconv.ParseUint(strings.TrimPrefix(words[1], "activation="), 10, 64) // 0 if it is malformed
+		s.Activation, _ = strconv.ParseUint(strings.TrimPrefix(words[1], "activation="), 10, 64) // 0 if malformed
 	}
 	s.Repeated = len(words) > 2 && words[2] == "repeated"
 	return s, true

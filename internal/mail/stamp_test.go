@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestStampSurvivesItsHeaderField(t *testing.T) {
+func TestStampRoundTrip(t *testing.T) {
 	id := NewID(1_700_000_000_000, 7, 1)
 	for _, want := range []Stamp{{ID: id, Activation: 1}, {ID: id, Activation: 12, Repeated: true}} {
 		value := strings.TrimPrefix(string(want.Field()), StampField+":")

@@ -1,14 +1,17 @@
 package mail
 
-// StorageSign is a recent delivery that shows whether a mailbox server stores mail. A server can accept
-// connections and still store nothing, for example because its disk is full. The health check uses these
-// signs to decide whether a mailbox database must fail over to its copy on another server.
+// StorageSign is evidence from a recent delivery of whether a mailbox server
+// can store mail. A server may accept connections yet be unable to store
+// anything, for example because its disk is full. The health check uses this
+// evidence to decide whether a mailbox database should fail over to another
+// copy.
 //
-// Replies that concern only one mailbox or one message, such as "mailbox full", are no sign.
+// Replies that are specific to one mailbox or message, such as "mailbox full",
+// don't count as evidence.
 type StorageSign struct {
 	At        Time   `json:"at"`
-	Stored    bool   `json:"stored,omitempty"`    // otherwise the copy has refused the message
-	Mailbox   string `json:"mailbox,omitempty"`   // Mailbox and Text are set for a refusal
-	Permanent bool   `json:"permanent,omitempty"` // the refusal was permanent, so a user's rule may be the cause
+	Stored    bool   `json:"stored,omitempty"`    // false if the delivery failed
+	Mailbox   string `json:"mailbox,omitempty"`   // Mailbox and Text are only set on failure
+	Permanent bool   `json:"permanent,omitempty"` // permanent rejection, which may be due to a user's filter rule
 	Text      string `json:"text,omitempty"`
 }

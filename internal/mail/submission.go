@@ -1,35 +1,40 @@
 package mail
 
-// This file describes a received message in the form in which it goes into the Raft log: see Submission. The content is
-// not in the log. The members store it first, and the log entry only refers to them.
+// This file defines Submission, the form in which a received message is written
+// to the Raft log. The message content isn't part of the log. Members store it
+// first, and the log entry only records which of them have it.
 
-// Content identifies the bytes of a message as received, without the dots that SMTP adds.
+// Content refers to a message's stored bytes, as received but with SMTP
+// dot-stuffing removed.
 type Content struct {
 	ID   ContentID `cbor:"1,keyasint,omitzero"`
-	Size int64     `cbor:"2,keyasint"` // bytes
-	Sum  uint64    `cbor:"3,keyasint"` // XXH64 of all bytes, seed 0
-	// NotAfter is the deadline for the log entry that accepts the message. A later entry is refused, so
-	// after this time a member can safely delete content to which no message refers.
+	Size int64     `cbor:"2,keyasint"` // in bytes
+	Sum  uint64    `cbor:"3,keyasint"` // XXH64 checksum, with seed 0
+	// NotAfter is the deadline for the log entry that accepts the message.
+	// Later entries are rejected, so once it has passed, a member can safely
+	// delete the content if no message refers to it.
 	NotAfter Time `cbor:"4,keyasint,omitempty"`
 }
 
-// Envelope contains the parameters of MAIL and RCPT (RFC 5321 §2.3.1).
+// Envelope holds the addresses and parameters from the MAIL and RCPT commands
+// (RFC 5321 §2.3.1).
 type Envelope struct {
-	ReversePath string   `cbor:"1,keyasint,omitempty"` // address without brackets; empty: the null reverse-path
-	Recipients  []string `cbor:"2,keyasint"`           // addresses without brackets, see Address.String
+	ReversePath string   `cbor:"1,keyasint,omitempty"` // sender, without angle brackets; empty for the null sender
+	Recipients  []string `cbor:"2,keyasint"`           // formatted as by Address.String
 	EightBit    bool     `cbor:"3,keyasint,omitempty"` // BODY=8BITMIME (RFC 6152)
 	UTF8        bool     `cbor:"4,keyasint,omitempty"` // SMTPUTF8 (RFC 6531)
 
-	// Relay means that the client may send to recipients in other domains. Without it, such
-	// recipients fail, even if they were accepted by mistake.
+	// Relay is set if the client may send to recipients in other domains.
+	// Otherwise those recipients fail, even if they were accepted by mistake.
 	Relay bool `cbor:"5,keyasint,omitempty"`
 
-	EnvelopeID string      `cbor:"6,keyasint,omitempty"` // ENVID decoded (RFC 3461 §4.4); may be empty
-	Return     Return      `cbor:"7,keyasint,omitempty"` // RET
-	DSNParams  []DSNParams `cbor:"8,keyasint,omitempty"` // for each of Recipients; empty if no RCPT had parameters
+	EnvelopeID string      `cbor:"6,keyasint,omitempty"` // decoded ENVID (RFC 3461 §4.4); may be empty
+	Return     Return      `cbor:"7,keyasint,omitempty"` // RET (RFC 3461 §4.3)
+	DSNParams  []DSNParams `cbor:"8,keyasint,omitempty"` // parallel to Recipients; empty if no RCPT had parameters
 }
 
-// DSNParamsOf returns the parameters of the n-th recipient.
+// DSNParamsOf returns the DSN parameters for Recipients[n], or the zero value
+// if there are none.
 func (e *Envelope) DSNParamsOf(n int) DSNParams {
 	if n < 0 || n >= len(e.DSNParams) {
 		return DSNParams{}
@@ -37,52 +42,55 @@ func (e *Envelope) DSNParamsOf(n int) DSNParams {
 	return e.DSNParams[n]
 }
 
-// Trace describes how a message was received. It becomes the Received field, which is added at
-// delivery, because the queue id is not known before.
+// Trace records how a message was received. It's used to generate the Received
+// header at delivery time, because the queue ID isn't yet known when the
+// content is stored.
 type Trace struct {
-	Helo     string `cbor:"1,keyasint,omitempty"` // name in HELO or EHLO
-	Name     string `cbor:"2,keyasint,omitempty"` // verified host name of the client; may be empty
-	Address  string `cbor:"3,keyasint,omitempty"` // client address, "192.0.2.1" or "IPv6:…"
-	By       string `cbor:"4,keyasint,omitempty"` // host name of the member that accepted it
+	Helo     string `cbor:"1,keyasint,omitempty"` // HELO or EHLO argument
+	Name     string `cbor:"2,keyasint,omitempty"` // client's verified hostname; may be empty
+	Address  string `cbor:"3,keyasint,omitempty"` // client's IP address, as "192.0.2.1" or "IPv6:…"
+	By       string `cbor:"4,keyasint,omitempty"` // hostname of the accepting member
 	Protocol string `cbor:"5,keyasint,omitempty"` // SMTP, ESMTP, ESMTPS, UTF8SMTP, … (RFC 3848, 6531)
-	Session  string `cbor:"6,keyasint,omitempty"` // session id, as in the logs
+	Session  string `cbor:"6,keyasint,omitempty"` // session ID, as shown in the logs
 
-	// User is the authenticated user, or the name in the client certificate that permits
-	// relaying. It is for logs and commands, and not in the Received field.
+	// User is the authenticated username, or the name in the client certificate
+	// that authorized relaying. It appears in logs and command output, but not
+	// in the Received header.
 	User string `cbor:"7,keyasint,omitempty"`
-	// Client is charged for the disk space of the message. It is zero for our own notices.
+	// Client is charged for the message's disk space. It's zero for our own DSNs.
 	Client Client `cbor:"8,keyasint,omitzero"`
 
 	Forwarded Forwarded `cbor:"9,keyasint,omitzero"`
 }
 
-// Forwarded has the client and the queue ID that a mail server in a relay network has sent by XFORWARD. It gives no rights.
+// Forwarded holds the details that an upstream mail server in a relay network
+// passed with XFORWARD. They're informational and don't grant any privileges.
 type Forwarded struct {
-	Address string `cbor:"1,keyasint,omitempty"` // of that server's client, like Trace.Address
-	ID      string `cbor:"2,keyasint,omitempty"` // queue ID on that server
+	Address string `cbor:"1,keyasint,omitempty"` // original client's IP address, formatted like Trace.Address
+	ID      string `cbor:"2,keyasint,omitempty"` // queue ID on the upstream server
 }
 
-// Fields are the header fields that commands and logs show, as found in the content. Each is cut
-// to 998 bytes. The subject is decoded.
+// Fields holds the header values shown in logs and command output. Each is
+// copied from the content and truncated to 998 bytes. Only Subject is decoded.
 type Fields struct {
-	MessageID string `cbor:"1,keyasint,omitempty"` // with angle brackets
+	MessageID string `cbor:"1,keyasint,omitempty"` // including the angle brackets
 	Date      string `cbor:"2,keyasint,omitempty"`
 	Subject   string `cbor:"3,keyasint,omitempty"`
 }
 
-// Submission is a message that the queue is asked to accept: mail from a client in an Accept command, or
-// a notice to a sender in an AttemptResult.
+// Submission is a message offered to the queue: either a client's mail in an
+// Accept command, or a DSN in an AttemptResult.
 type Submission struct {
 	Content  Content    `cbor:"1,keyasint"`
 	Envelope Envelope   `cbor:"2,keyasint"`
 	Trace    Trace      `cbor:"3,keyasint"`
 	Fields   Fields     `cbor:"4,keyasint"`
-	Primary  MemberID   `cbor:"5,keyasint"` // the member that will deliver the message
-	Holders  []MemberID `cbor:"6,keyasint"` // members that have confirmed the synced content
+	Primary  MemberID   `cbor:"5,keyasint"` // member responsible for delivering the message
+	Holders  []MemberID `cbor:"6,keyasint"` // members that have confirmed syncing the content to disk
 
-	Overlay *Overlay `cbor:"7,keyasint,omitempty"` // corrections of the header
+	Overlay *Overlay `cbor:"7,keyasint,omitempty"` // header changes; nil if there are none
 
-	// Results of mail filters:
-	Quarantine string   `cbor:"8,keyasint,omitempty"` // reason why the message is accepted, but suspended
-	Filtered   []string `cbor:"9,keyasint,omitempty"` // descriptions for the history of the message
+	// These fields record the results of mail filters.
+	Quarantine string   `cbor:"8,keyasint,omitempty"` // if set, the message is accepted but suspended for this reason
+	Filtered   []string `cbor:"9,keyasint,omitempty"` // descriptions to add to the message's history
 }

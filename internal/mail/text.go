@@ -6,21 +6,22 @@ import (
 	"unicode"
 )
 
-// This file checks and cleans texts from other hosts, before they go into SMTP commands or to an
-// administrator. It also has xtext, the encoding for values of SMTP parameters.
+// This file validates and sanitizes untrusted text before it's used in an SMTP
+// command or shown to an administrator. It also implements xtext, the encoding
+// for SMTP parameter values.
 
-// IsASCII reports whether s has only ASCII characters.
+// IsASCII reports whether s contains only ASCII characters.
 func IsASCII(s string) bool {
 	return !strings.ContainsFunc(s, func(r rune) bool { return r > unicode.MaxASCII })
 }
 
-// IsPrintable reports whether s has none of the control characters of ASCII, which SMTP commands must
-// not contain.
+// IsPrintable reports whether s is free of ASCII control characters, which
+// aren't allowed in SMTP commands. Non-ASCII characters are accepted.
 func IsPrintable(s string) bool {
 	return !strings.ContainsFunc(s, func(r rune) bool { return r < ' ' || r == 0x7f })
 }
 
-// isPlainASCII reports whether text has only printable ASCII characters.
+// isPlainASCII reports whether text contains only printable ASCII characters.
 func isPlainASCII[T string | []byte](text T) bool {
 	for i := range len(text) {
 		if text[i] < ' ' || text[i] > '~' {
@@ -30,23 +31,28 @@ func isPlainASCII[T string | []byte](text T) bool {
 	return true
 }
 
-// CleanText turns a foreign text into one line of valid UTF-8 with at most size bytes, which can neither forge other
-// lines nor control a terminal. Call it where the text enters: a reply, a report of another host, or a file.
+// CleanText reduces untrusted text to a single line of valid UTF-8, at most
+// size bytes long, so that it can't forge log lines or control a terminal. Runs
+// of spaces and control characters become one space. Call it at the point where
+// the text enters the program, such as when reading a reply, another host's
+// report or a file.
 func CleanText(s string, size int) string {
 	isOneLine := isPlainASCII(s) && !strings.Contains(s, "  ") && strings.TrimSpace(s) == s
-	if isOneLine && len(s) <= size { // so are nearly all texts, and each message has a dozen
+	if isOneLine && len(s) <= size { // fast path: we clean a dozen strings per message, and few need changing
 		return s
 	}
 	isSeparator := func(r rune) bool { return r == ' ' || r == '\u2028' || r == '\u2029' || IsControl(r) }
 	s = strings.Join(strings.FieldsFunc(strings.ToValidUTF8(s, "?"), isSeparator), " ")
 	if len(s) > size {
-		s = strings.ToValidUTF8(s[:size], "") // removes an incomplete character
+		s = strings.ToValidUTF8(s[:size], "") // drop any partial character at the end
 	}
 	return s
 }
 
-// ShellCommand returns a command that an administrator can paste into a shell. start is a fixed text, such as
-// "mailraft queue resume". Each of words stays one argument, even if a stranger has chosen it.
+// ShellCommand returns a command line that an administrator can safely paste
+// into a shell. start is trusted text, such as "mailraft queue resume", and is
+// included as is. Each word is quoted if necessary to keep it a single
+// argument, so words may come from untrusted sources.
 func ShellCommand(start string, words ...string) string {
 	const plain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789@%+=:,./_-"
 	command := []string{start}
@@ -59,7 +65,8 @@ func ShellCommand(start string, words ...string) string {
 	return strings.Join(command, " ")
 }
 
-// Truncate shortens s to at most limit characters. A shortened text ends with an ellipsis.
+// Truncate shortens s to at most limit runes, ending in an ellipsis if anything
+// was removed. limit must be positive.
 func Truncate(s string, limit int) string {
 	if r := []rune(s); len(r) > limit {
 		return string(r[:limit-1]) + "…"
@@ -69,7 +76,8 @@ func Truncate(s string, limit int) string {
 
 const hexDigits = "0123456789ABCDEF"
 
-// Prefix returns text after the words before, or "" if there is no text. It adds an optional part to a sentence.
+// Prefix returns before + text, or "" if text is empty. It's useful for adding
+// an optional clause to a sentence.
 func Prefix(before, text string) string {
 	if text == "" {
 		return ""
@@ -77,11 +85,11 @@ func Prefix(before, text string) string {
 	return before + text
 }
 
-// isXchar reports whether xtext contains c without encoding it.
+// isXchar reports whether c can appear unescaped in xtext.
 func isXchar(c byte) bool { return c > ' ' && c < 0x7f && c != '+' && c != '=' }
 
-// EncodeXtext encodes s as xtext (RFC 3461 §4): it replaces "+", "=", spaces and all
-// characters that are not printable ASCII by "+" and two hexadecimal digits.
+// EncodeXtext encodes s as xtext (RFC 3461 §4). It replaces "+", "=", space and
+// any byte that isn't printable ASCII with "+" and two hexadecimal digits.
 func EncodeXtext(s string) string {
 	var b strings.Builder
 	for _, c := range []byte(s) {
@@ -94,8 +102,9 @@ func EncodeXtext(s string) string {
 	return b.String()
 }
 
-// DecodeXtext decodes xtext (RFC 3461 §4). If s has characters that should have been encoded, such as
-// a "+" without two hexadecimal digits, they stay in the text, and valid is false.
+// DecodeXtext decodes xtext (RFC 3461 §4). Characters that should have been
+// escaped, such as a "+" that isn't followed by two uppercase hexadecimal
+// digits, are passed through unchanged and cause valid to be false.
 func DecodeXtext(s string) (text string, valid bool) {
 	var b strings.Builder
 	valid = true
@@ -114,8 +123,9 @@ func DecodeXtext(s string) (text string, valid bool) {
 	return b.String(), valid
 }
 
-// IsSafeName reports whether a text has only ASCII letters, digits, ".", "-" and "_". Such a name cannot forge a line
-// of a list, or imitate another name with the letters of another script.
+// IsSafeName reports whether s contains only ASCII letters, digits, ".", "-"
+// and "_". Such a name can't inject extra lines into a listing, or impersonate
+// another name using lookalike characters from another script.
 func IsSafeName(s string) bool {
 	return strings.Trim(s, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789.-_") == ""
 }

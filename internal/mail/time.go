@@ -8,29 +8,31 @@ import (
 	"time"
 )
 
-// Time is a time in milliseconds since the Unix epoch. Zero means no time. Log entries and the replicated
-// state use it instead of time.Time, because a plain number is small and the same on every member.
+// Time is a timestamp in milliseconds since the Unix epoch. The zero value
+// means unset. Log entries and the replicated state use it instead of time.Time
+// because an integer is compact and identical on every member.
 type Time int64
 
-// At converts a time.Time.
+// At converts t to a Time, truncating it to milliseconds.
 func At(t time.Time) Time { return Time(t.UnixMilli()) }
 
 // Std returns t as a time.Time in UTC.
 func (t Time) Std() time.Time { return time.UnixMilli(int64(t)).UTC() }
 
-// Add returns t+d, cut to milliseconds.
+// Add returns t+d, with d truncated to milliseconds.
 func (t Time) Add(d time.Duration) Time { return t + Time(d.Milliseconds()) }
 
 // Sub returns t-u.
 func (t Time) Sub(u Time) time.Duration { return time.Duration(t-u) * time.Millisecond }
 
-// Truncate rounds t down to a multiple of d.
+// Truncate rounds t down to a multiple of d, which must be at least a millisecond.
 func (t Time) Truncate(d time.Duration) Time { return t - t%Time(d.Milliseconds()) }
 
-// IsZero reports whether no time is set.
+// IsZero reports whether t is unset.
 func (t Time) IsZero() bool { return t == 0 }
 
-// String returns t in the format of RFC 3339 with milliseconds and in UTC, or "" for no time.
+// String formats t as an RFC 3339 timestamp in UTC with milliseconds, or
+// returns "" if t is zero.
 func (t Time) String() string {
 	if t == 0 {
 		return ""
@@ -38,7 +40,7 @@ func (t Time) String() string {
 	return t.Std().Format("2006-01-02T15:04:05.000Z07:00")
 }
 
-// HeaderDate returns t in the form of dates in header fields (RFC 5322 §3.3).
+// HeaderDate formats t for use in a message header (RFC 5322 §3.3).
 func (t Time) HeaderDate() string { return t.Std().Format(time.RFC1123Z) }
 
 // MarshalText implements encoding.TextMarshaler.
@@ -58,16 +60,18 @@ func (t *Time) UnmarshalText(b []byte) error {
 	return nil
 }
 
-// timeInText matches a word that is a time as Time.String writes it: in UTC and with milliseconds. It does not
-// match inside of an address or a Message-ID.
+// timeInText matches a timestamp produced by Time.String. It must start a word,
+// so that one embedded in an address or Message-ID doesn't match.
 var timeInText = regexp.MustCompile(`(^|[\s(=])(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z)`)
 
-// LocalizeTimes rewrites the times in a text for a reader in a time zone. It works on text, because members
-// also put times into sentences, and do not know the zone of the reader.
+// LocalizeTimes converts the timestamps in text, as produced by Time.String, to
+// the given time zone. It operates on text because members embed timestamps in
+// sentences without knowing the reader's zone.
 //
-// A reader may copy a time into a flag of a command. So a time shows its offset from UTC, and means the same
-// on any host. It is rounded down to the second, because the flags that say from when on mail is sent again
-// (--start, --data-through) then select more mail, and never less.
+// Readers may paste the result into a command-line flag, so each timestamp
+// includes its UTC offset and means the same thing on any host. It's rounded
+// down to the second, which can only make the flags that set a resubmission's
+// starting point (--start and --data-through) select more mail, never less.
 func LocalizeTimes(text string, zone *time.Location) string {
 	return timeInText.ReplaceAllStringFunc(text, func(match string) string {
 		parts := timeInText.FindStringSubmatch(match)
@@ -82,7 +86,7 @@ func LocalizeTimes(text string, zone *time.Location) string {
 // Duration is a duration in milliseconds.
 type Duration int64
 
-// DurationOf converts d, and drops fractions of a millisecond.
+// DurationOf converts d to a Duration, truncating it to milliseconds.
 func DurationOf(d time.Duration) Duration { return Duration(d.Milliseconds()) }
 
 // Std returns d as a time.Duration.
@@ -98,15 +102,16 @@ func (d *Duration) UnmarshalText(b []byte) error {
 	return err
 }
 
-// timeSpan is a duration as Exchange Server writes it: [d.]hh:mm[:ss]. It has at most 23 hours, because Exchange
-// reads 36:00:00 as 36 days.
+// timeSpan matches Exchange Server's duration syntax, [d.]hh:mm[:ss]. Hours are
+// limited to 23 because Exchange interprets 36:00:00 as 36 days.
 var timeSpan = regexp.MustCompile(`^(?:(\d+)\.)?([01]?\d|2[0-3]):([0-5]\d)(?::([0-5]\d))?$`)
 
-// ParseDuration is like time.ParseDuration, but also accepts days, such as "2d" or "1d12h", and the time spans of
-// Exchange Server, such as "3.00:00:00". It rejects negative durations.
+// ParseDuration is like time.ParseDuration, but also accepts days, as in "2d"
+// or "1d12h", and Exchange Server time spans such as "3.00:00:00". It rejects
+// negative durations.
 func ParseDuration(s string) (time.Duration, error) {
 	var days time.Duration
-	rest := timeSpan.ReplaceAllString(s, "0${1}d${2}h${3}m0${4}s") // the zeros stand for omitted parts
+	rest := timeSpan.ReplaceAllString(s, "0${1}d${2}h${3}m0${4}s") // the leading zeros fill in for omitted days and seconds
 	if before, after, ok := strings.Cut(rest, "d"); ok {
 		n, err := strconv.ParseUint(before, 10, 16)
 		if err != nil {
@@ -124,7 +129,8 @@ func ParseDuration(s string) (time.Duration, error) {
 	return days + d, nil
 }
 
-// FormatDuration returns the shortest text that ParseDuration accepts.
+// FormatDuration formats d for ParseDuration, using days where possible and
+// omitting trailing zero units, as in "1d12h".
 func FormatDuration(d time.Duration) string {
 	const day = 24 * time.Hour
 	days := ""
@@ -138,5 +144,5 @@ func FormatDuration(d time.Duration) string {
 	return days + withoutZeros.Replace(d.String())
 }
 
-// withoutZeros drops the parts at the end of a duration that are zero, as in 1h0m0s and 1m0s.
+// withoutZeros strips trailing zero units, turning 1h0m0s into 1h and 1m0s into 1m.
 var withoutZeros = strings.NewReplacer("h0m0s", "h", "m0s", "m")

@@ -6,9 +6,10 @@ import (
 	"strings"
 )
 
-// Received returns the Received field (RFC 5321 §4.4), with CRLF, that records how a member got the message.
-// The field is added at each delivery, because the stored message never changes. It names the recipient only
-// if there is exactly one, because recipients must not learn about each other.
+// Received returns the CRLF-terminated Received header (RFC 5321 §4.4) that
+// records how a member got the message. Stored content is immutable, so the
+// header is added on each delivery. It only names the recipient if there's
+// exactly one, to avoid disclosing recipients to each other.
 func (t Trace) Received(id ID, at Time, recipients []string) []byte {
 	client := "[" + cleanWord(t.Address, "unknown") + "]"
 	if t.Name != "" {
@@ -22,13 +23,16 @@ func (t Trace) Received(id ID, at Time, recipients []string) []byte {
 	return fmt.Appendf(field, ";\r\n\t%s\r\n", at.HeaderDate())
 }
 
-// ClientAddress returns the client that searches find and show: the one that a server in front has seen, if there is one.
+// ClientAddress returns the client IP address to display and search by. It's
+// the original client's address if an upstream server forwarded one, and the
+// connecting client's otherwise.
 func (t Trace) ClientAddress() string { return cmp.Or(t.Forwarded.Address, t.Address) }
 
-// cleanWord removes characters with a meaning in a Received field, so that a client cannot add a
-// line, a comment or a clause with its HELO. If nothing is left, it returns fallback.
+// cleanWord strips characters that are significant in a Received header, so
+// that a client can't use its HELO name to inject a line, comment or clause. It
+// returns fallback if nothing is left.
 func cleanWord(s, fallback string) string {
-	s = s[:min(len(s), domainMax)]
+	s = s[:min(len(s), maxDomain)]
 	s = strings.Map(func(r rune) rune {
 		if r <= ' ' || r == 0x7f || strings.ContainsRune(`()<>;"\`, r) {
 			return -1

@@ -1,36 +1,41 @@
-// Package metric exports values to Prometheus at the moment when it asks for them.
+// Package metric exports Prometheus metrics whose values are computed at scrape
+// time.
 //
-// One call names a metric, describes it and gives its value. docs/reference/metrics.md is generated from these
-// calls, so names, help texts and names of labels must be literals.
+// A [Collector] reports each metric with a single [Writer] call that gives its
+// name, help text and value. docs/reference/metrics.md is generated from these
+// calls, so metric names, help texts and label names must be string literals.
 package metric
 
 import "github.com/prometheus/client_golang/prometheus"
 
-// Collector is a function that writes the present values of metrics. It implements prometheus.Collector.
+// Collector adapts a function to the prometheus.Collector interface. The
+// function is called on each scrape to write the current values.
 type Collector func(Writer)
 
-// Describe describes nothing, because some metrics exist only at times.
+// Describe implements prometheus.Collector. It sends no descriptors, because
+// some metrics aren't always present.
 func (Collector) Describe(chan<- *prometheus.Desc) {}
 
-// Collect calls the function.
+// Collect implements prometheus.Collector by calling c.
 func (c Collector) Collect(ch chan<- prometheus.Metric) { c(ch) }
 
-// Writer receives the values of metrics. Its methods put "mailraft_" before the name. Labels are pairs
-// of a name and a value, like the fields of a log line.
+// Writer receives metric values during a scrape. Its methods prefix each name
+// with "mailraft_". Labels are given as alternating names and values, as in
+// log/slog.
 type Writer chan<- prometheus.Metric
 
-// Gauge writes a value that may rise and fall.
+// Gauge writes a value that can go up or down.
 func (w Writer) Gauge(name, help string, value float64, labels ...string) {
 	w <- prometheus.MustNewConstMetric(describe(name, help, labels), prometheus.GaugeValue, value)
 }
 
-// Counter writes a value that only rises while the process runs.
+// Counter writes a value that only increases during the life of the process.
 func (w Writer) Counter(name, help string, value float64, labels ...string) {
 	w <- prometheus.MustNewConstMetric(describe(name, help, labels), prometheus.CounterValue, value)
 }
 
-// Histogram writes the number and the sum of observations. buckets has the number of observations up
-// to each bound.
+// Histogram writes a histogram with the given count and sum of observations.
+// buckets maps each upper bound to its cumulative count.
 func (w Writer) Histogram(name, help string, count uint64, sum float64, buckets map[float64]uint64) {
 	w <- prometheus.MustNewConstHistogram(describe(name, help, nil), count, sum, buckets)
 }

@@ -1,3 +1,5 @@
-// Package platform has the system calls that differ between Linux and macOS. Servers run on Linux, and only Linux is
-// tested. The variants for macOS are meant for the demo, "mailraft dev" and the commands of an operator.
+// Package platform wraps the system calls that differ between Linux and macOS.
+//
+// Servers run on Linux, which is the only platform we test. The macOS versions
+// exist for the demo, "mailraft dev" and the administration commands.
 package platform

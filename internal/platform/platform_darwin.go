@@ -13,51 +13,56 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// BootClock is the steady clock that also runs while the host is asleep.
+// BootClock is a monotonic clock that keeps running while the host is asleep.
 const BootClock = unix.CLOCK_MONOTONIC
 
-// ErrBadInode is the error with which a file system reports an invalid inode. macOS has no special one.
+// ErrBadInode is the error a file system returns for a corrupt inode. macOS has
+// no dedicated errno for this.
 const ErrBadInode = syscall.EIO
 
-// The requests that read and change the settings of a terminal.
+// Ioctl requests for getting and setting terminal attributes.
 const (
 	GetTermios         = unix.TIOCGETA
 	SetTermios         = unix.TIOCSETA
 	FlushAndSetTermios = unix.TIOCSETAF
 )
 
-// ChangeTime returns when the inode of a file was last changed.
+// ChangeTime returns a file's inode change time (ctime).
 func ChangeTime(info os.FileInfo) time.Time {
 	return time.Unix(info.Sys().(*syscall.Stat_t).Ctimespec.Unix())
 }
 
-// TotalMemory returns the memory of the machine in bytes.
+// TotalMemory returns the machine's physical memory, in bytes.
 func TotalMemory() (uint64, error) { return unix.SysctlUint64("hw.memsize") }
 
-// EraseRange overwrites a part of a file with zeros.
+// EraseRange overwrites length bytes of f with zeros, starting at offset.
 func EraseRange(f *os.File, offset, length int64) error {
 	_, err := f.WriteAt(make([]byte, length), offset)
 	return err
 }
 
-// AdviseRandomAccess does nothing, because it only tunes the page cache of Linux.
+// AdviseRandomAccess is a no-op on macOS. On Linux, it disables readahead.
 func AdviseRandomAccess(uintptr) {}
 
-// StartServer starts a server in its own process group, so that Ctrl-C does not reach it directly. The server keeps
-// running if this process is killed, because macOS has no signal for the death of a parent.
+// StartServer starts cmd in its own process group, so that Ctrl-C doesn't reach
+// it directly. macOS has no parent-death signal, so the server keeps running if
+// this process is killed.
 func StartServer(cmd *exec.Cmd) error {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	return cmd.Start()
 }
 
-// ReadPortRange returns the lowest and the highest port that the system picks by default, as two numbers.
+// ReadPortRange returns the default ephemeral port range as two space-separated
+// numbers.
 func ReadPortRange() ([]byte, error) { return []byte("49152 65535"), nil }
 
-// reservations keeps the garbage collector from closing the sockets of ReservePort.
+// reservations holds ReservePort's sockets so that the garbage collector
+// doesn't close them.
 var reservations sync.Map
 
-// ReservePort reserves a TCP port for this process, and returns false if it is reserved already. The reservation is the
-// UDP port with the same number.
+// ReservePort takes an advisory reservation on a TCP port until the process
+// exits, by binding the UDP port with the same number. It returns false if the
+// port is already reserved.
 func ReservePort(port int) (bool, error) {
 	socket, err := net.ListenPacket("udp", fmt.Sprintf("127.0.0.1:%d", port))
 	if errors.Is(err, syscall.EADDRINUSE) {
@@ -67,7 +72,8 @@ func ReservePort(port int) (bool, error) {
 	return err == nil, err
 }
 
-// ReadPeerIDs returns the effective uid and gid with which the other end of a Unix socket has connected.
+// ReadPeerIDs returns the effective UID and GID that a Unix socket's peer had
+// when it connected.
 func ReadPeerIDs(socket *os.File) (uid, gid int, err error) {
 	peer, err := unix.GetsockoptXucred(int(socket.Fd()), unix.SOL_LOCAL, unix.LOCAL_PEERCRED)
 	if err != nil {

@@ -12,66 +12,68 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// BootClock is the steady clock that also runs while the host is suspended.
+// BootClock is a monotonic clock that keeps running while the host is suspended.
 const BootClock = unix.CLOCK_BOOTTIME
 
-// ErrBadInode is the error with which a file system reports an invalid inode.
+// ErrBadInode is the error a file system returns for a corrupt inode.
 const ErrBadInode = syscall.EUCLEAN
 
-// The requests that read and change the settings of a terminal.
+// Ioctl requests for getting and setting terminal attributes.
 const (
 	GetTermios         = unix.TCGETS
 	SetTermios         = unix.TCSETS
 	FlushAndSetTermios = unix.TCSETSF
 )
 
-// ChangeTime returns when the inode of a file was last changed.
+// ChangeTime returns a file's inode change time (ctime).
 func ChangeTime(info os.FileInfo) time.Time {
 	return time.Unix(info.Sys().(*syscall.Stat_t).Ctim.Unix())
 }
 
-// TotalMemory returns the memory of the machine in bytes.
+// TotalMemory returns the machine's physical memory, in bytes.
 func TotalMemory() (uint64, error) {
 	var s unix.Sysinfo_t
 	err := unix.Sysinfo(&s)
 	return uint64(s.Totalram) * uint64(s.Unit), err
 }
 
-// EraseRange replaces a part of a file by a hole.
+// EraseRange punches a hole of length bytes in f, starting at offset. The
+// file's size doesn't change.
 func EraseRange(f *os.File, offset, length int64) error {
 	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, offset, length)
 }
 
-// AdviseRandomAccess turns read-ahead off for a file. It is best effort.
+// AdviseRandomAccess disables readahead for a file, on a best-effort basis.
 func AdviseRandomAccess(fd uintptr) { _ = unix.Fadvise(int(fd), 0, 0, unix.FADV_RANDOM) }
 
-// StartServer starts a server in its own process group, so that Ctrl-C does not reach it directly. The server gets
-// SIGTERM if this process is killed.
+// StartServer starts cmd in its own process group, so that Ctrl-C doesn't reach
+// it directly. The server receives SIGTERM if this process dies.
 func StartServer(cmd *exec.Cmd) error {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
 	return startWithTimerSlack(cmd)
 }
 
-// startWithTimerSlack starts a command with the timer slack that
-// TimerSlackNSec= sets in the systemd unit. Without it, a member under load uses
-// about a tenth more processor time, because Go's runtime wakes up every 20 µs
-// while files are synced.
+// startWithTimerSlack starts cmd with the same timer slack as TimerSlackNSec=
+// in the systemd unit. Without it, a member under load uses about 10% more CPU,
+// because the Go runtime wakes up every 20 µs while files are being synced.
 func startWithTimerSlack(cmd *exec.Cmd) error {
 	const slack = 2 * time.Millisecond
-	runtime.LockOSThread() // the slack belongs to the thread, and the child inherits it
+	runtime.LockOSThread() // timer slack is per thread, and is inherited by the child
 	defer runtime.UnlockOSThread()
 	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(slack), 0, 0, 0)
-	defer func() { _ = unix.Prctl(unix.PR_SET_TIMERSLACK, 0, 0, 0, 0) }() // 0 is the default
+	defer func() { _ = unix.Prctl(unix.PR_SET_TIMERSLACK, 0, 0, 0, 0) }() // 0 restores the default
 	return cmd.Start()
 }
 
-// ReadPortRange returns the lowest and the highest port that the system picks itself, as two numbers. Each network
-// namespace has its own range; see ip(7).
+// ReadPortRange returns the ephemeral port range as two whitespace-separated
+// numbers. Each network namespace has its own range; see ip(7).
 func ReadPortRange() ([]byte, error) { return os.ReadFile("/proc/sys/net/ipv4/ip_local_port_range") }
 
-// ReservePort reserves a port for this process, and returns false if another process has
-// reserved it. The reservation is an abstract Unix socket, because the system removes
-// it when the process ends, and it is valid in the same network namespace as the port.
+// ReservePort takes an advisory reservation on a port until the process exits.
+// It returns false if the port is already reserved.
+//
+// The reservation is an abstract Unix socket, which the kernel cleans up on
+// exit and which is scoped to the same network namespace as the port.
 func ReservePort(port int) (bool, error) {
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -79,16 +81,17 @@ func ReservePort(port int) (bool, error) {
 	}
 	err = unix.Bind(fd, &unix.SockaddrUnix{Name: fmt.Sprintf("@mailraft-port-%d", port)})
 	if err == nil {
-		return true, nil // the socket stays open, because it is the reservation
+		return true, nil // leave the socket open to hold the reservation
 	}
-	_ = unix.Close(fd) // it was never used
+	_ = unix.Close(fd) // unused, so the error doesn't matter
 	if errors.Is(err, unix.EADDRINUSE) {
 		return false, nil
 	}
 	return false, err
 }
 
-// ReadPeerIDs returns the effective uid and gid with which the other end of a Unix socket has connected.
+// ReadPeerIDs returns the effective UID and GID that a Unix socket's peer had
+// when it connected.
 func ReadPeerIDs(socket *os.File) (uid, gid int, err error) {
 	peer, err := unix.GetsockoptUcred(int(socket.Fd()), unix.SOL_SOCKET, unix.SO_PEERCRED)
 	if err != nil {

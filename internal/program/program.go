@@ -1,4 +1,5 @@
-// Package program runs other programs, and reports their failures in one form.
+// Package program runs external commands and reports their failures in a
+// consistent format. It also has helpers for querying systemd units.
 package program
 
 import (
@@ -11,18 +12,20 @@ import (
 	"mailraft/internal/system"
 )
 
-// Run runs a command with the given standard input, and returns its standard output, also after a failure.
-// An error names the command, and contains its messages.
-func Run(ctx context.Context, input string, words ...string) (string, error) {
-	out, messages, err := Capture(ctx, strings.NewReader(input), words[0], words[1:]...)
+// Run runs the command line argv with the given standard input. It returns the
+// standard output even if the command fails, in which case the error includes
+// the command line and its standard error.
+func Run(ctx context.Context, input string, argv ...string) (string, error) {
+	out, errOut, err := Capture(ctx, strings.NewReader(input), argv[0], argv[1:]...)
 	if err != nil {
-		err = fmt.Errorf("%s: %w: %s", strings.Join(words, " "), err, messages)
+		err = fmt.Errorf("%s: %w: %s", strings.Join(argv, " "), err, errOut)
 	}
 	return out, err
 }
 
-// Capture runs a program, and returns its standard output and its messages. input may be nil.
-func Capture(ctx context.Context, input io.Reader, name string, args ...string) (out, messages string, err error) {
+// Capture runs a program and returns its standard output and its standard
+// error, the latter with surrounding whitespace trimmed. input may be nil.
+func Capture(ctx context.Context, input io.Reader, name string, args ...string) (out, errOut string, err error) {
 	var stdout, stderr strings.Builder
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = input, &stdout, &stderr

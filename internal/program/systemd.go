@@ -9,7 +9,7 @@ import (
 	"mailraft/internal/system"
 )
 
-// HasUnit reports whether systemd runs on this host and has a unit.
+// HasUnit reports whether this host is running systemd and has the named unit.
 func HasUnit(name string) bool {
 	if _, err := system.Stat("/run/systemd/system"); err != nil { // see sd_booted(3)
 		return false
@@ -17,7 +17,9 @@ func HasUnit(name string) bool {
 	return system.Run(exec.Command("systemctl", "cat", name)) == nil
 }
 
-// IsUnitStale reports whether a unit runs a program whose file an update has replaced. It returns false if the unit does not run.
+// IsUnitStale reports whether the named unit is still running an executable
+// that has since been replaced, for example by an upgrade. It returns false if
+// the unit isn't running.
 func IsUnitStale(ctx context.Context, name string) bool {
 	pid, _ := Run(ctx, "", "systemctl", "show", "--property=MainPID", "--value", name)
 	path, _ := os.Readlink("/proc/" + strings.TrimSpace(pid) + "/exe")

@@ -1,6 +1,9 @@
-// Package structure parses the source of the repository for tests. Its own tests check the allowed
-// imports, the deterministic packages, and the size of lines, functions and files. It runs no other
-// program, so these tests are fast.
+// Package structure parses the repository's Go source for tests that enforce
+// coding rules. [ReadTree] returns the parsed files.
+//
+// The package's own tests check import restrictions, determinism, and size
+// limits for lines, functions and files. They're fast because parsing doesn't
+// run any external programs.
 package structure
 
 import (
@@ -19,26 +22,28 @@ import (
 	"testing"
 )
 
-// Module is the path of the product's module.
+// Module is the main module's import path.
 const Module = "mailraft"
 
-// File is one parsed Go file.
+// File is a parsed Go source file.
 type File struct {
-	Path, Dir string // relative to the root of the repository, with slashes
+	Path, Dir string // slash-separated, relative to the repository root
 	IsTest    bool
 	Text      string
 	Positions *token.FileSet
 	Syntax    *ast.File
 	Imports   []string
-	Names     map[string]string // import paths by their name in the file
+	Names     map[string]string // import paths, keyed by their local name in this file
 }
 
-// Locate returns the file and the line of a node, in the form that editors understand.
+// Locate returns n's position as "path:line".
 func (f *File) Locate(n ast.Node) string {
 	return fmt.Sprintf("%s:%d", f.Path, f.Positions.Position(n.Pos()).Line)
 }
 
-// ReadTree parses every Go file of the product and of the lab.
+// ReadTree parses every Go file in the repository, including lab/ but skipping
+// testdata and hidden directories. The result is cached and shared between
+// tests, so callers must not modify it.
 func ReadTree(t *testing.T) []*File {
 	t.Helper()
 	parsed.Lock()
@@ -49,7 +54,7 @@ func ReadTree(t *testing.T) []*File {
 	return parsed.files
 }
 
-// parsed caches the files for all tests of a package, so the tests must not change them.
+// parsed caches the result of ReadTree.
 var parsed struct {
 	sync.Mutex
 	files []*File
@@ -82,7 +87,8 @@ func parseTree(t *testing.T) []*File {
 	return files
 }
 
-// findRoot returns the nearest directory at or above the working directory that has a go.mod.
+// findRoot returns the nearest directory containing a go.mod, searching upward
+// from the working directory.
 func findRoot(t *testing.T) string {
 	t.Helper()
 	dir, err := os.Getwd()
@@ -132,7 +138,8 @@ func parseFile(tree fs.FS, name string) (*File, error) {
 	return f, nil
 }
 
-// IsWithin reports whether the path p is one of the parents, or below one of them.
+// IsWithin reports whether the slash-separated path p is equal to or under any
+// of parents.
 func IsWithin(p string, parents ...string) bool {
 	return slices.ContainsFunc(parents, func(parent string) bool {
 		return p == parent || strings.HasPrefix(p, parent+"/")

@@ -11,9 +11,9 @@ import (
 	"unicode/utf8"
 )
 
-// importTable lists the imports that a package and the packages below it may not use
-// outside of tests. not lists forbidden imports. only lists the allowed imports from this
-// module. Each entry includes the packages below it.
+// importTable restricts what each package can import outside of tests. In each
+// rule, "not" lists forbidden imports, and "only" lists the permitted imports
+// from this module. Every path includes its subpackages.
 var importTable = []struct {
 	pkg  string
 	but  []string // packages below pkg to which the rule does not apply
@@ -103,7 +103,7 @@ var importTable = []struct {
 	{pkg: "cmd", but: []string{"cmd/mailraft/loopback"}, not: []string{raft, boltdb, bbolt, pebble, goSMTP}, only: []string{"cmd", "member", "admin/api", "admin/console", "frontend", "smtpd/users", "deliver/mailbox", "mailhost", "internal", "store/backup", "internal/mail"}, why: "commands use complete components from other packages"},
 }
 
-// restrictedModules lists the packages that may import a module outside of tests.
+// restrictedModules lists which packages may import each module outside of tests.
 var restrictedModules = []struct {
 	module string
 	in     []string
@@ -161,8 +161,8 @@ func TestImports(t *testing.T) {
 	}
 }
 
-// The state machine must reach the same state on every member and after every replay.
-// Therefore the deterministic packages use no clock, no randomness and no environment.
+// The state machine must reach the same state on every member and on every
+// replay, so these packages can't use the clock, randomness or the environment.
 var (
 	deterministic = []string{"internal/mail", "internal/directory", "fsm", "store"}
 
@@ -216,12 +216,12 @@ func TestDeterministicPackages(t *testing.T) {
 }
 
 const (
-	funcMax      = 100
-	fileMax      = 600
-	interfaceMax = 3
+	maxFunc      = 100
+	maxFile      = 600
+	maxInterface = 3
 )
 
-// largeInterfaces lists the interfaces with more methods, and the reason for each.
+// largeInterfaces lists the interfaces that may exceed maxInterface, and why.
 var largeInterfaces = map[string]string{
 	"cluster/replica.Sink": "a writer for content needs all steps from the first byte to the sync",
 	"store/raftlog.Bolt":   "implements both store interfaces of hashicorp/raft",
@@ -232,19 +232,19 @@ func TestSizes(t *testing.T) {
 		if f.IsTest {
 			continue
 		}
-		if n := f.Positions.File(f.Syntax.Pos()).LineCount(); n > fileMax {
-			t.Errorf("%s has %d lines; the limit is %d", f.Path, n, fileMax)
+		if n := f.Positions.File(f.Syntax.Pos()).LineCount(); n > maxFile {
+			t.Errorf("%s has %d lines; the limit is %d", f.Path, n, maxFile)
 		}
 		ast.Inspect(f.Syntax, func(n ast.Node) bool {
 			switch n := n.(type) {
 			case *ast.FuncDecl:
-				if l := f.Positions.Position(n.End()).Line - f.Positions.Position(n.Pos()).Line + 1; l > funcMax {
-					t.Errorf("%s: %s has %d lines; the limit is %d", f.Locate(n), n.Name.Name, l, funcMax)
+				if l := f.Positions.Position(n.End()).Line - f.Positions.Position(n.Pos()).Line + 1; l > maxFunc {
+					t.Errorf("%s: %s has %d lines; the limit is %d", f.Locate(n), n.Name.Name, l, maxFunc)
 				}
 			case *ast.TypeSpec:
 				i, ok := n.Type.(*ast.InterfaceType)
-				if ok && len(i.Methods.List) > interfaceMax && largeInterfaces[f.Dir+"."+n.Name.Name] == "" {
-					t.Errorf("%s: interface %s has %d methods; the limit is %d", f.Locate(n), n.Name.Name, len(i.Methods.List), interfaceMax)
+				if ok && len(i.Methods.List) > maxInterface && largeInterfaces[f.Dir+"."+n.Name.Name] == "" {
+					t.Errorf("%s: interface %s has %d methods; the limit is %d", f.Locate(n), n.Name.Name, len(i.Methods.List), maxInterface)
 				}
 			}
 			return true
@@ -252,12 +252,13 @@ func TestSizes(t *testing.T) {
 	}
 }
 
-// A line has at most lineMax columns, if a tab has four. A line may be wider if it is one long string,
-// because a text that is not split can be found with grep.
+// Lines are limited to maxLine columns, counting a tab as four. A line
+// containing one long string is exempt, so that the string can still be found
+// with grep.
 const (
-	lineMax         = 140
-	longStringMin   = 80
-	besideStringMax = 30 // characters on the line of a long string, such as the name of its field
+	maxLine         = 140
+	minLongString   = 80
+	maxBesideString = 30 // other characters allowed on a long string's line, such as a field name
 )
 
 var stringLiteral = regexp.MustCompile(`"(?:\\.|[^"\\])*"|` + "`[^`]*`")
@@ -269,8 +270,8 @@ func TestLineWidth(t *testing.T) {
 		}
 		for i, line := range strings.Split(f.Text, "\n") {
 			width := utf8.RuneCountInString(line) + 3*strings.Count(line, "\t")
-			if width > lineMax && !isOneString(line) {
-				t.Errorf("%s:%d has %d columns; the limit is %d", f.Path, i+1, width, lineMax)
+			if width > maxLine && !isOneString(line) {
+				t.Errorf("%s:%d has %d columns; the limit is %d", f.Path, i+1, width, maxLine)
 			}
 		}
 	}
@@ -281,11 +282,10 @@ func isOneString(line string) bool {
 	for _, literal := range stringLiteral.FindAllString(line, -1) {
 		longest = max(longest, len(literal))
 	}
-	return longest >= longStringMin && len(strings.TrimSpace(line))-longest <= besideStringMax
+	return longest >= minLongString && len(strings.TrimSpace(line))-longest <= maxBesideString
 }
 
-// openAddress matches addresses that accept connections from every network. Only the operator
-// may choose such an address.
+// openAddress matches wildcard listen addresses, which only the operator may choose.
 var openAddress = regexp.MustCompile(`0\.0\.0\.0|^\[::\]:|^:\d+$`)
 
 func TestNoOpenListener(t *testing.T) {

@@ -1,5 +1,7 @@
-// Package system is the seam between the setup of a mailbox server and its operating system. The setup reaches files, programs,
-// users and ports through it, so that tests can run the setup without root, on a recorded host (mailhost/hosttest).
+// Package system is the test seam between mailbox server setup and the
+// operating system. Setup code accesses files, programs, users and ports
+// through this package, so that tests can run it without root against a
+// recorded host (see mailhost/hosttest).
 package system
 
 import (
@@ -11,9 +13,9 @@ import (
 	"time"
 )
 
-// Only tests change these variables.
+// These variables are only overridden by tests.
 var (
-	Root string // the directory that stands for "/"; empty on a real host
+	Root string // directory that acts as "/"; empty on a real host
 
 	Run        = (*exec.Cmd).Run
 	LookPath   = exec.LookPath
@@ -29,24 +31,25 @@ var (
 	DialWith       = (*net.Dialer).DialContext
 )
 
-// Path returns the name under which this process finds a file of the host. Settings and messages use the plain name.
+// Path maps an absolute host path to its location under Root. Use the result
+// only to access the file. Settings and messages should use the original path.
 func Path(name string) string { return Root + name }
 
-// ReadFile is os.ReadFile for a file of the host.
+// ReadFile is like os.ReadFile, but resolves name under Root.
 func ReadFile(name string) ([]byte, error) { return os.ReadFile(Path(name)) }
 
-// Stat is os.Stat for a file of the host.
+// Stat is like os.Stat, but resolves name under Root.
 func Stat(name string) (os.FileInfo, error) { return os.Stat(Path(name)) }
 
-// RemoveAll is os.RemoveAll for a file of the host.
+// RemoveAll is like os.RemoveAll, but resolves name under Root.
 func RemoveAll(name string) error { return os.RemoveAll(Path(name)) }
 
-// Dial opens a TCP connection.
+// Dial opens a TCP connection to addr using DialWith.
 func Dial(ctx context.Context, addr string, timeout time.Duration) (net.Conn, error) {
 	return DialWith(&net.Dialer{Timeout: timeout}, ctx, "tcp", addr)
 }
 
-// CheckPortFree returns an error if a program cannot listen on a TCP address.
+// CheckPortFree returns an error if the TCP address addr isn't available to listen on.
 func CheckPortFree(addr string) error {
 	l, err := Listen("tcp", addr)
 	if err != nil {

@@ -1,4 +1,6 @@
-// Package acks finds out from a ledger when mail was accepted, and for how long it was not.
+// Package acks measures SMTP downtime from a test client's ledger, which
+// records when the server acknowledged each message. First finds when service
+// resumed, and LongestGap finds the longest outage.
 package acks
 
 import (
@@ -8,9 +10,10 @@ import (
 	"mailraft/internal/ledger"
 )
 
-// First returns the time of the first acknowledgement after t, and false if there is none.
+// First returns the time of the first acknowledgement after t, or false if
+// there is none.
 func First(l *ledger.Ledger, t time.Time) (time.Time, bool) {
-	for _, a := range list(l) {
+	for _, a := range ackTimes(l) {
 		if a.After(t) {
 			return a, true
 		}
@@ -18,10 +21,11 @@ func First(l *ledger.Ledger, t time.Time) (time.Time, bool) {
 	return time.Time{}, false
 }
 
-// LongestGap returns the longest time without an acknowledgement between from and to.
+// LongestGap returns the longest period between from and to in which no message
+// was acknowledged.
 func LongestGap(l *ledger.Ledger, from, to time.Time) time.Duration {
 	longest, last := time.Duration(0), from
-	for _, a := range append(list(l), to) {
+	for _, a := range append(ackTimes(l), to) {
 		if a.Before(from) || a.After(to) {
 			continue
 		}
@@ -31,8 +35,8 @@ func LongestGap(l *ledger.Ledger, from, to time.Time) time.Duration {
 	return longest
 }
 
-// list returns the times of all acknowledgements, the earliest first.
-func list(l *ledger.Ledger) (times []time.Time) {
+// ackTimes returns the times of all acknowledgements in ascending order.
+func ackTimes(l *ledger.Ledger) (times []time.Time) {
 	for _, e := range l.Entries() {
 		if !e.Acked.IsZero() {
 			times = append(times, e.Acked)

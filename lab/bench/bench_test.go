@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// startTestServer runs an SMTP server that accepts all mail, and counts the messages.
+// startTestServer runs an SMTP server that accepts and counts all messages.
 func startTestServer(t *testing.T) (addr string, took *atomic.Int64) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -78,7 +78,7 @@ func TestLoad(t *testing.T) {
 	}
 }
 
-func TestLoadToNobody(t *testing.T) {
+func TestLoadWithoutServer(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -141,8 +141,8 @@ func TestTable(t *testing.T) {
 	}
 }
 
-// Runs without accepted mail must not affect medians and ratios, and missing benchmarks must have
-// no line.
+// Runs that accepted no mail mustn't affect medians or ratios, and missing
+// benchmarks mustn't get a row.
 func TestTableWithGaps(t *testing.T) {
 	run := func(n int) Run { return Run{Result: Result{Messages: n, Time: time.Second, Errors: min(1, 1/(n+1))}} }
 	c := Cell{10 << 10, 50}
@@ -159,7 +159,7 @@ func TestTableWithGaps(t *testing.T) {
 	}
 }
 
-// A system is skipped after two consecutive runs with an error and without accepted mail.
+// A system is skipped after two consecutive runs that fail without accepting any mail.
 func TestCheckRun(t *testing.T) {
 	s := system{name: "x"}
 	for i, c := range []struct {
@@ -168,7 +168,7 @@ func TestCheckRun(t *testing.T) {
 		left     bool // skipped from now on
 	}{{5, nil, false}, {0, io.EOF, false}, {5, io.EOF, false}, {0, io.EOF, false}, {0, nil, false}, {0, io.EOF, true}} {
 		err := s.checkRun(Run{Result: Result{Messages: c.messages, Err: c.err}})
-		if (err != nil) != (c.messages == 0) || (s.failed == failedMost) != c.left {
+		if (err != nil) != (c.messages == 0) || (s.failed == maxFailedRuns) != c.left {
 			t.Errorf("run %d: %v, %d failed", i, err, s.failed)
 		}
 	}

@@ -1,6 +1,7 @@
 package bench
 
-// A table of ratios hides at first sight where mailraft wins and where it loses. This file draws them as bars.
+// This file draws the SVG bar chart for the benchmark page, which shows at a
+// glance where mailraft is faster or slower than Postfix.
 
 import (
 	"fmt"
@@ -11,25 +12,25 @@ import (
 // bar is one comparison with Postfix.
 type bar struct {
 	title string
-	speed float64 // how many times as fast mailraft is; below 1 it is slower
+	speed float64 // relative to Postfix; above 1 means mailraft is faster
 }
 
-// The measures of the chart, in pixels.
+// Chart dimensions, in pixels.
 const (
 	chartWidth  = 760
 	titleWidth  = 380
-	barWidthMax = 320
+	maxBarWidth = 320
 	rowHeight   = 28
 	headHeight  = 56
 )
 
-// drawChart writes an SVG picture with a bar for each comparison, and a line at the speed of Postfix.
+// drawChart writes bars as an SVG image, with a reference line at Postfix's speed.
 func drawChart(w io.Writer, bars []bar) {
 	fastest := 1.0
 	for _, b := range bars {
 		fastest = max(fastest, b.speed)
 	}
-	scale := barWidthMax / fastest
+	scale := maxBarWidth / fastest
 	height := headHeight + len(bars)*rowHeight + 12
 	fmt.Fprintf(w, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" font-family="sans-serif" font-size="13">`+"\n",
 		chartWidth, height)

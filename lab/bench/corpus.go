@@ -1,7 +1,9 @@
 package bench
 
-// Identical messages flatter a mail server, because its indexes and caches see the same sender and subject again and
-// again. This file makes up mail that resembles that of a real site. The sizes are an assumption, not a measurement.
+// This file generates realistic test mail. Identical messages would flatter a
+// mail server, since its indexes and caches would keep seeing the same sender
+// and subject. The size distribution is an assumption, and isn't based on
+// measurements.
 
 import (
 	"bytes"
@@ -12,32 +14,35 @@ import (
 	"sync"
 )
 
-// The sizes of real mail are log-normal, with a median of 24 KB and a mean of 75 KB. A message has text and HTML up to
-// textMax. The rest is an attachment of random bytes in base64, like a picture or an archive.
+// The sizes of realistic messages are log-normally distributed, with a median
+// of 24 KB and a mean of 75 KB. Up to maxText bytes are text and HTML. The rest
+// is an attachment of base64-encoded random bytes, standing in for an image or
+// archive.
 const (
 	sizeMean  = 75 << 10
 	sizeSigma = 1.5
-	sizeMin   = 2500
-	sizeMax   = 8 << 20
-	textMax   = 60 << 10
+	minSize   = 2500
+	maxSize   = 8 << 20
+	maxText   = 60 << 10
 )
 
-// letter is a message with its envelope.
-type letter struct {
+// testMessage is a generated message and its envelope.
+type testMessage struct {
 	from string
 	to   []string
-	text []byte // without the final dot; no line begins with a dot
+	text []byte // excludes the final dot, and needs no dot-stuffing
 
-	isUntimed bool // it does not count for the rate or the latency
+	isUntimed bool // excluded from throughput and latency results
 }
 
-// corpus has the material of all letters.
+// corpus holds the source text that messages are assembled from.
 type corpus struct {
-	words               []string // the most frequent ones first
-	text, html, encoded []byte   // lines with CRLF
+	words               []string // in descending order of frequency
+	text, html, encoded []byte   // CRLF-terminated lines
 }
 
-// sharedCorpus returns the same material in every run, so that all systems get the same mail.
+// sharedCorpus returns the corpus, building it on first use. The seeds are
+// fixed so that every system and run gets the same mail.
 var sharedCorpus = sync.OnceValue(func() *corpus {
 	const alphabet = "eeeeeeettttaaaaooooiiinnnsssrrrhhlldcumfpgwybvk"
 	r := rand.New(rand.NewPCG(1, 2))
@@ -64,7 +69,7 @@ var sharedCorpus = sync.OnceValue(func() *corpus {
 	}
 	random := rand.NewChaCha8([32]byte{})
 	raw := make([]byte, 57)
-	for len(c.encoded) < 2*sizeMax {
+	for len(c.encoded) < 2*maxSize {
 		_, _ = random.Read(raw) // never fails
 		c.encoded = base64.StdEncoding.AppendEncode(c.encoded, raw)
 		c.encoded = append(c.encoded, "\r\n"...)
@@ -75,7 +80,7 @@ var sharedCorpus = sync.OnceValue(func() *corpus {
 const htmlRow = "<tr><td class=3D\"row%d\" align=3D\"left\" valign=3D\"top\" style=3D\"padding:%dpx;=\r\n" +
 	"font-family:Helvetica,Arial,sans-serif;font-size:%dpx;color:#333333;\">\r\n"
 
-// appendSentence appends one line of words.
+// appendSentence appends a line of random words.
 func (c *corpus) appendSentence(text []byte, ranks *rand.Zipf) []byte {
 	for start := len(text); len(text)-start < 62; {
 		text = append(text, c.words[ranks.Uint64()]...)
@@ -84,12 +89,12 @@ func (c *corpus) appendSentence(text []byte, ranks *rand.Zipf) []byte {
 	return append(text[:len(text)-1], "\r\n"...)
 }
 
-// writeLetter returns letter number n of a scenario, and uses buffer for its text. Only the Message-ID differs between
-// two calls with the same number.
-func (c *corpus) writeLetter(s Scenario, n int, buffer []byte) letter {
+// generate returns message n of scenario s, appending its text to buffer. The
+// result is deterministic apart from the Message-ID.
+func (c *corpus) generate(s Scenario, n int, buffer []byte) testMessage {
 	r := rand.New(rand.NewPCG(uint64(n), 7))
 	domain := fmt.Sprintf("sender%d.example", r.IntN(500))
-	l := letter{from: c.pickWord(r) + "@" + domain}
+	l := testMessage{from: c.pickWord(r) + "@" + domain}
 	first := r.IntN(1000)
 	for i := range s.Recipients {
 		l.to = append(l.to, fmt.Sprintf("user%d@%s", first+i, Domain))
@@ -109,19 +114,21 @@ func (c *corpus) writeLetter(s Scenario, n int, buffer []byte) letter {
 	return l
 }
 
-// RealMail returns the text of message n of the real mail. Its Message-ID has n between a dot and the at sign.
-func RealMail(n int) []byte { return sharedCorpus().writeLetter(realMail, n, nil).text }
+// RealMail returns the text of message n in the realistic workload. Its
+// Message-ID has the form <random.n@domain>.
+func RealMail(n int) []byte { return sharedCorpus().generate(realMail, n, nil).text }
 
-// pickWord returns a word, and prefers frequent ones.
+// pickWord returns a random word, favoring frequent ones.
 func (c *corpus) pickWord(r *rand.Rand) string {
 	rank := math.Pow(float64(len(c.words)), r.Float64())
 	return c.words[int(rank)-1]
 }
 
-// appendRealMail appends the trace fields, the signature and the MIME parts of a message of a random size.
+// appendRealMail completes a message of random size by appending Received
+// headers, a DKIM signature and MIME parts.
 func (c *corpus) appendRealMail(text []byte, domain string, r *rand.Rand) []byte {
 	size := int(sizeMean * math.Exp(sizeSigma*r.NormFloat64()-sizeSigma*sizeSigma/2))
-	size = min(max(size, sizeMin), sizeMax)
+	size = min(max(size, minSize), maxSize)
 	for hop := range 3 {
 		text = fmt.Appendf(text, "Received: from mx%d.%s (mx%[1]d.%[2]s [192.0.2.%d])\r\n", hop, domain, r.IntN(250))
 		text = fmt.Appendf(text, "\tby mx%d.%s with ESMTPS id %X;\r\n\tThu, 01 Jan 2026 00:00:00 +0000\r\n", hop+1, domain, r.Uint64()>>20)
@@ -132,20 +139,21 @@ func (c *corpus) appendRealMail(text []byte, domain string, r *rand.Rand) []byte
 		text = append(text, '\t')
 		text = appendLines(text, c.encoded, 1, r)
 	}
-	readable := min(size, textMax) - len(text)
+	readable := min(size, maxText) - len(text)
 	text = append(text, "MIME-Version: 1.0\r\nContent-Type: multipart/mixed; boundary=part\r\n\r\n"...)
 	text = append(text, "--part\r\nContent-Type: text/plain; charset=utf-8\r\n\r\n"...)
 	text = appendLines(text, c.text, readable/5, r)
 	text = append(text, "--part\r\nContent-Type: text/html; charset=utf-8\r\nContent-Transfer-Encoding: quoted-printable\r\n\r\n"...)
 	text = appendLines(text, c.html, readable*4/5, r)
-	if size > textMax {
+	if size > maxText {
 		text = append(text, "--part\r\nContent-Type: application/octet-stream\r\nContent-Transfer-Encoding: base64\r\n\r\n"...)
 		text = appendLines(text, c.encoded, size-len(text), r)
 	}
 	return append(text, "--part--\r\n"...)
 }
 
-// appendLines appends at least n bytes of whole lines, from a random place in lines.
+// appendLines appends at least n bytes of complete lines, starting at a random
+// position in lines.
 func appendLines(text, lines []byte, n int, r *rand.Rand) []byte {
 	if n <= 0 {
 		return text

@@ -12,11 +12,13 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 )
 
-// Followers replace a leader that answers late. A leader that is only busy must stay, because each election
-// stops mail. This file counts the elections under full load.
+// Followers start an election when the leader is slow to respond, and every
+// election interrupts mail flow. This benchmark checks that a leader isn't
+// replaced just for being busy.
 
-// Elections runs a full load for p.Time, and returns the number of terms that have begun meanwhile. The members
-// deliver the mail and keep it only briefly, so that a long run does not fill the disk.
+// Elections runs a three-member cluster under full load for p.Time, and returns
+// the number of new Raft terms. The members deliver the mail and only retain it
+// briefly, so a long run won't fill the disk.
 func (p Plan) Elections(ctx context.Context, c Cell) (elections uint64, err error) {
 	const reportInterval = 30 * time.Second
 	mailbox, err := newSink()
@@ -47,20 +49,20 @@ func (p Plan) Elections(ctx context.Context, c Cell) (elections uint64, err erro
 	for _, m := range b.Members {
 		load.Targets = append(load.Targets, m.SMTP)
 	}
-	first, err := findTerm(ctx, b)
+	first, err := highestTerm(ctx, b)
 	if err != nil {
 		return 0, err
 	}
 	for done := time.Duration(0); done < p.Time; done += load.Time {
 		load.Time = min(reportInterval, p.Time-done)
 		r := load.Run(ctx)
-		term, err := findTerm(ctx, b)
+		term, err := highestTerm(ctx, b)
 		if err != nil {
 			return 0, err
 		}
 		elections = term - first
 		fmt.Fprintf(p.Out, "%6s  %6.0f msg/s  max %6.0f ms  delivered %d  elections %d  errors %d %s\n",
-			done+load.Time, r.Rate(), ms(r.Percentile(100)), mailbox.taken(), elections, r.Errors, text(r.Err))
+			done+load.Time, r.Rate(), ms(r.Percentile(100)), mailbox.delivered(), elections, r.Errors, text(r.Err))
 		if r.Messages == 0 {
 			return elections, fmt.Errorf("no messages accepted for %s", load.Time)
 		}
@@ -68,13 +70,14 @@ func (p Plan) Elections(ctx context.Context, c Cell) (elections uint64, err erro
 	return elections, nil
 }
 
-// findTerm returns the highest term of the members. It uses the command, which waits longer for a busy member than b.Status.
-func findTerm(ctx context.Context, b *loopback.Boundary) (term uint64, err error) {
+// highestTerm returns the highest Raft term among the members. It uses the CLI,
+// which waits longer for a busy member than b.Status does.
+func highestTerm(ctx context.Context, b *loopback.Boundary) (term uint64, err error) {
 	for _, m := range b.Members {
-		out, failure := b.Ask(ctx, m, "status", "-o", "json") // the exit code is not 0 if the boundary is degraded
+		out, cliErr := b.CLIOn(ctx, m, "status", "-o", "json") // exits nonzero if the cluster is degraded, but still prints the status
 		var st api.Status
 		if err := json.Unmarshal([]byte(out), &st); err != nil {
-			return 0, errors.Join(failure, err)
+			return 0, errors.Join(cliErr, err)
 		}
 		term = max(term, st.Member.Term)
 	}

@@ -1,8 +1,10 @@
 package bench
 
-// A leak is invisible in a test of a minute, and stops a server after a month. TestEndurance in package hosts therefore runs
-// a whole site for an hour. Memory and disk space rise and fall all the time, so two single samples prove nothing. This file
-// decides from all samples of that run whether a resource keeps growing, and writes the chart and the page.
+// A leak that's invisible in a one-minute test can take down a server after a
+// month, so TestEndurance in package hosts runs a complete installation for an
+// hour. This file analyzes that run, and generates its chart and documentation
+// page. Memory and disk usage fluctuate too much to compare individual samples,
+// so we compare whole quarters of the run.
 
 import (
 	"bytes"
@@ -17,62 +19,67 @@ import (
 	"time"
 )
 
-// Chronicle is everything that an endurance run has observed. It is kept in a file, so that the page can be written again.
-type Chronicle struct {
+// EnduranceRun holds everything recorded during an endurance test. It's saved
+// as JSON so that the report can be regenerated without rerunning the test.
+type EnduranceRun struct {
 	Commit   string
 	Machine  string
 	Time     time.Duration
 	Users    int
-	Accepted int  // messages that got 250 from Postfix
-	Changes  int  // that Dovecot has confirmed to users
-	HasError bool // the run has found a broken promise, such as a lost message
+	Accepted int  // messages that Postfix accepted with 250
+	Changes  int  // user changes that Dovecot confirmed
+	HasError bool // the test failed, for example because a message was lost
 	Moves    []Move
-	Damages  []string
-	Samples  []Sample
+	// Damages describes the other faults that were injected.
+	Damages []string
+	Samples []Sample
 }
 
-// Move is a failover, a planned switch or a reboot.
+// Move describes an event that interrupted users: a failover, switchover or reboot.
 type Move struct {
-	At      time.Duration // since the beginning of the run
+	At      time.Duration // since the start of the run
 	Cause   string
-	Outage  time.Duration // until a user could log in again
-	Recent  int           // changes that users had made in the minute before
-	Missing int           // changes of any age that users lacked then
+	Outage  time.Duration // time until users could log in again
+	Recent  int           // user changes made in the preceding minute
+	Missing int           // user changes of any age that were missing when the outage ended
 }
 
-// Sample is what the programs of one host use at one time.
+// Sample is a snapshot of one host's resource usage.
 type Sample struct {
-	At     time.Duration      // since the beginning of the run
-	Host   int                // index in hostNames
-	Values map[string]float64 // by the source of a resource; a program that does not run has none
+	At     time.Duration      // since the start of the run
+	Host   int                // index into hostNames
+	Values map[string]float64 // keyed by resource.source; no entries for programs that aren't running
 }
 
 var hostNames = []string{"mbx1", "mbx2", "witness"}
 
-// resource is something that a host must not use more and more of.
+// resource is a metric that's checked for leaks.
 type resource struct {
 	title   string
-	source  string // name in the output of hosts/testdata/sample.sh
+	source  string // key in the output of hosts/testdata/sample.sh
 	unit    float64
-	slack   float64 // growth in units that counts as noise, because the values are small
-	warmUp  float64 // further growth in units that is allowed in runs shorter than warmFrom
-	limit   string  // what ends its growth, if that takes longer than a quarter of an hour
-	mayGrow bool    // the limit is too far away for a run
+	slack   float64 // absolute growth to tolerate as noise in small values, in units
+	warmUp  float64 // extra slack for runs shorter than minWarmRun
+	limit   string  // note on what bounds its growth, if that takes over 15 minutes
+	mayGrow bool    // exempt from the check, because it can't level off within a run
 }
 
 const megabyte = 1e6
 
 var resources = []resource{
-	// Pebble doubles its write buffers as they fill, and the garbage collector lets the heap grow to four times the live data.
-	// So 8 MB more in buffers are a step of 32 MB. Under this load, such a step can come 40 minutes after a start.
+	// Pebble doubles its write buffers as they fill, and the garbage collector
+	// lets the heap reach four times the live data, so 8 MB of new buffers adds
+	// 32 MB. Under this load, that can happen as late as 40 minutes after
+	// startup.
 	{title: "Member memory (MB)", source: "process_resident_memory_bytes", unit: megabyte, warmUp: 32,
 		limit: "Caches and write buffers fill gradually"},
 	{title: "Member goroutines", source: "go_goroutines", unit: 1},
 	{title: "Member open files", source: "process_open_fds", unit: 1},
 	{title: "Size of content/ (MB)", source: "content", unit: megabyte, slack: 1},
 	{title: "Size of state/ (MB)", source: "state", unit: megabyte, slack: 1, limit: "Each submission's result is retained for an hour"},
-	// bbolt doubles its file when it is full, and never shrinks it. The log of this load nearly fills 2 MiB, so any resubmission
-	// can cause that step.
+	// bbolt doubles its file when it fills up, and never shrinks it. This
+	// workload's log is just under 2 MiB, so any resubmission can trigger a
+	// doubling.
 	{title: "Size of raft/ (MB)", source: "raft", unit: megabyte, slack: 2},
 	{title: "Size of tracking/ (MB)", source: "tracking", unit: megabyte, mayGrow: true, limit: "Records are deleted a day at a time"},
 	{title: "Replication service memory (MB)", source: "service_memory", unit: megabyte},
@@ -83,30 +90,31 @@ var resources = []resource{
 }
 
 const (
-	chronicleFile = "bin/endurance.json"
-	judgedFrom    = time.Hour     // the first quarter of a shorter run ends before the first mail has left the Safety Net
-	warmFrom      = 2 * time.Hour // the second quarter of a shorter run ends before the members have warmed up
-	growthMax     = 1.1           // of the median in the last quarter, relative to the peak in the second quarter
+	enduranceFile = "bin/endurance.json"
+	minCheckedRun = time.Hour     // in shorter runs, no mail leaves the Safety Net before the second quarter
+	minWarmRun    = 2 * time.Hour // in shorter runs, members are still warming up after the second quarter
+	maxGrowth     = 1.1           // limit on the last quarter's median divided by the second quarter's peak
 	quarters      = 4
 )
 
-// Save writes the chronicle below the root of the repository, where ReportEndurance finds it.
-func (c *Chronicle) Save(root string) error {
-	commit, err := findCommit(root)
+// Save records the current commit and machine in c, and writes it to
+// bin/endurance.json for ReportEndurance. root is the repository root.
+func (c *EnduranceRun) Save(root string) error {
+	commit, err := currentCommit(root)
 	if err != nil {
 		return err
 	}
-	c.Commit, c.Machine = commit, machine(root)
+	c.Commit, c.Machine = commit, describeMachine(root)
 
 	text, err := json.Marshal(c)
 	if err != nil {
 		return err
 	}
-	return writeBelow(root, chronicleFile, text)
+	return writeUnder(root, enduranceFile, text)
 }
 
-// writeBelow writes a file below root, and creates its directory.
-func writeBelow(root, name string, text []byte) error {
+// writeUnder writes the named file under root, creating parent directories as needed.
+func writeUnder(root, name string, text []byte) error {
 	path := filepath.Join(root, name)
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
@@ -114,50 +122,55 @@ func writeBelow(root, name string, text []byte) error {
 	return os.WriteFile(path, text, 0o644)
 }
 
-// ReportEndurance judges the last run and draws its chart. If the run was good and long enough, it writes docs/development/endurance.md.
+// ReportEndurance checks the last saved run for leaks and draws its chart in
+// bin/endurance.svg. It returns an error if the run failed or a resource kept
+// growing. If the run passed and lasted at least an hour, it also updates
+// docs/development/endurance.md. Shorter runs skip the leak check.
 func ReportEndurance(root string, out io.Writer) error {
-	text, err := os.ReadFile(filepath.Join(root, chronicleFile))
+	text, err := os.ReadFile(filepath.Join(root, enduranceFile))
 	if err != nil {
 		return err
 	}
-	var c Chronicle
+	var c EnduranceRun
 	if err := json.Unmarshal(text, &c); err != nil {
-		return fmt.Errorf("read %s: %w", chronicleFile, err)
+		return fmt.Errorf("read %s: %w", enduranceFile, err)
 	}
 	chart := c.drawChart()
-	if err := writeBelow(root, "bin/endurance.svg", chart); err != nil {
+	if err := writeUnder(root, "bin/endurance.svg", chart); err != nil {
 		return err
 	}
 	if c.HasError {
 		return errors.New("the last run failed; see the chart in bin/endurance.svg")
 	}
-	page := c.writePage()
+	page := c.page()
 	fmt.Fprintf(out, "\n%s\n", page)
-	if c.Time < judgedFrom {
-		fmt.Fprintf(out, "Skipped the leak check, which needs a run of at least %s. Wrote the chart to bin/endurance.svg.\n", judgedFrom)
+	if c.Time < minCheckedRun {
+		fmt.Fprintf(out, "Skipped the leak check, which needs a run of at least %s. Wrote the chart to bin/endurance.svg.\n", minCheckedRun)
 		return nil
 	}
 	if err := c.checkGrowth(); err != nil {
 		return err
 	}
-	return errors.Join(writeBelow(root, "docs/pictures/endurance.svg", chart), writeBelow(root, "docs/development/endurance.md", page))
+	return errors.Join(writeUnder(root, "docs/pictures/endurance.svg", chart), writeUnder(root, "docs/development/endurance.md", page))
 }
 
-// checkGrowth returns an error for each resource that a host uses more of at the end, unless it may grow.
-func (c *Chronicle) checkGrowth() (err error) {
+// checkGrowth returns an error listing each host and resource whose median in
+// the last quarter is too far above its peak in the second quarter. Resources
+// with mayGrow set are exempt.
+func (c *EnduranceRun) checkGrowth() (err error) {
 	for _, r := range resources {
-		if c.Time < warmFrom {
+		if c.Time < minWarmRun {
 			r.slack += r.warmUp
 		}
 		for host, name := range hostNames {
 			early, late := c.valuesIn(1, host, r), c.valuesIn(quarters-1, host, r)
-			if host > 0 && len(early) == 0 && len(late) == 0 { // only the first host runs all programs
+			if host > 0 && len(early) == 0 && len(late) == 0 { // only the first host runs every program
 				continue
 			}
 			if len(early) == 0 || len(late) == 0 {
 				return fmt.Errorf("%s: no samples of %q for a quarter of the run", name, r.title)
 			}
-			if peak := slices.Max(early); !r.mayGrow && median(late) > growthMax*peak+r.slack {
+			if peak := slices.Max(early); !r.mayGrow && median(late) > maxGrowth*peak+r.slack {
 				err = errors.Join(err, fmt.Errorf("possible leak on %s: %q grew from a peak of %.1f to a median of %.1f",
 					name, r.title, peak, median(late)))
 			}
@@ -166,8 +179,8 @@ func (c *Chronicle) checkGrowth() (err error) {
 	return err
 }
 
-// valuesIn returns the samples of a resource in one quarter of the run. Quarters are counted from 0.
-func (c *Chronicle) valuesIn(quarter, host int, r resource) (values []float64) {
+// valuesIn returns a host's samples of r from one quarter of the run, numbered 0 to 3.
+func (c *EnduranceRun) valuesIn(quarter, host int, r resource) (values []float64) {
 	for _, s := range c.Samples {
 		if value, ok := s.Values[r.source]; ok && s.Host == host && int(s.At*quarters/c.Time) == quarter {
 			values = append(values, value/r.unit)
@@ -224,7 +237,7 @@ The table shows the medians on ~mbx1~.
 |---|--:|--:|---|
 `
 
-func (c *Chronicle) writePage() []byte {
+func (c *EnduranceRun) page() []byte {
 	page := fmt.Appendf(nil, enduranceIntroduction, c.Time.Minutes(), c.Users, c.Accepted, c.Changes)
 	for _, m := range c.Moves {
 		page = fmt.Appendf(page, "| %.0f | %s | %.0f | %d | %d |\n", m.At.Minutes(), m.Cause, m.Outage.Seconds(), m.Recent, m.Missing)
@@ -238,7 +251,7 @@ func (c *Chronicle) writePage() []byte {
 	return bytes.ReplaceAll(page, []byte("~"), []byte("`"))
 }
 
-// The measures of the chart, in pixels. Each resource has a panel with a plot.
+// Chart dimensions, in pixels. Each resource is plotted in its own panel.
 const (
 	panelWidth  = chartWidth / 2
 	panelHeight = 140
@@ -251,8 +264,8 @@ const (
 
 var hostColors = []string{"#1f5fa8", "#e0a458", "#8fbf9f"}
 
-// drawChart returns an SVG picture with a panel for each resource.
-func (c *Chronicle) drawChart() []byte {
+// drawChart returns an SVG image with a panel for each resource.
+func (c *EnduranceRun) drawChart() []byte {
 	var w bytes.Buffer
 	height := legendSpace + (len(resources)+1)/2*panelHeight
 	fmt.Fprintf(&w, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" font-family="sans-serif" font-size="12">`+"\n",
@@ -274,8 +287,8 @@ func (c *Chronicle) drawChart() []byte {
 	return w.Bytes()
 }
 
-// drawPlot draws one resource of all hosts. The origin is the upper left corner of the plot.
-func (c *Chronicle) drawPlot(w io.Writer, r resource) {
+// drawPlot plots r for all hosts, with the origin at the plot's top left corner.
+func (c *EnduranceRun) drawPlot(w io.Writer, r resource) {
 	top := 1.0
 	for _, s := range c.Samples {
 		top = max(top, s.Values[r.source]/r.unit)
@@ -288,7 +301,7 @@ func (c *Chronicle) drawPlot(w io.Writer, r resource) {
 	for _, m := range c.Moves {
 		fmt.Fprintf(w, `<path d="M%.0f 0 V%d" stroke="#999" stroke-dasharray="3 3"/>`+"\n", xOf(m.At), plotHeight)
 	}
-	for host, color := range slices.Backward(hostColors) { // mbx1 is drawn last, so that it is on top
+	for host, color := range slices.Backward(hostColors) { // draw mbx1 last so that it's on top
 		fmt.Fprintf(w, `<polyline fill="none" stroke="%s" points="`, color)
 		for _, s := range c.Samples {
 			if value, ok := s.Values[r.source]; ok && s.Host == host {

@@ -5,9 +5,10 @@ import (
 	"time"
 )
 
-// chronicleOf returns an hour in which all resources of all hosts follow a curve.
-func chronicleOf(curve func(minute int) int) *Chronicle {
-	c := &Chronicle{Time: time.Hour}
+// runWithCurve returns a one-hour run in which every resource on every host
+// follows curve.
+func runWithCurve(curve func(minute int) int) *EnduranceRun {
+	c := &EnduranceRun{Time: time.Hour}
 	for minute := range 60 {
 		values := map[string]float64{}
 		for _, r := range resources {
@@ -21,20 +22,20 @@ func chronicleOf(curve func(minute int) int) *Chronicle {
 }
 
 func TestSteadyGrowthFailsTheRun(t *testing.T) {
-	if chronicleOf(func(minute int) int { return 100 + minute }).checkGrowth() == nil {
+	if runWithCurve(func(minute int) int { return 100 + minute }).checkGrowth() == nil {
 		t.Error("a leak of 1 % a minute is not noticed")
 	}
 }
 
-func TestWarmingUpAndRisingAndFallingIsNoGrowth(t *testing.T) {
-	if err := chronicleOf(func(minute int) int { return 10*min(minute, 14) + 20*(minute%7) }).checkGrowth(); err != nil {
+func TestWarmUpAndFluctuationAreNotGrowth(t *testing.T) {
+	if err := runWithCurve(func(minute int) int { return 10*min(minute, 14) + 20*(minute%7) }).checkGrowth(); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestAStepOfMemoryIsWarmUpOnlyInAShortRun(t *testing.T) {
+func TestMemoryJumpCountsAsWarmUpOnlyInShortRun(t *testing.T) {
 	for stretch, wantsError := range map[time.Duration]bool{1: false, 2: true} {
-		c := chronicleOf(func(int) int { return 100 })
+		c := runWithCurve(func(int) int { return 100 })
 		c.Time *= stretch
 		for i, s := range c.Samples {
 			c.Samples[i].At *= stretch
@@ -49,10 +50,10 @@ func TestAStepOfMemoryIsWarmUpOnlyInAShortRun(t *testing.T) {
 	}
 }
 
-func TestTheFileOfTheLogMayDoubleOnlyOnce(t *testing.T) {
+func TestRaftLogFileMayDoubleOnlyOnce(t *testing.T) {
 	const journal = 1 << 20
 	for size, wantsError := range map[float64]bool{4 << 20: false, 8 << 20: true} {
-		c := chronicleOf(func(int) int { return 100 })
+		c := runWithCurve(func(int) int { return 100 })
 		for _, s := range c.Samples {
 			s.Values["raft"] = journal + 2<<20
 			if s.At > 40*time.Minute {
@@ -67,7 +68,7 @@ func TestTheFileOfTheLogMayDoubleOnlyOnce(t *testing.T) {
 }
 
 func TestAServiceWithoutSamplesFailsTheRun(t *testing.T) {
-	c := chronicleOf(func(int) int { return 100 })
+	c := runWithCurve(func(int) int { return 100 })
 	for _, s := range c.Samples {
 		delete(s.Values, "service_memory")
 	}

@@ -16,28 +16,30 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 )
 
-// Growth measures how results depend on the number of stored messages.
+// Growth is a benchmark that measures how performance scales with the number of
+// messages in the Safety Net, where delivered mail is retained. For each count
+// in Held, it preloads a new cluster and times a series of operations.
 type Growth struct {
-	Plan       // Exes[0], Dir, Rounds, Warm, Time and Out are used
-	Held []int // numbers of messages, in ascending order
-	Size int   // size of each message in bytes
+	Plan       // only Exes[0], Dir, Rounds, Warm, Time and Out are used
+	Held []int // message counts to test, in ascending order
+	Size int   // message size in bytes
 
 	series []series
 }
 
-// series has the results of one measurement for each number of messages.
+// series is a row of the results table, with one value per message count.
 type series struct {
 	what, unit string
-	linear     bool // may grow in proportion to the number of messages
+	linear     bool // allowed to grow linearly with the message count
 	values     []float64
 }
 
-// Report runs the benchmarks, and writes the page.
+// Report runs the benchmark and writes the results to file as Markdown.
 func (g *Growth) Report(ctx context.Context, file string) error {
 	began := time.Now()
 	for _, n := range g.Held {
 		fmt.Fprintf(g.Out, "%d stored messages\n", n)
-		if err := g.measureSize(ctx, n); err != nil {
+		if err := g.measureCount(ctx, n); err != nil {
 			return fmt.Errorf("%d stored messages: %w", n, err)
 		}
 	}
@@ -49,7 +51,8 @@ func (g *Growth) Report(ctx context.Context, file string) error {
 	return out.Close()
 }
 
-func (g *Growth) note(what, unit string, linear bool, value float64) {
+// record prints a result and appends it to the series named what.
+func (g *Growth) record(what, unit string, linear bool, value float64) {
 	fmt.Fprintf(g.Out, "  %s: %.4g %s\n", what, value, unit)
 	for i := range g.series {
 		if g.series[i].what == what {
@@ -60,14 +63,14 @@ func (g *Growth) note(what, unit string, linear bool, value float64) {
 	g.series = append(g.series, series{what, unit, linear, []float64{value}})
 }
 
-// measureSize runs all measurements with n stored messages.
-func (g *Growth) measureSize(ctx context.Context, n int) (err error) {
+// measureCount runs every measurement on a new cluster preloaded with n messages.
+func (g *Growth) measureCount(ctx context.Context, n int) (err error) {
 	p := safetyNet{Plan: g.Plan, messages: n, size: g.Size}
-	if p.mail, err = newSink(); err != nil {
+	if p.sink, err = newSink(); err != nil {
 		return err
 	}
-	defer p.mail.close()
-	s, err := p.boundary(ctx, fmt.Sprint("held-", n))
+	defer p.sink.close()
+	s, err := p.startCluster(ctx, fmt.Sprint("held-", n))
 	if err != nil {
 		return err
 	}
@@ -96,7 +99,8 @@ func (g *Growth) measureSize(ctx context.Context, n int) (err error) {
 	return nil
 }
 
-// measureStart starts all members, kills one and measures its restart.
+// measureStart starts the cluster, then kills one member and times its restart.
+// It also records that member's state size.
 func (g *Growth) measureStart(ctx context.Context, _ *safetyNet, s *system) error {
 	for _, m := range s.boundary.Members {
 		if err := m.Start(); err != nil {
@@ -117,39 +121,41 @@ func (g *Growth) measureStart(ctx context.Context, _ *safetyNet, s *system) erro
 	if err := errors.Join(m.Start(), s.boundary.Ready(ctx)); err != nil {
 		return err
 	}
-	g.note("member startup after kill -9", "s", false, time.Since(began).Seconds())
-	g.note("state size per member", "MB", true, float64(dirSize(filepath.Join(m.Dir, "state")))/1e6)
+	g.record("member startup after kill -9", "s", false, time.Since(began).Seconds())
+	g.record("state size per member", "MB", true, float64(dirSize(filepath.Join(m.Dir, "state")))/1e6)
 	return nil
 }
 
 const (
-	restTime = 3 * time.Second
-	restWait = 5 * time.Minute
+	idleCheckInterval = 3 * time.Second
+	idleTimeout       = 5 * time.Minute
 )
 
-// awaitIdle waits until new members have finished their initial work: they check their content
-// and compact their tables.
+// awaitIdle waits for newly started members to finish verifying their content
+// and compacting their tables. If they're still busy after idleTimeout, it
+// prints a warning and returns nil.
 func (g *Growth) awaitIdle(ctx context.Context, s *system) error {
-	syscall.Sync() // write the new files to disk before measuring
+	syscall.Sync() // flush the preloaded files before measuring
 	for _, m := range s.boundary.Members {
 		if err := awaitContent(ctx, s.boundary, m); err != nil {
 			return err
 		}
 	}
-	for range restWait / restTime {
+	for range idleTimeout / idleCheckInterval {
 		was := usageOf(s.pids()).cpu
-		if err := sleep(ctx, restTime); err != nil {
+		if err := sleep(ctx, idleCheckInterval); err != nil {
 			return err
 		}
-		if usageOf(s.pids()).cpu-was < restTime/5 {
+		if usageOf(s.pids()).cpu-was < idleCheckInterval/5 {
 			return nil
 		}
 	}
-	fmt.Fprintf(g.Out, "  members still busy after %v\n", restWait)
+	fmt.Fprintf(g.Out, "  members still busy after %v\n", idleTimeout)
 	return nil
 }
 
-// measureAcceptance measures accepting mail. The queues are suspended, so this leaves a backlog.
+// measureAcceptance measures how quickly mail is accepted. The queues are
+// suspended, so this leaves a backlog for measureDelivery.
 func (g *Growth) measureAcceptance(ctx context.Context, p *safetyNet, s *system) error {
 	row := Row{}
 	for range g.Rounds {
@@ -159,15 +165,15 @@ func (g *Growth) measureAcceptance(ctx context.Context, p *safetyNet, s *system)
 		}
 		row.Runs = append(row.Runs, run)
 	}
-	g.note("messages accepted (10 KB, 50 sessions)", "per second", false, row.Median(Run.Rate))
-	g.note("total CPU time per message", "µs", false,
+	g.record("messages accepted (10 KB, 50 sessions)", "per second", false, row.Median(Run.Rate))
+	g.record("total CPU time per message", "µs", false,
 		row.Median(func(r Run) float64 { return float64(r.CPU.Microseconds()) }))
 	return nil
 }
 
-// measureDelivery resumes the queues, and measures the delivery of the backlog.
+// measureDelivery resumes the queues and measures how quickly the backlog is delivered.
 func (g *Growth) measureDelivery(ctx context.Context, p *safetyNet, s *system) error {
-	waiting := p.mail.taken()
+	deliveredBefore := p.sink.delivered()
 	began := time.Now()
 	if _, err := s.boundary.CLI(ctx, "queue", "resume", "--all"); err != nil {
 		return err
@@ -175,27 +181,27 @@ func (g *Growth) measureDelivery(ctx context.Context, p *safetyNet, s *system) e
 	if err := p.awaitEmptyQueue(ctx, s); err != nil {
 		return err
 	}
-	g.note("messages delivered", "per second", false, float64(p.mail.taken()-waiting)/time.Since(began).Seconds())
-	var most int64
+	g.record("messages delivered", "per second", false, float64(p.sink.delivered()-deliveredBefore)/time.Since(began).Seconds())
+	var maxMemory int64
 	for _, m := range s.boundary.Members {
-		most = max(most, memoryOf(m.PID()))
+		maxMemory = max(maxMemory, memoryOf(m.PID()))
 	}
-	g.note("highest member memory usage", "MB", false, float64(most)/1e6)
+	g.record("highest member memory usage", "MB", false, float64(maxMemory)/1e6)
 	return nil
 }
 
-// measureBackup measures a backup.
 func (g *Growth) measureBackup(ctx context.Context, _ *safetyNet, s *system) error {
 	file := filepath.Join(g.Dir, "backup")
 	began := time.Now()
 	if _, err := s.boundary.CLI(ctx, "snapshot", "save", "--quiet", file); err != nil {
 		return err
 	}
-	g.note("backup of state and content", "s", true, time.Since(began).Seconds())
+	g.record("backup of state and content", "s", true, time.Since(began).Seconds())
 	return os.Remove(file)
 }
 
-// measureDrain measures how long a member needs until no message depends on it, and puts it back into service.
+// measureDrain measures how long it takes until no messages depend on a
+// draining member, then returns the member to service.
 func (g *Growth) measureDrain(ctx context.Context, _ *safetyNet, s *system) error {
 	m := s.boundary.Members[1]
 	began := time.Now()
@@ -205,21 +211,22 @@ func (g *Growth) measureDrain(ctx context.Context, _ *safetyNet, s *system) erro
 	isDrained := func(i api.MemberInfo) bool { return i.Name == m.Name && i.State == api.MemberDrained }
 	for {
 		status, err := s.boundary.Status(ctx, m)
-		if err == nil && slices.ContainsFunc(status.Members, isDrained) { // retry errors, because the member can be too busy to answer
+		if err == nil && slices.ContainsFunc(status.Members, isDrained) { // retry on error, since the member may be too busy to respond
 			break
 		}
 		if err := sleep(ctx, 200*time.Millisecond); err != nil {
 			return err
 		}
 	}
-	g.note("time to drain a member", "s", true, time.Since(began).Seconds())
+	g.record("time to drain a member", "s", true, time.Since(began).Seconds())
 	if _, err := s.boundary.CLI(ctx, "boundary", "undrain", m.Name); err != nil {
 		return err
 	}
 	return s.boundary.Ready(ctx)
 }
 
-// measureReplacement measures how long a new member needs, which joins with an empty disk in place of another one.
+// measureReplacement replaces a member with one that has an empty disk, and
+// measures how long it takes to accept mail and to fetch all content.
 func (g *Growth) measureReplacement(ctx context.Context, _ *safetyNet, s *system) error {
 	m := s.boundary.Members[1]
 	began := time.Now()
@@ -229,18 +236,18 @@ func (g *Growth) measureReplacement(ctx context.Context, _ *safetyNet, s *system
 	if err := s.boundary.Ready(ctx); err != nil {
 		return err
 	}
-	g.note("time until a replacement member accepts mail", "s", true, time.Since(began).Seconds())
+	g.record("time until a replacement member accepts mail", "s", true, time.Since(began).Seconds())
 	if err := awaitContent(ctx, s.boundary, m); err != nil {
 		return err
 	}
-	g.note("time until a replacement member has all content", "s", true, time.Since(began).Seconds())
+	g.record("time until a replacement member has all content", "s", true, time.Since(began).Seconds())
 	return nil
 }
 
-// awaitContent waits until a member has the content of all messages.
+// awaitContent waits until m has the content of every message.
 func awaitContent(ctx context.Context, b *loopback.Boundary, m *loopback.Member) error {
 	for {
-		if all, err := hasContent(ctx, b, m); all && err == nil { // retry errors, because the member can be too busy to answer
+		if all, err := hasContent(ctx, b, m); all && err == nil { // retry on error, since the member may be too busy to respond
 			return nil
 		}
 		if err := sleep(ctx, 200*time.Millisecond); err != nil {
@@ -272,12 +279,13 @@ so they may grow linearly. The rest should grow logarithmically at most.
 
 %s, %s.
 
-| | |`, g.Size, machine(g.Dir), began.UTC().Format(time.DateOnly))
+| | |`, g.Size, describeMachine(g.Dir), began.UTC().Format(time.DateOnly))
 	g.writeTable(w, "messages")
 }
 
-// writeTable writes the results for each number of items. The caller has written the first two columns
-// of the header.
+// writeTable writes the results as a Markdown table, with a column for each
+// count. items names what's being counted. The caller must already have written
+// the first two header cells.
 func (g *Growth) writeTable(w io.Writer, items string) {
 	for _, n := range g.Held {
 		fmt.Fprintf(w, " %s %s |", shortCount(n), items)
@@ -296,7 +304,8 @@ func (g *Growth) writeTable(w io.Writer, items string) {
 	}
 }
 
-// formatFigure formats a number with three significant digits.
+// formatFigure formats v with zero to two decimal places, aiming for three
+// significant digits.
 func formatFigure(v float64) string {
 	switch {
 	case v >= 100:
@@ -307,7 +316,7 @@ func formatFigure(v float64) string {
 	return fmt.Sprintf("%.2f", v)
 }
 
-// shortCount formats a number of messages in short form, such as 100 k.
+// shortCount abbreviates a round number, as in "100 k" or "1.5 M".
 func shortCount(n int) string {
 	switch {
 	case n >= 1_000_000 && n%100_000 == 0:

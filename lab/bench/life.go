@@ -1,7 +1,8 @@
 package bench
 
-// Accepting is only the first third of the work for a message. This file compares systems over the whole life of their
-// mail: accepted, delivered, recorded, and deleted from the Safety Net.
+// Accepting a message is only about a third of the work. This file implements
+// "bench life", which compares systems over a message's whole lifecycle:
+// acceptance, delivery, tracking and expiry from the Safety Net.
 
 import (
 	"cmp"
@@ -23,27 +24,28 @@ import (
 	"mailraft/internal/fixedport"
 )
 
-// Life is the result of one run of a scenario.
-type Life struct {
-	Rate    float64       // deliveries per second, from the first connection to the last delivery
-	Latency time.Duration // median from the final dot to the mailbox server
-	P99     time.Duration // of the same time
-	CPU     time.Duration // of all processes of the system for each message, including its expiry
-	Written float64       // bytes written by all processes for each byte of mail
-	Stored  float64       // growth of one member's data directory for each byte of mail; 0 for Postfix
-	Memory  int64         // bytes in the largest process after the last delivery
-	Foreign float64       // processors used by other programs and the kernel
+// ScenarioRun is the result of running a scenario once on one system.
+type ScenarioRun struct {
+	Rate     float64       // deliveries per second, from the first connection to the last delivery
+	Latency  time.Duration // median time from the end of DATA to arrival at the mailbox server
+	P99      time.Duration // 99th percentile of the same latency
+	CPU      time.Duration // per message, across all of the system's processes, including expiry
+	Written  float64       // bytes written by all processes per byte of mail
+	Stored   float64       // growth of one member's data directory per byte of mail; 0 for Postfix
+	Memory   int64         // resident bytes of the largest process after the last delivery
+	OtherCPU float64       // average number of cores used by other programs and the kernel
 }
 
-// Lives has the runs of one system with one scenario, one for each round.
-type Lives struct {
+// ScenarioResults holds one system's results for one scenario, with a run for
+// each round.
+type ScenarioResults struct {
 	System   string
 	Scenario Scenario
-	Runs     []Life
+	Runs     []ScenarioRun
 }
 
-// median returns the median of a figure over the rounds.
-func (l Lives) median(figure func(Life) float64) float64 {
+// median returns the median of figure across all rounds.
+func (l ScenarioResults) median(figure func(ScenarioRun) float64) float64 {
 	var all []float64
 	for _, run := range l.Runs {
 		all = append(all, figure(run))
@@ -51,16 +53,18 @@ func (l Lives) median(figure func(Life) float64) float64 {
 	return median(all)
 }
 
-// result returns the figure that counts in the scenario: milliseconds if it has pauses, and otherwise the rate.
-func (l Lives) result(run Life) float64 {
+// result returns the scenario's main metric for run: latency in milliseconds if
+// the scenario pauses between messages, and deliveries per second otherwise.
+func (l ScenarioResults) result(run ScenarioRun) float64 {
 	if l.Scenario.Pause > 0 {
 		return ms(run.Latency)
 	}
 	return run.Rate
 }
 
-// ratio returns the median of the ratios of the results in each round, because the conditions differ between rounds.
-func (l Lives) ratio(base Lives) float64 {
+// ratio returns the median ratio of l's result to base's. It compares runs
+// within each round, because conditions vary from one round to the next.
+func (l ScenarioResults) ratio(base ScenarioResults) float64 {
 	var all []float64
 	for i, run := range l.Runs {
 		all = append(all, l.result(run)/base.result(base.Runs[i]))
@@ -68,38 +72,43 @@ func (l Lives) ratio(base Lives) float64 {
 	return median(all)
 }
 
-// Key is the kind of key in the certificate for SMTP, as arguments of "openssl req -newkey".
+// Key is a key type for the SMTP server's certificate, expressed as arguments
+// to "openssl req -newkey".
 type Key []string
 
-// The keys that administrators choose between.
+// Commonly used key types.
 var (
 	RSA  = Key{"rsa:2048"}
 	P256 = Key{"ec", "-pkeyopt", "ec_paramgen_curve:P-256"}
 )
 
-// contender starts a system in a directory that has the files of writeCertificates. The system delivers to mailboxes.
+// contender is a system to be compared. Its start function launches it in dir,
+// which has been prepared by writeCertificates, and configures it to deliver to
+// mailboxes.
 type contender struct {
 	name  string
-	start func(ctx context.Context, dir string, mailboxes *sink, trouble Trouble) (*system, error)
+	start func(ctx context.Context, dir string, mailboxes *sink, backlog Backlog) (*system, error)
 }
 
-// Compare runs the scenarios on all systems in turns, and returns the results by scenario and then by system. Each round
-// starts each system anew. Every other round has the reverse order.
-func (p Plan) Compare(ctx context.Context, keys []Key, scenarios ...Scenario) ([][]Lives, error) {
+// Compare runs the scenarios on each system for p.Rounds rounds, and returns
+// the results indexed by scenario and then by system. The servers get a
+// certificate for each key. Systems run one at a time and start from scratch in
+// every round, and their order is reversed in alternate rounds.
+func (p Plan) Compare(ctx context.Context, keys []Key, scenarios ...Scenario) ([][]ScenarioResults, error) {
 	var contenders []contender
 	if p.Postfix {
 		contenders = append(contenders, contender{name: "Postfix", start: startDeliveringPostfix})
 	}
 	for _, exe := range p.Exes {
-		start := func(ctx context.Context, dir string, mailboxes *sink, trouble Trouble) (*system, error) {
-			return startDeliveringBoundary(ctx, loopback.Options{Exe: exe, Dir: dir, Pprof: p.Profiles != ""}, mailboxes, trouble)
+		start := func(ctx context.Context, dir string, mailboxes *sink, backlog Backlog) (*system, error) {
+			return startDeliveringBoundary(ctx, loopback.Options{Exe: exe, Dir: dir, Pprof: p.Profiles != ""}, mailboxes, backlog)
 		}
 		contenders = append(contenders, contender{name: p.nameOf(exe), start: start})
 	}
-	results := make([][]Lives, len(scenarios))
+	results := make([][]ScenarioResults, len(scenarios))
 	for i, scenario := range scenarios {
 		for _, c := range contenders {
-			results[i] = append(results[i], Lives{System: c.name, Scenario: scenario})
+			results[i] = append(results[i], ScenarioResults{System: c.name, Scenario: scenario})
 		}
 	}
 	for round := range p.Rounds {
@@ -115,15 +124,15 @@ func (p Plan) Compare(ctx context.Context, keys []Key, scenarios ...Scenario) ([
 			for i, run := range runs {
 				results[i][j].Runs = append(results[i][j].Runs, run)
 				fmt.Fprintf(p.Out, "round %d  %-6s %-10s %6.0f/s  p50 %7.1f ms  %6d µs/msg  write amp %.2f  other CPU %.2f\n",
-					round+1, scenarios[i].Name, c.name, run.Rate, ms(run.Latency), run.CPU.Microseconds(), run.Written, run.Foreign)
+					round+1, scenarios[i].Name, c.name, run.Rate, ms(run.Latency), run.CPU.Microseconds(), run.Written, run.OtherCPU)
 			}
 		}
 	}
 	return results, nil
 }
 
-// takeTurn starts a system, runs each scenario once, and removes the system.
-func (p Plan) takeTurn(ctx context.Context, c contender, keys []Key, scenarios []Scenario) ([]Life, error) {
+// takeTurn starts a system, runs each scenario on it once, and tears it down.
+func (p Plan) takeTurn(ctx context.Context, c contender, keys []Key, scenarios []Scenario) ([]ScenarioRun, error) {
 	dir := filepath.Join(p.Dir, "turn")
 	defer os.RemoveAll(dir)
 	if err := writeCertificates(dir, keys); err != nil {
@@ -134,27 +143,28 @@ func (p Plan) takeTurn(ctx context.Context, c contender, keys []Key, scenarios [
 		return nil, err
 	}
 	defer mailboxes.close()
-	s, err := c.start(ctx, dir, mailboxes, scenarios[len(scenarios)-1].Trouble)
+	s, err := c.start(ctx, dir, mailboxes, scenarios[len(scenarios)-1].Backlog)
 	if err != nil {
 		return nil, err
 	}
 	defer s.stop()
 	s.name = c.name
 	if len(keys) > 1 {
-		if err := checkCheapKey(ctx, s.targets[0]); err != nil {
+		if err := checkPrefersECDSA(ctx, s.targets[0]); err != nil {
 			return nil, err
 		}
 	}
 
-	// The first mail starts the processes of Postfix, and opens the connections of mailraft.
+	// Warm up so that Postfix has started its processes and mailraft has opened
+	// its connections before we measure.
 	warmUp := realMail
 	warmUp.Messages = 150
 	if _, err := warmUp.run(ctx, s.targets, mailboxes); err != nil {
 		return nil, fmt.Errorf("warm up: %w", err)
 	}
-	var runs []Life
+	var runs []ScenarioRun
 	for _, scenario := range scenarios {
-		run, err := p.measureLife(ctx, s, scenario, mailboxes)
+		run, err := p.measureScenario(ctx, s, scenario, mailboxes)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", scenario.Title, err)
 		}
@@ -163,42 +173,45 @@ func (p Plan) takeTurn(ctx context.Context, c contender, keys []Key, scenarios [
 	return runs, nil
 }
 
-// measureLife runs a scenario, and then lets its mail expire.
-func (p Plan) measureLife(ctx context.Context, s *system, scenario Scenario, mailboxes *sink) (Life, error) {
-	awaitCalm(ctx)
-	if err := scenario.Trouble.send(ctx, s.relays); err != nil {
-		return Life{}, fmt.Errorf("queue backlog: %w", err)
+// measureScenario runs a scenario on s. On a mailraft cluster, it then expires
+// the mail so that the cost of expiry is included, unless the scenario measures
+// latency or has a backlog.
+func (p Plan) measureScenario(ctx context.Context, s *system, scenario Scenario, mailboxes *sink) (ScenarioRun, error) {
+	awaitQuiet(ctx)
+	if err := scenario.Backlog.send(ctx, s.relays); err != nil {
+		return ScenarioRun{}, fmt.Errorf("queue backlog: %w", err)
 	}
 	stored := s.storedBytes()
-	before := s.lookAtUsage()
-	profiled := p.profile(ctx, s, scenario.Name)
+	before := s.sampleUsage()
+	waitForProfiles := p.profile(ctx, s, scenario.Name)
 	sent, err := scenario.run(ctx, s.targets, mailboxes)
 	if err != nil {
-		return Life{}, err
+		return ScenarioRun{}, err
 	}
-	life := Life{
-		Rate:    float64(scenario.Messages*scenario.Recipients) / sent.took.Seconds(),
-		Latency: sent.latency,
-		P99:     sent.p99,
-		Stored:  float64(s.storedBytes()-stored) / float64(sent.bytes),
-		Foreign: s.lookAtUsage().foreignSince(before).Seconds() / sent.took.Seconds(),
+	result := ScenarioRun{
+		Rate:     float64(scenario.Messages*scenario.Recipients) / sent.took.Seconds(),
+		Latency:  sent.latency,
+		P99:      sent.p99,
+		Stored:   float64(s.storedBytes()-stored) / float64(sent.bytes),
+		OtherCPU: s.sampleUsage().otherCPUSince(before).Seconds() / sent.took.Seconds(),
 	}
 	for _, pid := range s.pids() {
-		life.Memory = max(life.Memory, memoryOf(pid))
+		result.Memory = max(result.Memory, memoryOf(pid))
 	}
-	if s.boundary != nil && scenario.Pause == 0 && scenario.Trouble == (Trouble{}) {
+	if s.boundary != nil && scenario.Pause == 0 && scenario.Backlog == (Backlog{}) {
 		if err := expireAllMail(ctx, s.boundary); err != nil {
-			return Life{}, fmt.Errorf("expire mail: %w", err)
+			return ScenarioRun{}, fmt.Errorf("expire mail: %w", err)
 		}
 	}
-	after := s.lookAtUsage()
-	profiled()
-	life.CPU = (after.cpu - before.cpu) / time.Duration(scenario.Messages)
-	life.Written = float64(after.written-before.written) / float64(sent.bytes)
-	return life, nil
+	after := s.sampleUsage()
+	waitForProfiles()
+	result.CPU = (after.cpu - before.cpu) / time.Duration(scenario.Messages)
+	result.Written = float64(after.written-before.written) / float64(sent.bytes)
+	return result, nil
 }
 
-// storedBytes returns the size of the first member's stores, or 0 if the system is no boundary.
+// storedBytes returns the size of the first member's data directory, excluding
+// its log file, or 0 if s isn't a mailraft cluster.
 func (s *system) storedBytes() (bytes int64) {
 	if s.boundary == nil {
 		return 0
@@ -207,17 +220,19 @@ func (s *system) storedBytes() (bytes int64) {
 	return dirSize(dir) - dirSize(filepath.Join(dir, "mailraft.log"))
 }
 
-// expireAllMail shortens the times for which a boundary keeps mail, waits until it has none, and restores the defaults.
+// expireAllMail shortens the cluster's retention settings, waits for all mail
+// to expire, and restores the defaults.
 func expireAllMail(ctx context.Context, b *loopback.Boundary) error {
-	ctx, cancel := context.WithTimeout(ctx, scenarioTime)
+	ctx, cancel := context.WithTimeout(ctx, scenarioTimeout)
 	defer cancel()
-	// The shadow servers discard first, as they would have done during the real hold time. A message that they have not
-	// discarded in time also waits for message-expiration-timeout.
+	// Let the shadow servers discard their messages first, as they would during
+	// a normal hold time. Any message they don't discard in time also has to
+	// wait for message-expiration-timeout.
 	if _, err := b.CLI(ctx, "config", "set", "shadow-heartbeat-frequency=1s"); err != nil {
 		return err
 	}
 	time.Sleep(time.Second)
-	awaitCalm(ctx)
+	awaitQuiet(ctx)
 	_, err := b.CLI(ctx, "config", "set", "safety-net-hold-time=1s", "message-expiration-timeout=1s", "--confirm", "dev")
 	if err != nil {
 		return err
@@ -238,14 +253,15 @@ func expireAllMail(ctx context.Context, b *loopback.Boundary) error {
 	return err
 }
 
-// startDeliveringBoundary starts three members that offer STARTTLS and deliver to mailboxes.
-func startDeliveringBoundary(ctx context.Context, o loopback.Options, mailboxes *sink, trouble Trouble) (*system, error) {
+// startDeliveringBoundary starts three members that offer STARTTLS and deliver
+// to mailboxes.
+func startDeliveringBoundary(ctx context.Context, o loopback.Options, mailboxes *sink, backlog Backlog) (*system, error) {
 	commands := [][]string{
 		{"database", "copy", "set", "--address", mailboxes.addr(), "DB1", "a"},
 		{"queue", "resume", "--all"},
 	}
 	var relays []string
-	if trouble != (Trouble{}) {
+	if backlog != (Backlog{}) {
 		commands = append(commands, []string{"directory", "domain", "add", "*", "--next-hop", "mx:"},
 			[]string{"directory", "domain", "add", throttlingDomain, "--next-hop", "smtp://" + mailboxes.l.Addr().String()})
 		for range 3 {
@@ -257,7 +273,7 @@ func startDeliveringBoundary(ctx context.Context, o loopback.Options, mailboxes 
 		}
 	}
 	files := fmt.Sprintf("[smtp]\ntls-cert = %q\ntls-key = %q\n", filepath.Join(o.Dir, "cert.pem"), filepath.Join(o.Dir, "key.pem"))
-	o.Edit = func(member int, text string) string {
+	o.EditConfig = func(member int, text string) string {
 		if relays != nil {
 			text += fmt.Sprintf(relayConfig, relays[member], closedPort)
 		}
@@ -287,7 +303,9 @@ relay-networks = ["127.0.0.0/8"]
 resolvers = ["127.0.0.1:%s"]
 `
 
-// writeCertificates creates dir with a certificate for each key: in cert.pem and key.pem, and for Postfix in chains.pem.
+// writeCertificates creates dir and generates a self-signed certificate for
+// each key. It writes them to cert.pem and key.pem for mailraft, and to
+// chains.pem for Postfix.
 func writeCertificates(dir string, keys []Key) error {
 	var certificates, privateKeys, chains []byte
 	for _, key := range keys {
@@ -307,8 +325,9 @@ func writeCertificates(dir string, keys []Key) error {
 		os.WriteFile(filepath.Join(dir, "chains.pem"), chains, 0o600))
 }
 
-// checkCheapKey returns an error if a system that has two certificates uses the one with RSA.
-func checkCheapKey(ctx context.Context, target string) error {
+// checkPrefersECDSA returns an error if a server that has both certificates
+// presents the slower RSA one.
+func checkPrefersECDSA(ctx context.Context, target string) error {
 	session, err := realMail.connect(ctx, target)
 	if err != nil {
 		return err
@@ -320,8 +339,9 @@ func checkCheapKey(ctx context.Context, target string) error {
 	return nil
 }
 
-// LifeTable writes the results of Compare as a Markdown table. The ratio compares a system with the first one.
-func LifeTable(w io.Writer, results [][]Lives) {
+// ScenarioTable writes the results of Compare as a Markdown table. Ratios are
+// relative to the first system.
+func ScenarioTable(w io.Writer, results [][]ScenarioResults) {
 	fmt.Fprintln(w, "| Workload | System | Median (range) | Ratio | CPU per message (µs) | Write amplification |")
 	fmt.Fprintln(w, "|---|---|--:|--:|--:|--:|")
 	for _, systems := range results {
@@ -337,8 +357,8 @@ func LifeTable(w io.Writer, results [][]Lives) {
 				format = "%.1f ms latency (%.1f to %.1f)"
 				cost = " | " // two empty columns
 			} else {
-				cpu := l.median(func(run Life) float64 { return float64(run.CPU.Microseconds()) })
-				cost = fmt.Sprintf("%.0f | %.1f", cpu, l.median(func(run Life) float64 { return run.Written }))
+				cpu := l.median(func(run ScenarioRun) float64 { return float64(run.CPU.Microseconds()) })
+				cost = fmt.Sprintf("%.0f | %.1f", cpu, l.median(func(run ScenarioRun) float64 { return run.Written }))
 			}
 			var all []float64
 			for _, run := range l.Runs {

@@ -16,9 +16,9 @@ import (
 func TestRealMailHasThePublishedSizes(t *testing.T) {
 	var sizes []float64
 	var sum float64
-	var l letter
+	var l testMessage
 	for n := range realMail.Messages {
-		l = sharedCorpus().writeLetter(realMail, n, l.text[:0])
+		l = sharedCorpus().generate(realMail, n, l.text[:0])
 		sizes = append(sizes, float64(len(l.text)))
 		sum += float64(len(l.text))
 	}
@@ -30,9 +30,9 @@ func TestRealMailHasThePublishedSizes(t *testing.T) {
 	}
 }
 
-func TestLettersNeedNoDotStuffing(t *testing.T) {
+func TestGeneratedMessagesNeedNoDotStuffing(t *testing.T) {
 	for n := range 200 {
-		text := sharedCorpus().writeLetter(realMail, n, nil).text
+		text := sharedCorpus().generate(realMail, n, nil).text
 		if _, err := mail.ReadMessage(bytes.NewReader(text)); err != nil {
 			t.Fatalf("letter %d: %v", n, err)
 		}
@@ -62,16 +62,17 @@ func TestScenarioFailsIfMailDoesNotArrive(t *testing.T) {
 	}
 }
 
-// exampleReport returns results in which mailraft has twice the rate of Postfix, and four times its latency.
+// exampleReport returns results in which mailraft has twice Postfix's
+// throughput and four times its latency.
 func exampleReport() report {
 	r := report{conditions: "Commit X", rounds: 1, figures: Figures{Accepts: 600 * time.Millisecond}}
 	for _, s := range scenarios {
-		r.lives = append(r.lives, []Lives{
-			{System: "Postfix", Scenario: s, Runs: []Life{{Rate: 100, Latency: 2 * time.Millisecond}}},
-			{System: "mailraft", Scenario: s, Runs: []Life{{Rate: 200, Latency: 8 * time.Millisecond}}},
+		r.delivered = append(r.delivered, []ScenarioResults{
+			{System: "Postfix", Scenario: s, Runs: []ScenarioRun{{Rate: 100, Latency: 2 * time.Millisecond}}},
+			{System: "mailraft", Scenario: s, Runs: []ScenarioRun{{Rate: 200, Latency: 8 * time.Millisecond}}},
 		})
 	}
-	r.badDay = r.lives[0]
+	r.congested = r.delivered[0]
 	for i, system := range []string{"Postfix", "mailraft"} {
 		run := Run{Result: Result{Messages: 100 * (i + 1), Time: time.Second}}
 		r.accepted = append(r.accepted, Row{System: system, Cell: Cell{Size: 10 << 10, Sessions: 1}, Runs: []Run{run}})
@@ -127,7 +128,7 @@ func TestReportWritesPageChartAndReadme(t *testing.T) {
 	}
 }
 
-func TestOnlyHealthyMailCountsOnABadDay(t *testing.T) {
+func TestOnlyHealthyMailIsTimedDuringBacklog(t *testing.T) {
 	mailboxes, err := newSink()
 	if err != nil {
 		t.Fatal(err)
@@ -139,14 +140,14 @@ func TestOnlyHealthyMailCountsOnABadDay(t *testing.T) {
 	}
 	defer session.Close()
 	for _, isUntimed := range []bool{true, false} {
-		if err := session.sendLetter(letter{to: []string{Recipient}, text: []byte("\r\n"), isUntimed: isUntimed}); err != nil {
+		if err := session.sendTestMessage(testMessage{to: []string{Recipient}, text: []byte("\r\n"), isUntimed: isUntimed}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if all, timed := mailboxes.taken(), mailboxes.takenTimed(); all != 2 || timed != 1 {
+	if all, timed := mailboxes.delivered(), mailboxes.deliveredTimed(); all != 2 || timed != 1 {
 		t.Errorf("%d of %d deliveries count, want 1 of 2", timed, all)
 	}
-	if err := session.sendLetter(letter{to: []string{"reader@" + throttlingDomain}}); err == nil {
+	if err := session.sendTestMessage(testMessage{to: []string{"reader@" + throttlingDomain}}); err == nil {
 		t.Error("the newsletter is not throttled")
 	}
 }

@@ -1,9 +1,20 @@
-// Package bench measures the performance of mailraft and compares it with other systems
-// on the same machine and disk. It contains an SMTP load generator and writes the
-// documents with the results. "make bench" runs it.
+// Package bench benchmarks mailraft, compares it with Postfix on the same
+// machine and disk, and generates the pages that present the results. It's run
+// by "make bench" and the mailraft-lab command.
 //
-// Absolute results depend on the machine and on its other work. Therefore the systems take
-// turns, and the results are medians and ratios.
+// Start with Plan, which selects the systems to measure:
+//
+//   - Plan.Run measures how quickly they accept mail, using the SMTP load
+//     generator Load.
+//   - Plan.Compare measures end-to-end delivery for a list of Scenarios.
+//   - Plan.Report runs both, along with the failover benchmarks, and updates
+//     the documentation.
+//
+// Growth and Tracking measure how performance scales with the amount of stored
+// data, and ReportEndurance checks a long test run for leaks.
+//
+// Absolute numbers depend on the machine and whatever else it's doing, so the
+// systems take turns over several rounds and we report medians and ratios.
 package bench
 
 import (
@@ -23,33 +34,35 @@ import (
 	"time"
 )
 
-// Load describes SMTP load. Every session sends a message, waits for the reply, and then
-// sends the next one on the same connection.
+// Load is an SMTP load generator. Each session reuses one connection, and waits
+// for a message's final reply before sending the next.
 type Load struct {
-	Targets  []string // host:port; the sessions are distributed over them
+	Targets  []string // host:port addresses, assigned to sessions round-robin
 	Sessions int
-	Size     int           // size of a message in bytes, including the header
-	Warm     time.Duration // time before the measurement
+	Size     int           // message size in bytes, including the header
+	Warm     time.Duration // warm-up period before Time starts
 	Time     time.Duration
 	To       string
-	Messages int           // stops after this number of messages; 0 uses only Time
-	Every    time.Duration // minimum interval between the messages of a session
+	Messages int           // maximum number of messages to send; 0 for no limit
+	Every    time.Duration // minimum interval between a session's messages
+	// Progress, if set, is called with the running total after each measured
+	// message. Calls are serialized.
 	Progress func(messages int)
 }
 
-// Result has the results of a Load.
+// Result is the outcome of running a Load.
 type Result struct {
-	Messages  int // messages acknowledged during Time
+	Messages  int // messages accepted during the measurement period
 	Time      time.Duration
-	Latencies []time.Duration // from MAIL to the final reply, sorted
+	Latencies []time.Duration // from MAIL to the final reply, in ascending order
 	Errors    int
-	Err       error // first error
+	Err       error // the first error, if any
 }
 
-// Rate returns the messages per second.
+// Rate returns the number of messages accepted per second.
 func (r Result) Rate() float64 { return float64(r.Messages) / r.Time.Seconds() }
 
-// Percentile returns the latency that p percent of the messages do not exceed.
+// Percentile returns the pth percentile latency, or 0 if no messages were accepted.
 func (r Result) Percentile(p int) time.Duration {
 	if len(r.Latencies) == 0 {
 		return 0
@@ -57,25 +70,27 @@ func (r Result) Percentile(p int) time.Duration {
 	return r.Latencies[min(len(r.Latencies)*p/100, len(r.Latencies)-1)]
 }
 
-// errorsMax is the number of errors after which a session gives up.
-const errorsMax = 50
+// maxErrors is the number of errors after which a session gives up.
+const maxErrors = 50
 
-// Run sends messages until Warm and Time have passed, or ctx ends.
+// Run sends messages until Warm plus Time has elapsed, the Messages limit is
+// reached or ctx is canceled. Result.Time is always l.Time, so Rate is only
+// meaningful if the run wasn't cut short.
 func (l Load) Run(ctx context.Context) Result {
 	var r Result
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	randomLines() // create the random text before the measurement
+	randomLines() // generate the text now so that it isn't timed
 	begin := time.Now().Add(l.Warm)
 	end := begin.Add(l.Time)
 	ctx, cancel := context.WithDeadline(ctx, end.Add(time.Minute))
 	defer cancel()
-	var left *atomic.Int64 // messages that are still to be sent, if there is a limit
+	var left *atomic.Int64 // messages left to send; nil if unlimited
 	if l.Messages > 0 {
 		left = new(atomic.Int64)
 		left.Store(int64(l.Messages))
 	}
-	note := func(began time.Time, err error) {
+	record := func(began time.Time, err error) {
 		mu.Lock()
 		defer mu.Unlock()
 		now := time.Now()
@@ -94,8 +109,8 @@ func (l Load) Run(ctx context.Context) Result {
 	}
 	for i := range l.Sessions {
 		wg.Go(func() {
-			time.Sleep(l.Every * time.Duration(i) / time.Duration(l.Sessions)) // distribute the sessions over the interval
-			l.session(ctx, l.Targets[i%len(l.Targets)], end, left, note)
+			time.Sleep(l.Every * time.Duration(i) / time.Duration(l.Sessions)) // stagger the sessions across the interval
+			l.session(ctx, l.Targets[i%len(l.Targets)], end, left, record)
 		})
 	}
 	wg.Wait()
@@ -104,12 +119,12 @@ func (l Load) Run(ctx context.Context) Result {
 	return r
 }
 
-func (l Load) session(ctx context.Context, target string, end time.Time, left *atomic.Int64, note func(time.Time, error)) {
+func (l Load) session(ctx context.Context, target string, end time.Time, left *atomic.Int64, record func(time.Time, error)) {
 	var s *Session
 	defer func() { s.Close() }()
 	hasTime := func() bool { return time.Now().Before(end) && ctx.Err() == nil }
 	takeMessage := func() bool { return left == nil || left.Add(-1) >= 0 }
-	for failed := 0; failed < errorsMax && hasTime() && takeMessage(); {
+	for failed := 0; failed < maxErrors && hasTime() && takeMessage(); {
 		began := time.Now()
 		var err error
 		if s == nil {
@@ -118,7 +133,7 @@ func (l Load) session(ctx context.Context, target string, end time.Time, left *a
 		if err == nil {
 			err = s.Send(l.To, l.Size)
 		}
-		note(began, err)
+		record(began, err)
 		if left := l.Every - time.Since(began); left > 0 && err == nil {
 			time.Sleep(left)
 		}
@@ -131,17 +146,19 @@ func (l Load) session(ctx context.Context, target string, end time.Time, left *a
 	}
 }
 
-// Session is an SMTP connection.
+// Session is a minimal SMTP client connection. It isn't safe for concurrent use.
 type Session struct {
 	nc   net.Conn
 	r    *bufio.Reader
 	stop func() bool
 }
 
-// Dial connects to an SMTP server and sends EHLO.
+// Dial connects to an SMTP server and sends EHLO. The connection is closed when
+// ctx is canceled.
 func Dial(ctx context.Context, target string) (*Session, error) { return dial(ctx, target, false) }
 
-// dial is like Dial. With secure it uses TLS and accepts any certificate.
+// dial is like Dial, but if secure is set, it uses implicit TLS without
+// verifying the certificate.
 func dial(ctx context.Context, target string, secure bool) (*Session, error) {
 	var d net.Dialer
 	nc, err := d.DialContext(ctx, "tcp", target)
@@ -163,7 +180,7 @@ func dial(ctx context.Context, target string, secure bool) (*Session, error) {
 	return s, nil
 }
 
-// Close closes the connection.
+// Close closes the connection without sending QUIT. It does nothing if s is nil.
 func (s *Session) Close() {
 	if s != nil {
 		s.stop()
@@ -197,8 +214,8 @@ func (s *Session) expect(code string) error {
 	}
 }
 
-// Send sends a message of the given size. MAIL, RCPT and DATA are sent in one packet
-// (RFC 2920), as mail servers do.
+// Send sends a random message of size bytes. Like a real mail server, it
+// pipelines MAIL, RCPT and DATA (RFC 2920).
 func (s *Session) Send(to string, size int) error {
 	if err := s.command("MAIL FROM:<load@sender.invalid>\r\nRCPT TO:<"+to+">\r\nDATA\r\n", "250", "250", "354"); err != nil {
 		return err
@@ -213,10 +230,10 @@ func (s *Session) Send(to string, size int) error {
 	return nil
 }
 
-const lineLen = 78 // with CRLF
+const lineLen = 78 // including CRLF
 
-// randomLines returns random lines of text. The content must be incompressible and different for
-// each message, because a store could otherwise save work.
+// randomLines returns a shared pool of random base64 lines. Message bodies must
+// be incompressible and distinct, or a store could take shortcuts.
 var randomLines = sync.OnceValue(func() []byte {
 	raw := make([]byte, 57<<17)
 	_, _ = rand.Read(raw)
@@ -227,7 +244,8 @@ var randomLines = sync.OnceValue(func() []byte {
 	return text
 })
 
-// randomText returns at least n bytes of random lines.
+// randomText returns at least n bytes of random lines, capped at half the size
+// of the pool.
 func randomText(n int) []byte {
 	all := randomLines()
 	n = min((n/lineLen+1)*lineLen, len(all)/2)
@@ -235,8 +253,8 @@ func randomText(n int) []byte {
 	return all[at : at+n]
 }
 
-// message returns a message with a header and random lines, size bytes long if the header
-// fits, followed by the final dot.
+// message returns a random message followed by the final dot. The message is
+// size bytes long, unless the header alone is longer.
 func message(to string, size int) net.Buffers {
 	head := fmt.Appendf(nil, "Date: Thu, 01 Jan 2026 00:00:00 +0000\r\nFrom: <load@sender.invalid>\r\nTo: <%s>\r\nSubject: load\r\nMessage-ID: <%016x@load.invalid>\r\n\r\n",
 		to, mathrand.Uint64())
@@ -246,7 +264,7 @@ func message(to string, size int) net.Buffers {
 		n := min(left, len(all)/2)
 		at := mathrand.IntN((len(all)-n)/lineLen+1) * lineLen
 		left -= n
-		if n%lineLen == lineLen-1 { // do not split CRLF
+		if n%lineLen == lineLen-1 { // don't split a CRLF
 			n--
 		}
 		bufs = append(bufs, all[at:at+n])

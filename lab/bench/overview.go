@@ -19,51 +19,55 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 )
 
-// The overview is closed and open in turns. A turn counts only if the member does about the same work before and after
-// it, because compactions and the first tracking records need much more time than the overview.
+// To measure the cost of the web console's overview page, we alternate between
+// periods with the page open and closed. Compactions and the initial tracking
+// records use far more CPU than the page does, so a sample only counts if the
+// member's CPU usage is about the same before and after it.
 const (
-	overviewTurn     = 15 * time.Second // includes the parts of the page that are read only every ten seconds
-	overviewTurns    = 5
-	overviewTurnsMax = 40
-	steadyShare      = 0.5 // percent of a processor by which the work before and after a turn may differ
+	overviewPeriod      = 15 * time.Second // long enough to include the parts that refresh every ten seconds
+	overviewSamples     = 5
+	maxOverviewAttempts = 40
+	maxBaselineDrift    = 0.5 // allowed change in CPU usage across a sample, as a percentage of one core
 )
 
-// measureOverview measures the additional processor time of a member while a console shows its overview.
+// measureOverview measures how much extra CPU a member uses while the console's
+// overview page is open.
 func (g *Growth) measureOverview(ctx context.Context, _ *safetyNet, s *system) error {
 	m := s.boundary.Members[0]
-	closed := func() error { return sleep(ctx, overviewTurn) }
+	closed := func() error { return sleep(ctx, overviewPeriod) }
 	open := func() error { return watchOverview(ctx, s.boundary.Exe, m) }
-	var shares []float64
+	var samples []float64
 	before := math.Inf(1)
-	for turn := 0; len(shares) < overviewTurns; turn++ {
-		if turn == overviewTurnsMax {
+	for attempt := 0; len(samples) < overviewSamples; attempt++ {
+		if attempt == maxOverviewAttempts {
 			return errors.New("measure console overview: too much background activity on the member")
 		}
-		during, errOpen := measureShare(m, open)
-		after, errClosed := measureShare(m, closed)
+		during, errOpen := measureCPU(m, open)
+		after, errClosed := measureCPU(m, closed)
 		if err := cmp.Or(errOpen, errClosed); err != nil {
 			return fmt.Errorf("measure console overview: %w", err)
 		}
-		if math.Abs(after-before) <= steadyShare {
-			shares = append(shares, during-(before+after)/2)
+		if math.Abs(after-before) <= maxBaselineDrift {
+			samples = append(samples, during-(before+after)/2)
 		}
 		before = after
 	}
-	g.note("overhead of an open console overview", "% of one core", false, median(shares))
+	g.record("overhead of an open console overview", "% of one core", false, median(samples))
 	return nil
 }
 
-// measureShare returns the percentage of a processor that a member uses while f runs.
-func measureShare(m *loopback.Member, f func() error) (float64, error) {
+// measureCPU returns m's CPU usage while f runs, as a percentage of one core.
+func measureCPU(m *loopback.Member, f func() error) (float64, error) {
 	pids := []int{m.PID()}
 	began, used := time.Now(), usageOf(pids).cpu
 	err := f()
 	return 100 * (usageOf(pids).cpu - used).Seconds() / time.Since(began).Seconds(), err
 }
 
-// watchOverview runs a console for a member, and reads the updates of the overview for overviewTurn, as a browser does.
+// watchOverview starts a console for m and, like a browser, streams the
+// overview page's updates for overviewPeriod.
 func watchOverview(ctx context.Context, exe string, m *loopback.Member) error {
-	ctx, cancel := context.WithTimeout(ctx, overviewTurn)
+	ctx, cancel := context.WithTimeout(ctx, overviewPeriod)
 	defer cancel()
 	console := exec.CommandContext(ctx, exe, "--socket", m.Socket, "console")
 	out, err := console.StdoutPipe()
@@ -73,7 +77,7 @@ func watchOverview(ctx context.Context, exe string, m *loopback.Member) error {
 	if err := console.Start(); err != nil {
 		return err
 	}
-	defer func() { cancel(); _ = console.Wait() }() // it was killed
+	defer func() { cancel(); _ = console.Wait() }() // Wait fails because we killed it
 	line, err := bufio.NewReader(out).ReadString('\n')
 	if err != nil {
 		return fmt.Errorf("read console URL: %w", err)
@@ -93,10 +97,11 @@ func watchOverview(ctx context.Context, exe string, m *loopback.Member) error {
 	return nil
 }
 
-// overviewLink finds the path of the overview in the page that lets a browser in.
+// overviewLink extracts the overview's path from the console's login page.
 var overviewLink = regexp.MustCompile(`href="([^"]+)"`)
 
-// openStream enters a console at the address that it has printed, and returns the event stream of the overview.
+// openStream logs in using the URL that the console printed, and returns the
+// overview page's event stream.
 func openStream(ctx context.Context, address string) (io.ReadCloser, error) {
 	jar, _ := cookiejar.New(nil) // never fails
 	get := func(address string) (*http.Response, error) {

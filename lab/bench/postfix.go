@@ -8,19 +8,22 @@ import (
 	"mailraft/lab/postfix"
 )
 
-// The benchmarks compare mailraft with Postfix on the same machine. This file starts that Postfix.
+// This file starts the private Postfix instance that serves as the baseline for
+// the benchmarks.
 
-// ErrNoPostfix is returned if Postfix is not installed or cannot be started.
-var ErrNoPostfix = errors.New("Postfix is not available")
+// ErrNoPostfix is returned if Postfix isn't installed or can't be started.
+var ErrNoPostfix = errors.New("no usable Postfix installation")
 
-// startHoldingPostfix runs a private Postfix that accepts and holds all mail, so that only the cost of accepting is measured.
+// startHoldingPostfix starts a Postfix instance that puts all mail on hold, so
+// that we only measure the cost of accepting it.
 func startHoldingPostfix(ctx context.Context, dir string, wrap []string) (*system, error) {
 	return startPostfix(ctx, postfix.Options{Dir: dir, Wrap: wrap, Main: holdingMain})
 }
 
-// startDeliveringPostfix runs a private Postfix that offers STARTTLS and delivers to mailboxes.
-func startDeliveringPostfix(ctx context.Context, dir string, mailboxes *sink, trouble Trouble) (*system, error) {
-	routes, err := trouble.writeTransports(dir, mailboxes.l.Addr())
+// startDeliveringPostfix starts a Postfix instance that offers STARTTLS and
+// delivers to mailboxes over LMTP.
+func startDeliveringPostfix(ctx context.Context, dir string, mailboxes *sink, backlog Backlog) (*system, error) {
+	routes, err := backlog.writeTransports(dir, mailboxes.l.Addr())
 	if err != nil {
 		return nil, err
 	}
@@ -28,7 +31,7 @@ func startDeliveringPostfix(ctx context.Context, dir string, mailboxes *sink, tr
 	return startPostfix(ctx, postfix.Options{Dir: dir, Main: main, Services: deliveringServices})
 }
 
-// startPostfix runs a private Postfix with default disk settings.
+// startPostfix starts a private Postfix instance with its default disk settings.
 func startPostfix(ctx context.Context, o postfix.Options) (*system, error) {
 	o.Main += commonMain
 	p, err := postfix.Start(ctx, o)
@@ -48,7 +51,7 @@ func startPostfix(ctx context.Context, o postfix.Options) (*system, error) {
 	}, nil
 }
 
-// The lines of main.cf and master.cf.
+// Fragments of main.cf and master.cf.
 const (
 	commonMain = `mynetworks = 127.0.0.0/8
 smtpd_client_connection_count_limit = 0

@@ -11,25 +11,26 @@ import (
 	"time"
 )
 
-// Benchmarks report what a message costs, and must notice other work on the machine. This file reads the usage of processes
-// from /proc for both.
+// This file reads resource usage from /proc. The benchmarks use it to report
+// the cost per message, and to detect other activity on the machine.
 
-// usage is the resource usage of processes since their start.
+// usage is the cumulative resource usage of a set of processes.
 type usage struct {
 	cpu     time.Duration
-	written int64 // bytes written to disk, without file system metadata
+	written int64 // bytes written to disk, excluding file system metadata
 }
 
-// tick is the unit of CPU times in /proc (USER_HZ), which is 100 Hz on Linux.
+// tick is the unit of CPU time in /proc. USER_HZ is 100 on Linux.
 const tick = 10 * time.Millisecond
 
-// usageOf returns the total usage of the processes and of their children that have ended.
+// usageOf returns the total usage of the given processes, including their
+// exited children.
 func usageOf(pids []int) usage {
 	var u usage
 	for _, pid := range pids {
 		f := statFields(pid)
 		if len(f) < 15 {
-			continue // the process has ended
+			continue // the process has exited
 		}
 		for _, i := range []int{11, 12, 13, 14} { // utime, stime, cutime, cstime
 			n, _ := strconv.ParseInt(f[i], 10, 64)
@@ -41,8 +42,8 @@ func usageOf(pids []int) usage {
 	return u
 }
 
-// statFields returns the fields of /proc/PID/stat after the command name, which can
-// contain spaces.
+// statFields returns the fields of /proc/PID/stat that follow the command name,
+// which may itself contain spaces. It returns nil if the file can't be read.
 func statFields(pid int) []string {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
@@ -52,7 +53,8 @@ func statFields(pid int) []string {
 	return strings.Fields(rest)
 }
 
-// procField returns the value after name in a file of /proc/PID.
+// procField returns the value that follows name in /proc/PID/file, or "" if
+// there is none.
 func procField(pid int, file, name string) string {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", pid, file))
 	if err != nil {
@@ -66,13 +68,13 @@ func procField(pid int, file, name string) string {
 	return ""
 }
 
-// memoryOf returns the resident memory of a process in bytes.
+// memoryOf returns a process's resident memory in bytes.
 func memoryOf(pid int) int64 {
 	kib, _ := strconv.ParseInt(procField(pid, "status", "VmRSS:"), 10, 64)
 	return kib << 10
 }
 
-// descendants returns a process and all its descendants.
+// descendants returns the PIDs of root and all its descendants.
 func descendants(root int) []int {
 	all := []int{root}
 	stats, _ := filepath.Glob("/proc/[0-9]*")
@@ -93,13 +95,13 @@ func descendants(root int) []int {
 	return all
 }
 
-// busyTime returns the total time that all processors were busy.
+// busyTime returns the machine's total non-idle CPU time since boot, across all cores.
 func busyTime() time.Duration {
 	b, _ := os.ReadFile("/proc/stat")
 	line, _, _ := strings.Cut(string(b), "\n")
 	var n int64
 	for i, f := range strings.Fields(line) {
-		if i == 0 || i == 4 || i == 5 || i == 8 || i == 9 { // the name, idle, iowait, and guest times, which are part of user times
+		if i == 0 || i == 4 || i == 5 || i == 8 || i == 9 { // skip the label, idle, iowait, and guest times (already in user time)
 			continue
 		}
 		v, _ := strconv.ParseInt(f, 10, 64)
@@ -108,7 +110,7 @@ func busyTime() time.Duration {
 	return time.Duration(n) * tick
 }
 
-// ownTime returns the CPU time of this process, which generates the load.
+// ownTime returns the CPU time used by this process, which is the load generator.
 func ownTime() time.Duration {
 	var r syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &r)

@@ -10,8 +10,9 @@ import (
 	"sync"
 )
 
-// profile records CPU profiles of all members during a measurement, and returns a function
-// that waits for them. It only logs errors.
+// profile starts recording a CPU profile of each member, and returns a function
+// that waits for them to finish. It does nothing unless p.Profiles is set and s
+// is a mailraft cluster. Errors are only printed to p.Out.
 func (p Plan) profile(ctx context.Context, s *system, load string) (wait func()) {
 	var wg sync.WaitGroup
 	if p.Profiles == "" || s.boundary == nil {
@@ -25,7 +26,7 @@ func (p Plan) profile(ctx context.Context, s *system, load string) (wait func())
 		name := fmt.Sprintf("%s-%s-%s.pb.gz", s.name, m.Name, load)
 		url := fmt.Sprintf("http://%s/debug/pprof/profile?seconds=%d", m.HTTP, int((p.Warm + p.Time).Seconds()))
 		wg.Go(func() {
-			if err := save(ctx, url, filepath.Join(p.Profiles, name)); err != nil {
+			if err := download(ctx, url, filepath.Join(p.Profiles, name)); err != nil {
 				fmt.Fprintf(p.Out, "cannot profile %s: %v\n", m.Name, err)
 			}
 		})
@@ -33,7 +34,7 @@ func (p Plan) profile(ctx context.Context, s *system, load string) (wait func())
 	return wg.Wait
 }
 
-func save(ctx context.Context, url, file string) error {
+func download(ctx context.Context, url, file string) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return err

@@ -1,7 +1,8 @@
 package bench
 
-// Figures that people copy into documents by hand outlive the code that they describe. So one run writes the whole page,
-// its chart, and the figures of the README. If a benchmark fails, the run writes nothing.
+// Numbers that are copied into the documentation manually go stale, so a single
+// run generates the whole benchmark page, its chart and the README's summary.
+// Nothing is written if any benchmark fails.
 
 import (
 	"bytes"
@@ -20,30 +21,34 @@ import (
 	"mailraft/lab/postfix"
 )
 
-// report has all results of "make bench". Each list of systems has Postfix first, and then mailraft.
+// report holds the results of "make bench". Postfix always comes before
+// mailraft in each list of systems.
 type report struct {
 	conditions string
 	rounds     int
-	lives      [][]Lives // in the order of scenarios, and then real mail with P-256 and with both certificates
-	badDay     []Lives
+	delivered  [][]ScenarioResults // one per entry in scenarios, then realMail with P-256 and with both certificates
+	congested  []ScenarioResults
 	accepted   []Row
 	slowSyncs  []Row
 	figures    Figures
 }
 
-// slowSyncTime is the delay that resembles a disk without a protected write cache.
-const slowSyncTime = 2 * time.Millisecond
+// slowSyncDelay is added to each sync to simulate a disk without a
+// power-protected write cache.
+const slowSyncDelay = 2 * time.Millisecond
 
-// Report runs all benchmarks, and writes docs/development/benchmarks.md, its chart and the figures of README.md below root.
+// Report runs the benchmarks against Postfix, and updates
+// docs/development/benchmarks.md, its chart and the summary in README.md. root
+// is the repository root.
 func (p Plan) Report(ctx context.Context, root string) error {
-	commit, err := findCommit(root)
+	commit, err := currentCommit(root)
 	if err != nil {
 		return err
 	}
 
 	r := report{rounds: p.Rounds}
 	r.conditions = fmt.Sprintf("Measured with mailraft commit `%s` (%s) and Postfix %s on %s (%s)",
-		commit, runtime.Version(), postfix.Version(), machine(p.Dir), time.Now().UTC().Format(time.DateOnly))
+		commit, runtime.Version(), postfix.Version(), describeMachine(p.Dir), time.Now().UTC().Format(time.DateOnly))
 	if err := p.measureAll(ctx, &r); err != nil {
 		return err
 	}
@@ -51,8 +56,9 @@ func (p Plan) Report(ctx context.Context, root string) error {
 	return r.save(root)
 }
 
-// findCommit returns the short id of the commit that is checked out in a directory. It ends with "-dirty" after a change.
-func findCommit(dir string) (string, error) {
+// currentCommit returns the short name of the commit checked out in dir, with a
+// "-dirty" suffix if there are uncommitted changes.
+func currentCommit(dir string) (string, error) {
 	out, err := exec.Command("git", "-C", dir, "describe", "--always", "--dirty", "--abbrev=8").Output()
 	if err != nil {
 		return "", fmt.Errorf("determine current commit: %w", err)
@@ -60,9 +66,9 @@ func findCommit(dir string) (string, error) {
 	return string(bytes.TrimSpace(out)), nil
 }
 
-// measureAll fills r with results.
+// measureAll runs the benchmarks and stores the results in r.
 func (p Plan) measureAll(ctx context.Context, r *report) (err error) {
-	if r.lives, err = p.Compare(ctx, []Key{RSA}, scenarios...); err != nil {
+	if r.delivered, err = p.Compare(ctx, []Key{RSA}, scenarios...); err != nil {
 		return err
 	}
 	p256 := realMail
@@ -71,11 +77,11 @@ func (p Plan) measureAll(ctx context.Context, r *report) (err error) {
 	if err != nil {
 		return err
 	}
-	goodDay, badDay, err := p.CompareDays(ctx)
+	normal, congested, err := p.CompareCongestion(ctx)
 	if err != nil {
 		return err
 	}
-	r.lives, r.badDay = append(r.lives, more[0], goodDay), badDay
+	r.delivered, r.congested = append(r.delivered, more[0], normal), congested
 
 	accept := p
 	accept.Cells = []Cell{{Size: 10 << 10, Sessions: 50}, {Size: 75 << 10, Sessions: 50}, {Size: 10 << 10, Sessions: 1}}
@@ -86,7 +92,7 @@ func (p Plan) measureAll(ctx context.Context, r *report) (err error) {
 	}
 	slow := p
 	slow.Dir = filepath.Join(p.Dir, "slow")
-	slow.SyncTime = slowSyncTime
+	slow.SyncTime = slowSyncDelay
 	slow.Cells = []Cell{{Size: 10 << 10, Sessions: 1}}
 	if r.slowSyncs, errs = slow.Run(ctx); errs != nil {
 		return errors.Join(errs...)
@@ -94,10 +100,11 @@ func (p Plan) measureAll(ctx context.Context, r *report) (err error) {
 	return p.measureFailover(ctx, &r.figures)
 }
 
-// readmeFigures matches the paragraph of the README that Report writes.
+// readmeFigures matches the generated summary in the README, including its
+// marker comment.
 var readmeFigures = regexp.MustCompile(`(?m)^<!-- "make bench" writes the next line\. -->\n.*\n`)
 
-// save writes the documents.
+// save writes the benchmark page and chart, and updates the README.
 func (r report) save(root string) error {
 	readmeFile := filepath.Join(root, "README.md")
 	readme, err := os.ReadFile(readmeFile)
@@ -116,16 +123,16 @@ func (r report) save(root string) error {
 		os.WriteFile(readmeFile, readme, 0o644))
 }
 
-// find returns the results of a scenario.
-func (r report) find(s Scenario) (postfix, mailraft Lives) {
-	systems := r.lives[slices.Index(scenarios, s)]
+// resultsFor returns both systems' results for s.
+func (r report) resultsFor(s Scenario) (postfix, mailraft ScenarioResults) {
+	systems := r.delivered[slices.Index(scenarios, s)]
 	return systems[0], systems[1]
 }
 
-// summary returns the three figures of the README with their conditions.
+// summary returns the README's paragraph on throughput, latency and failover time.
 func (r report) summary() string {
-	postfix, busy := r.find(realMail)
-	_, idle := r.find(idleMail)
+	postfix, busy := r.resultsFor(realMail)
+	_, idle := r.resultsFor(idleMail)
 	return fmt.Sprintf(summaryText, runtime.NumCPU(), busy.median(busy.result), busy.ratio(postfix),
 		idle.median(idle.result), r.figures.Accepts.Seconds())
 }
@@ -135,14 +142,14 @@ const summaryText = "With three members and the load generator sharing %d CPU co
 	"of single-disk Postfix). On an idle cluster, a message reaches the mailbox server in **%.0f ms**. " +
 	"The cluster resumes accepting mail **%.1f s** after the leader is killed."
 
-// bars returns all comparisons with Postfix.
+// bars returns a chart bar for each comparison with Postfix.
 func (r report) bars() []bar {
 	var bars []bar
-	for _, systems := range r.lives {
+	for _, systems := range r.delivered {
 		postfix, mailraft := systems[0], systems[1]
 		b := bar{title: "Delivery: " + mailraft.Scenario.Title, speed: mailraft.ratio(postfix)}
 		if mailraft.Scenario.Pause > 0 {
-			b.speed = 1 / b.speed // the ratio is one of times
+			b.speed = 1 / b.speed // convert a latency ratio to a speed ratio
 		}
 		bars = append(bars, b)
 	}
@@ -162,35 +169,36 @@ func (r report) bars() []bar {
 	return bars
 }
 
-// page returns the text of docs/development/benchmarks.md.
+// page returns the contents of docs/development/benchmarks.md.
 func (r report) page() []byte {
 	var w bytes.Buffer
 	fmt.Fprintf(&w, headText, r.conditions, r.rounds)
-	var foreign []float64
-	for _, systems := range r.lives {
-		foreign = append(foreign, systems[1].median(func(run Life) float64 { return run.Foreign }))
+	var otherCPU []float64
+	for _, systems := range r.delivered {
+		otherCPU = append(otherCPU, systems[1].median(func(run ScenarioRun) float64 { return run.OtherCPU }))
 	}
-	if median(foreign) > busyMost {
+	if median(otherCPU) > maxOtherCPU {
 		w.WriteString(busyText)
 	}
 	w.WriteString(deliveredText)
-	LifeTable(&w, r.lives)
-	trouble := badDay.Trouble
-	fmt.Fprintf(&w, badDayText, trouble.DeadDomains, trouble.Newsletter, trouble.SlowMail, slowMailboxTime, trouble.ListMail)
-	BadDayTable(&w, r.lives[len(r.lives)-1], r.badDay)
+	ScenarioTable(&w, r.delivered)
+	backlog := congestedMail.Backlog
+	fmt.Fprintf(&w, congestionText, backlog.DeadDomains, backlog.Newsletter, backlog.SlowMail, slowMailboxDelay, backlog.ListMail)
+	CongestionTable(&w, r.delivered[len(r.delivered)-1], r.congested)
 	w.WriteString(acceptedText)
 	Table(&w, r.accepted)
-	fmt.Fprintf(&w, "\nTo simulate a slower disk, the next test adds %s to every disk sync on both systems:\n\n", slowSyncTime)
+	fmt.Fprintf(&w, "\nTo simulate a slower disk, the next test adds %s to every disk sync on both systems:\n\n", slowSyncDelay)
 	Table(&w, r.slowSyncs)
 
-	_, busy := r.find(realMail)
-	r.figures.Busy = int64(busy.median(func(run Life) float64 { return float64(run.Memory) }))
-	r.figures.Stored = busy.median(func(run Life) float64 { return run.Stored })
+	_, busy := r.resultsFor(realMail)
+	r.figures.BusyMemory = int64(busy.median(func(run ScenarioRun) float64 { return float64(run.Memory) }))
+	r.figures.Stored = busy.median(func(run ScenarioRun) float64 { return run.Stored })
 	r.figures.write(&w)
 	return []byte(strings.ReplaceAll(w.String(), "´", "`"))
 }
 
-// The texts of the page. They have ´ for the character that would end a raw string.
+// Text for the benchmark page. Raw strings can't contain backticks, so we write
+// ´ and substitute them in report.page.
 const (
 	headText = `# Benchmarks
 
@@ -244,5 +252,6 @@ With a single session, mailraft has to wait for two consecutive disk syncs per m
 `
 )
 
-// busyMost is more processor time than the kernel needs for the disk.
-const busyMost = 0.5
+// maxOtherCPU is the background load, in cores, above which the page warns that
+// the results are unreliable. It leaves room for the kernel's own disk I/O.
+const maxOtherCPU = 0.5

@@ -11,55 +11,59 @@ import (
 	"mailraft/admin/api"
 )
 
-// Latency is measured alternately with and without resubmission, so that other work of
-// the machine affects both results.
+// To measure how resubmission affects new mail, we alternate between periods
+// with and without it, so that background activity on the machine affects both
+// results equally.
 const (
-	againTurn  = 5 * time.Second
-	againTurns = 6
+	resubmitPeriod = 5 * time.Second
+	resubmitRounds = 6
 )
 
-// measureResubmission measures how long a dry run takes, and the latency of new mail without and with a
-// resubmission of a database. The queues are empty.
+// measureResubmission times a resubmit dry run, then measures the delivery
+// latency of new mail with and without a database being resubmitted. The queues
+// must be empty.
 func (g *Growth) measureResubmission(ctx context.Context, p *safetyNet, s *system) error {
 	began := time.Now()
 	if _, err := s.boundary.CLI(ctx, "resubmit", "add", "--dry-run", "--database", databaseName(0), "--start", "24h"); err != nil {
 		return err
 	}
-	g.note("resubmit dry run for one database", "s", true, time.Since(began).Seconds())
+	g.record("resubmit dry run for one database", "s", true, time.Since(began).Seconds())
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	done := make(chan error, 1)
-	go func() { done <- sendNew(ctx, s.targets, freshEvery, 2<<10, Recipient) }()
-	alone, beside, err := p.measureInTurns(ctx, s)
+	go func() { done <- sendPeriodically(ctx, s.targets, newMailInterval, 2<<10, Recipient) }()
+	baseline, during, err := p.measureLatencies(ctx, s)
 	cancel()
 	if err = cmp.Or(err, <-done); err != nil {
 		return err
 	}
-	g.note("p99 delivery latency for new mail", "ms", false, ms(percentile(alone, 99)))
-	g.note("p99 delivery latency for new mail during a resubmit", "ms", false, ms(percentile(beside, 99)))
+	g.record("p99 delivery latency for new mail", "ms", false, ms(percentile(baseline, 99)))
+	g.record("p99 delivery latency for new mail during a resubmit", "ms", false, ms(percentile(during, 99)))
 	return nil
 }
 
-// measureInTurns suspends and resumes a request in turns, and returns the sorted latencies of new mail. New
-// mail counts as sent beside the resubmission until the last resubmitted message of the turn is delivered.
-func (p *safetyNet) measureInTurns(ctx context.Context, s *system) (alone, beside []time.Duration, err error) {
+// measureLatencies repeatedly runs and suspends a resubmit request, and returns
+// the sorted latencies of new mail with and without resubmission. A
+// resubmission period lasts until everything resubmitted during it has been
+// delivered.
+func (p *safetyNet) measureLatencies(ctx context.Context, s *system) (baseline, during []time.Duration, err error) {
 	if err := sleep(ctx, 2*time.Second); err != nil { // let connections and queues settle
 		return nil, nil, err
 	}
 	id := ""
-	for range againTurns {
-		p.mail.latencies()
-		if err := sleep(ctx, againTurn); err != nil {
+	for range resubmitRounds {
+		p.sink.latencies()
+		if err := sleep(ctx, resubmitPeriod); err != nil {
 			return nil, nil, err
 		}
-		alone = append(alone, p.mail.latencies()...)
+		baseline = append(baseline, p.sink.latencies()...)
 		if id == "" {
 			id, err = s.boundary.CLI(ctx, "resubmit", "add", "--database", databaseName(1), "--start", "24h", "-o", "id")
 		} else {
 			_, err = s.boundary.CLI(ctx, "resubmit", "resume", id)
 		}
 		if err == nil {
-			err = sleep(ctx, againTurn)
+			err = sleep(ctx, resubmitPeriod)
 		}
 		if err != nil {
 			return nil, nil, err
@@ -74,17 +78,18 @@ func (p *safetyNet) measureInTurns(ctx context.Context, s *system) (alone, besid
 		if err != nil {
 			return nil, nil, err
 		}
-		beside = append(beside, p.mail.latencies()...)
+		during = append(during, p.sink.latencies()...)
 		if !r.Ended.IsZero() {
 			break
 		}
 	}
-	slices.Sort(alone)
-	slices.Sort(beside)
-	return alone, beside, nil
+	slices.Sort(baseline)
+	slices.Sort(during)
+	return baseline, during, nil
 }
 
-// awaitDelivered waits until all messages that a request has resubmitted so far are delivered.
+// awaitDelivered waits until everything that request id has resubmitted so far
+// is delivered.
 func (p *safetyNet) awaitDelivered(ctx context.Context, s *system, id string) (api.Request, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
@@ -114,7 +119,7 @@ func percentile(all []time.Duration, p int) time.Duration {
 	return Result{Latencies: all}.Percentile(p)
 }
 
-// awaitEmptyQueue waits until the queue is empty.
+// awaitEmptyQueue waits up to ten minutes for all queued messages to be delivered.
 func (p *safetyNet) awaitEmptyQueue(ctx context.Context, s *system) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()

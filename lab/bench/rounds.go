@@ -15,39 +15,41 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The speed of a machine varies, so a single measurement says little. This file measures several systems in turn under the
-// same load, repeats that in rounds, and takes the medians.
+// This file measures how quickly systems accept mail. A machine's speed varies
+// too much for a single measurement to be useful, so we run the same load
+// against each system in turn, repeat for several rounds, and take the medians.
 
-// Domain is the domain of all test mail.
+// Domain is the local domain that test mail is addressed to.
 const Domain = "example.test"
 
-// Recipient is the recipient of all test mail.
+// Recipient is the default recipient for test mail.
 const Recipient = "bob@" + Domain
 
-// Plan configures which systems are measured, with which load, and how often.
+// Plan specifies the systems to benchmark, the load to apply and the number of rounds.
 type Plan struct {
-	Dir      string   // directory for all data
-	Exes     []string // mailraft binaries
+	Dir      string   // working directory for all data
+	Exes     []string // paths to mailraft binaries
 	Postfix  bool
-	Against  string // a parameter as NAME=VALUE: the first binary is also measured with it; may be empty
+	Against  string // optional NAME=VALUE parameter; Exes[0] is also measured with it set
 	Cells    []Cell
 	Rounds   int
 	Warm     time.Duration
 	Time     time.Duration
-	SyncTime time.Duration // delay added to each sync of all systems; requires strace
-	Profiles string        // directory for CPU profiles of the members, for each run; may be empty
+	SyncTime time.Duration // delay added to every disk sync on every system; requires strace
+	Profiles string        // optional directory for the members' CPU profiles from each run
 	Out      io.Writer
 
-	after func(context.Context, *system, []Row) error // called after the rounds with the boundary
+	after func(context.Context, *system, []Row) error // if set, Run calls it with the cluster after the last round
 }
 
-// Cell is the size of the messages and the number of sessions.
+// Cell is one cell of the benchmark matrix: a message size in bytes and a
+// number of concurrent sessions.
 type Cell struct {
 	Size     int
 	Sessions int
 }
 
-// String returns the cell in the form that ParseCell reads.
+// String returns c in the format accepted by ParseCell.
 func (c Cell) String() string { return fmt.Sprintf("%s:%d", sizeText(c.Size), c.Sessions) }
 
 func sizeText(n int) string {
@@ -57,7 +59,8 @@ func sizeText(n int) string {
 	return fmt.Sprintf("%d KB", n>>10)
 }
 
-// ParseCell parses a size and a number of sessions, such as 75KB:50.
+// ParseCell parses SIZE:SESSIONS, such as "75KB:50". KB and MB are treated as
+// binary units.
 func ParseCell(s string) (c Cell, err error) {
 	size, sessions, ok := strings.Cut(s, ":")
 	n, err := mail.ParseSize(strings.NewReplacer("KB", "KiB", "MB", "MiB", " ", "").Replace(size))
@@ -70,46 +73,47 @@ func ParseCell(s string) (c Cell, err error) {
 	return c, nil
 }
 
-// system is a mail server that is measured.
+// system is a running system under test, either a mailraft cluster or Postfix.
 type system struct {
 	name     string
 	targets  []string
-	relays   []string // addresses that accept mail for any domain; empty unless a scenario has Trouble
+	relays   []string // addresses that accept mail for any domain, for queuing a Backlog
 	members  int
 	pids     func() []int
 	stop     func()
-	boundary *loopback.Boundary // nil for other systems
+	boundary *loopback.Boundary // nil for Postfix
 
-	failed int // consecutive runs with an error and without an accepted message
+	failed int // consecutive runs that had errors and accepted no mail
 }
 
-// failedMost is the number of failed runs after which a system is skipped.
-const failedMost = 2
+// maxFailedRuns is the number of consecutive failed runs after which a system
+// is skipped.
+const maxFailedRuns = 2
 
-// Run is the result of one measurement.
+// Run is the result of applying a load to one system once.
 type Run struct {
 	Result
-	CPU     time.Duration // of the system for each message
-	Written float64       // bytes written for each byte of content and member
-	Foreign float64       // processors used by other programs and the kernel
+	CPU      time.Duration // the system's CPU time per message
+	Written  float64       // bytes written per byte of mail, per member
+	OtherCPU float64       // average number of cores used by other programs and the kernel
 }
 
-// Row has all runs of one system with the same load.
+// Row holds one system's runs for one Cell.
 type Row struct {
 	System string
 	Cell   Cell
 	Runs   []Run
 }
 
-// counted returns the runs in which mail was accepted.
-func (r Row) counted() []Run {
+// validRuns returns the runs that accepted at least one message.
+func (r Row) validRuns() []Run {
 	return slices.DeleteFunc(slices.Clone(r.Runs), func(run Run) bool { return run.Messages == 0 })
 }
 
-// Median returns the median of f over these runs.
+// Median returns the median of f across the runs that accepted mail, or 0 if none did.
 func (r Row) Median(f func(Run) float64) float64 {
 	var all []float64
-	for _, run := range r.counted() {
+	for _, run := range r.validRuns() {
 		all = append(all, f(run))
 	}
 	return median(all)
@@ -124,11 +128,14 @@ func median(all []float64) float64 {
 	return (all[(n-1)/2] + all[n/2]) / 2
 }
 
-// Run starts the systems and measures them in turns. Every other round uses the reverse order,
-// because the disk can still be busy with data of the previous system. Run continues after
-// failures and returns them in missing.
-func (p Plan) Run(ctx context.Context) (rows []Row, missing []error) {
-	systems, missing := p.start(ctx)
+// Run starts the systems and measures each of them with every cell, for
+// p.Rounds rounds. The order is reversed in alternate rounds, because the disk
+// may still be busy with the previous system's data.
+//
+// If a system fails, Run continues with the others and reports the failure in
+// errs, so rows may be incomplete.
+func (p Plan) Run(ctx context.Context) (rows []Row, errs []error) {
+	systems, errs := p.start(ctx)
 	defer func() {
 		for _, s := range systems {
 			s.stop()
@@ -145,33 +152,33 @@ func (p Plan) Run(ctx context.Context) (rows []Row, missing []error) {
 				if round%2 == 1 {
 					j = len(systems) - 1 - j
 				}
-				if systems[j].failed == failedMost {
+				if systems[j].failed == maxFailedRuns {
 					continue
 				}
 				run, err := p.measure(ctx, systems[j], c)
 				if err != nil {
-					return rows, append(missing, fmt.Errorf("round %d and later: %w", round+1, err))
+					return rows, append(errs, fmt.Errorf("round %d and later: %w", round+1, err))
 				}
 				row := &rows[i*len(systems)+j]
 				row.Runs = append(row.Runs, run)
 				if err := systems[j].checkRun(run); err != nil {
-					missing = append(missing, fmt.Errorf("round %d, %s, %d sessions: %w", round+1, sizeText(c.Size), c.Sessions, err))
+					errs = append(errs, fmt.Errorf("round %d, %s, %d sessions: %w", round+1, sizeText(c.Size), c.Sessions, err))
 				}
 				fmt.Fprintf(p.Out, "round %d  %-6s %3d sessions  %-10s %8.0f msg/s  p50 %6.1f ms  p99 %6.1f ms  %5.0f µs/msg  write amp %.2f  other CPU %.2f  errors %d %v\n",
 					round+1, sizeText(c.Size), c.Sessions, row.System, run.Rate(), ms(run.Percentile(50)), ms(run.Percentile(99)),
-					float64(run.CPU.Microseconds()), run.Written, run.Foreign, run.Errors, text(run.Err))
+					float64(run.CPU.Microseconds()), run.Written, run.OtherCPU, run.Errors, text(run.Err))
 			}
 		}
 	}
 	if s := boundaryOf(systems); p.after != nil && s != nil {
 		if err := p.after(ctx, s, rows); err != nil {
-			missing = append(missing, err)
+			errs = append(errs, err)
 		}
 	}
-	return rows, missing
+	return rows, errs
 }
 
-// checkRun returns an error if a run has no accepted message.
+// checkRun returns an error if r didn't accept any messages, and updates s.failed.
 func (s *system) checkRun(r Run) error {
 	if r.Messages > 0 {
 		s.failed = 0
@@ -180,7 +187,7 @@ func (s *system) checkRun(r Run) error {
 	if r.Err == nil {
 		return fmt.Errorf("%s accepted no messages in %s", s.name, r.Time)
 	}
-	if s.failed++; s.failed == failedMost {
+	if s.failed++; s.failed == maxFailedRuns {
 		return fmt.Errorf("%s accepted no messages again; skipping its remaining runs: %w", s.name, r.Err)
 	}
 	return fmt.Errorf("%s accepted no messages: %w", s.name, r.Err)
@@ -195,8 +202,9 @@ func text(err error) string {
 
 func ms(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
-// start starts all systems, and returns errors for those that do not start.
-func (p Plan) start(ctx context.Context) (all []*system, missing []error) {
+// start starts the plan's systems. It returns the ones that started, and an
+// error for each that didn't.
+func (p Plan) start(ctx context.Context) (all []*system, errs []error) {
 	wrap, err := slowSyncs(p.SyncTime)
 	if err != nil {
 		return nil, []error{err}
@@ -204,7 +212,7 @@ func (p Plan) start(ctx context.Context) (all []*system, missing []error) {
 	started := func(name string, s *system, err error) {
 		if err != nil {
 			fmt.Fprintf(p.Out, "%s failed to start: %v\n", name, err)
-			missing = append(missing, fmt.Errorf("%s failed to start: %w", name, err))
+			errs = append(errs, fmt.Errorf("%s failed to start: %w", name, err))
 			return
 		}
 		s.name = name
@@ -215,7 +223,7 @@ func (p Plan) start(ctx context.Context) (all []*system, missing []error) {
 		started("Postfix", s, err)
 	}
 	startMailraft := func(name, exe, parameter string) {
-		dir := filepath.Join(p.Dir, fmt.Sprintf("boundary%d", len(all)+len(missing)+1))
+		dir := filepath.Join(p.Dir, fmt.Sprintf("boundary%d", len(all)+len(errs)+1))
 		s, err := startBoundary(ctx, loopback.Options{
 			Dir:   dir,
 			Exe:   exe,
@@ -235,10 +243,11 @@ func (p Plan) start(ctx context.Context) (all []*system, missing []error) {
 	for _, exe := range p.Exes {
 		startMailraft(p.nameOf(exe), exe, "")
 	}
-	return all, missing
+	return all, errs
 }
 
-// nameOf returns the name of a binary in the results. Several binaries have the names of their directories.
+// nameOf returns the label for exe in the results. If there are several
+// binaries, each is named after its directory.
 func (p Plan) nameOf(exe string) string {
 	if len(p.Exes) == 1 {
 		return "mailraft"
@@ -246,16 +255,16 @@ func (p Plan) nameOf(exe string) string {
 	return filepath.Base(filepath.Dir(exe))
 }
 
-// startBoundary starts three members with suspended queues, so that they accept mail but do
-// not deliver it.
+// startBoundary starts a three-member cluster with its queues suspended, so
+// that it accepts mail without delivering it.
 func startBoundary(ctx context.Context, o loopback.Options) (*system, error) {
 	o.Members, o.Domain = 3, Domain
-	edit := o.Edit
-	o.Edit = func(member int, text string) string {
+	edit := o.EditConfig
+	o.EditConfig = func(member int, text string) string {
 		if edit != nil {
 			text = edit(member, text)
 		}
-		return strings.Replace(text, "log-json = true\n", "", 1) // an installed member logs text
+		return strings.Replace(text, "log-json = true\n", "", 1) // use text logs, like a real installation
 	}
 	b, err := loopback.Start(ctx, o)
 	if err != nil {
@@ -279,73 +288,75 @@ func startBoundary(ctx context.Context, o loopback.Options) (*system, error) {
 	return s, nil
 }
 
-// awaitCalm waits until the disk is synced and the processors are idle, for at most calmMost. This
-// keeps the work of other systems out of the next measurement.
-func awaitCalm(ctx context.Context) {
+// awaitQuiet syncs the disks and waits up to five seconds for the CPUs to go
+// idle, so that leftover work doesn't affect the next measurement.
+func awaitQuiet(ctx context.Context) {
 	const (
-		calmMost = 5 * time.Second
-		calmTime = 250 * time.Millisecond
-		idle     = calmTime / 10 // several idle servers use less
+		timeout  = 5 * time.Second
+		interval = 250 * time.Millisecond
+		idle     = interval / 10 // CPU time per interval; several idle servers stay below this
 	)
 	syscall.Sync()
-	for end := time.Now().Add(calmMost); time.Now().Before(end); {
+	for end := time.Now().Add(timeout); time.Now().Before(end); {
 		begin := busyTime()
-		if sleep(ctx, calmTime) != nil || busyTime()-begin <= idle {
+		if sleep(ctx, interval) != nil || busyTime()-begin <= idle {
 			return
 		}
 	}
 }
 
-// measure runs the load on one system. It returns an error only if ctx ends. Errors of the
-// system are in the Run.
+// measure applies the load c to s. It only returns an error if ctx is canceled.
+// SMTP and connection errors are reported in the Run.
 func (p Plan) measure(ctx context.Context, s *system, c Cell) (Run, error) {
-	awaitCalm(ctx)
+	awaitQuiet(ctx)
 	if ctx.Err() != nil {
 		return Run{}, context.Cause(ctx)
 	}
 	load := Load{Targets: s.targets, Sessions: c.Sessions, Size: c.Size, Warm: p.Warm, Time: p.Time, To: Recipient}
-	var begin, end moment
-	var looking sync.WaitGroup
-	looking.Go(func() {
+	var begin, end usageSample
+	var sampling sync.WaitGroup
+	sampling.Go(func() {
 		if sleep(ctx, p.Warm) == nil {
-			begin = s.lookAtUsage()
+			begin = s.sampleUsage()
 		}
-		if sleep(ctx, p.Time-20*time.Millisecond) == nil { // measure before the sessions end
-			end = s.lookAtUsage()
+		if sleep(ctx, p.Time-20*time.Millisecond) == nil { // sample just before the sessions close
+			end = s.sampleUsage()
 		}
 	})
-	profiled := p.profile(ctx, s, strings.NewReplacer(" ", "", ":", "x").Replace(c.String()))
+	waitForProfiles := p.profile(ctx, s, strings.NewReplacer(" ", "", ":", "x").Replace(c.String()))
 	run := Run{Result: load.Run(ctx)}
-	profiled()
-	looking.Wait()
+	waitForProfiles()
+	sampling.Wait()
 	if ctx.Err() != nil {
 		return run, context.Cause(ctx)
 	}
 	if run.Messages > 0 {
-		cpu := end.cpu - begin.cpu
-		run.CPU = cpu / time.Duration(run.Messages)
+		cpuTime := end.cpu - begin.cpu
+		run.CPU = cpuTime / time.Duration(run.Messages)
 		run.Written = float64(end.written-begin.written) / float64(run.Messages) / float64(c.Size) / float64(s.members)
-		run.Foreign = end.foreignSince(begin).Seconds() / p.Time.Seconds()
+		run.OtherCPU = end.otherCPUSince(begin).Seconds() / p.Time.Seconds()
 	}
 	return run, nil
 }
 
-// moment has the counters of a system, of the load generator and of the machine at one time.
-type moment struct {
+// usageSample is a snapshot of a system's usage, along with the CPU time of the
+// load generator (own) and the whole machine (busy).
+type usageSample struct {
 	usage
 	own, busy time.Duration
 }
 
-func (s *system) lookAtUsage() moment {
-	return moment{usage: usageOf(s.pids()), own: ownTime(), busy: busyTime()}
+func (s *system) sampleUsage() usageSample {
+	return usageSample{usage: usageOf(s.pids()), own: ownTime(), busy: busyTime()}
 }
 
-// foreignSince returns the processor time that neither the system nor the load generator has used.
-func (m moment) foreignSince(begin moment) time.Duration {
+// otherCPUSince returns the CPU time used since begin by anything other than
+// the system and the load generator.
+func (m usageSample) otherCPUSince(begin usageSample) time.Duration {
 	return (m.busy - begin.busy) - (m.cpu - begin.cpu) - (m.own - begin.own)
 }
 
-// boundaryOf returns the last system that is a mailraft boundary, or nil.
+// boundaryOf returns the last mailraft cluster in systems, or nil if there is none.
 func boundaryOf(systems []*system) *system {
 	var last *system
 	for _, s := range systems {

@@ -12,36 +12,40 @@ import (
 	"mailraft/lab/prefill"
 )
 
-// safetyNet fills the Safety Net of a boundary with messages.
+// safetyNet sets up a cluster for the Growth benchmark, with its Safety Net
+// preloaded with delivered messages.
 type safetyNet struct {
 	Plan
-	messages int // number of messages
-	size     int // of each message, in bytes
-	mail     *sink
+	messages int // number to preload
+	size     int // message size in bytes
+	sink     *sink
 }
 
-// databases is the number of databases with messages in the Safety Net. New mail goes to DB1.
+// databases is the number of databases that the preloaded messages are spread
+// across, starting at DB2. New mail goes to DB1.
 const databases = 10
 
-// freshEvery is the interval of new messages. They measure latency and cause little load.
-const freshEvery = 20 * time.Millisecond
+// newMailInterval is the interval between the messages that we use to measure
+// latency. It's long enough that they add little load.
+const newMailInterval = 20 * time.Millisecond
 
 func databaseName(i int) string { return fmt.Sprintf("DB%d", i+2) }
 
-// boundary starts a boundary that delivers all mail to the sink.
-func (p *safetyNet) boundary(ctx context.Context, name string) (*system, error) {
-	s, err := startBoundary(ctx, loopback.Options{Exe: p.Exes[0], Dir: filepath.Join(p.Dir, name), Wait: 2 * time.Minute})
+// startCluster starts a cluster whose databases all deliver to the sink. Its
+// queues are initially suspended.
+func (p *safetyNet) startCluster(ctx context.Context, name string) (*system, error) {
+	s, err := startBoundary(ctx, loopback.Options{Exe: p.Exes[0], Dir: filepath.Join(p.Dir, name), StartTimeout: 2 * time.Minute})
 	if err != nil {
 		return nil, err
 	}
 	s.name = name
 	commands := [][]string{
-		{"database", "copy", "add", "DB1", "s=" + p.mail.addr()},
+		{"database", "copy", "add", "DB1", "s=" + p.sink.addr()},
 		{"database", "activate", "DB1", "--copy", "s", "--reason", "measuring"},
 	}
 	for i := range databases {
 		name := databaseName(i)
-		commands = append(commands, []string{"database", "add", name, "--copy", "a=" + p.mail.addr()},
+		commands = append(commands, []string{"database", "add", name, "--copy", "a=" + p.sink.addr()},
 			[]string{"directory", "domain", "add", strings.ToLower(name) + ".test", "--any-mailbox", "--database", name})
 	}
 	for _, c := range commands {
@@ -53,7 +57,8 @@ func (p *safetyNet) boundary(ctx context.Context, name string) (*system, error) 
 	return s, nil
 }
 
-// fillStores stops the members and fills their stores.
+// fillStores stops the members and writes the messages directly into their data
+// directories.
 func (p *safetyNet) fillStores(ctx context.Context, s *system) error {
 	s.boundary.Stop()
 	o := prefill.Options{Messages: p.messages, Size: p.size, Progress: func(n int) {
@@ -72,11 +77,11 @@ func (p *safetyNet) fillStores(ctx context.Context, s *system) error {
 	return prefill.Fill(ctx, s.boundary.Members[0].Dir, others, o)
 }
 
-// dirSize returns the total size of the files below dir.
+// dirSize returns the total size in bytes of the regular files under dir.
 func dirSize(dir string) (n int64) {
 	_ = filepath.WalkDir(dir, func(_ string, d fs.DirEntry, err error) error {
 		if err != nil {
-			return nil // removed meanwhile
+			return nil // deleted during the walk
 		}
 		if fi, err := d.Info(); err == nil && fi.Mode().IsRegular() {
 			n += fi.Size()

@@ -1,7 +1,9 @@
 package bench
 
-// A user has a message when it is in the mailbox, not when the queue has accepted it. So a scenario sends a fixed number
-// of messages, and stops the clock when the mailbox server has the last one.
+// This file defines the workloads for the end-to-end benchmarks. What matters
+// to users is when mail reaches their mailbox, so each scenario sends a fixed
+// number of messages and stops the clock when the mailbox server receives the
+// last one.
 
 import (
 	"bufio"
@@ -17,28 +19,29 @@ import (
 	"time"
 )
 
-// Scenario describes mail that a system accepts by SMTP and delivers by LMTP.
+// Scenario is a workload that a system accepts over SMTP and delivers over LMTP.
 type Scenario struct {
-	Name       string // for the command line
-	Title      string // for the table and the chart
+	Name       string // used on the command line
+	Title      string // used in tables and the chart
 	Messages   int
 	Sessions   int
-	Size       int           // bytes of each message, or realSizes
-	Recipients int           // of each message
-	IsSecure   bool          // each message has a new connection with STARTTLS
-	Pause      time.Duration // before each message; with a pause, the latency counts instead of the rate
-	RoundTrip  time.Duration // to the mailbox server
-	Trouble    Trouble       // such a scenario leaves mail in the queue, so it must be the last one
+	Size       int           // message size in bytes, or realSizes
+	Recipients int           // per message
+	UseTLS     bool          // use a new connection with STARTTLS for each message
+	Pause      time.Duration // delay before each message; if set, we report latency instead of throughput
+	RoundTrip  time.Duration // simulated round-trip time to the mailbox server
+	Backlog    Backlog       // remains in the queue, so only the last scenario may have one
 }
 
-// realSizes is the Size of a scenario whose messages resemble real mail.
+// realSizes is a special Scenario.Size that selects realistic messages of
+// varying sizes.
 const realSizes = 0
 
-// The scenarios of "make bench".
+// The scenarios run by "make bench".
 var (
 	realMail = Scenario{
 		Name: "real", Title: "Realistic mail (STARTTLS, 75 KB average)",
-		Messages: 2000, Sessions: 50, Size: realSizes, Recipients: 1, IsSecure: true,
+		Messages: 2000, Sessions: 50, Size: realSizes, Recipients: 1, UseTLS: true,
 	}
 	smallMail = Scenario{
 		Name: "small", Title: "10 KB messages, reused connections",
@@ -55,8 +58,8 @@ var (
 	scenarios = []Scenario{realMail, smallMail, listMail, idleMail}
 )
 
-// FindScenario returns the scenario with a name.
-func FindScenario(name string) (Scenario, error) {
+// LookupScenario returns the scenario with the given name.
+func LookupScenario(name string) (Scenario, error) {
 	i := slices.IndexFunc(scenarios, func(s Scenario) bool { return s.Name == name })
 	if i < 0 {
 		return Scenario{}, fmt.Errorf("%q: want real, small, list or idle", name)
@@ -64,40 +67,41 @@ func FindScenario(name string) (Scenario, error) {
 	return scenarios[i], nil
 }
 
-// traffic is what a run of a scenario has sent, and how long the mail took.
+// traffic summarizes the mail sent during one run of a scenario.
 type traffic struct {
 	bytes   int64
-	took    time.Duration // from the first connection until the mailbox server has the last message
-	latency time.Duration // median from the end of a message at the client to its end at the mailbox server
-	p99     time.Duration // of the same time
+	took    time.Duration // from the first connection to the last delivery
+	latency time.Duration // median time from the end of DATA to arrival at the mailbox server
+	p99     time.Duration // 99th percentile of the same latency
 }
 
-// scenarioTime limits one run of a scenario.
-const scenarioTime = 3 * time.Minute
+// scenarioTimeout limits each run of a scenario.
+const scenarioTimeout = 3 * time.Minute
 
-// run sends the mail, and waits until mailboxes has it. A single refusal is an error, because retries would falsify the rate.
+// run sends the scenario's mail and waits for all of it to reach mailboxes. Any
+// rejection fails the run, because retrying would distort the throughput.
 func (s Scenario) run(ctx context.Context, targets []string, mailboxes *sink) (traffic, error) {
-	ctx, cancel := context.WithTimeout(ctx, scenarioTime)
+	ctx, cancel := context.WithTimeout(ctx, scenarioTimeout)
 	defer cancel()
-	sharedCorpus()        // takes a moment, which must not count
-	mailboxes.latencies() // discards the latencies of earlier runs
+	sharedCorpus()        // build it now so that it isn't timed
+	mailboxes.latencies() // discard samples from earlier runs
 	mailboxes.roundTrip.Store(int64(s.RoundTrip))
-	want := mailboxes.takenTimed() + s.Messages*s.Recipients
+	want := mailboxes.deliveredTimed() + s.Messages*s.Recipients
 
 	var next, bytes atomic.Int64
 	var clients sync.WaitGroup
 	errs := make([]error, s.Sessions)
 	began := time.Now()
 	for i := range s.Sessions {
-		clients.Go(func() { errs[i] = s.sendLetters(ctx, targets, &next, &bytes) })
+		clients.Go(func() { errs[i] = s.runClient(ctx, targets, &next, &bytes) })
 	}
 	clients.Wait()
 	if err := cmp.Or(errs...); err != nil {
 		return traffic{}, err
 	}
-	for mailboxes.takenTimed() < want {
+	for mailboxes.deliveredTimed() < want {
 		if err := sleep(ctx, 2*time.Millisecond); err != nil {
-			return traffic{}, fmt.Errorf("%d deliveries are missing: %w", want-mailboxes.takenTimed(), err)
+			return traffic{}, fmt.Errorf("%d deliveries are missing: %w", want-mailboxes.deliveredTimed(), err)
 		}
 	}
 	took := time.Since(began)
@@ -105,28 +109,31 @@ func (s Scenario) run(ctx context.Context, targets []string, mailboxes *sink) (t
 	return traffic{bytes: bytes.Load(), took: took, latency: latencies[len(latencies)/2], p99: percentile(latencies, 99)}, nil
 }
 
-// sendLetters is one client. It sends the letters whose numbers it draws from next, and adds their sizes to bytes.
-func (s Scenario) sendLetters(ctx context.Context, targets []string, next, bytes *atomic.Int64) error {
+// runClient sends messages until there are none left. Concurrent clients claim
+// message numbers from next, and add the sizes of what they send to bytes.
+func (s Scenario) runClient(ctx context.Context, targets []string, next, bytes *atomic.Int64) error {
 	var session *Session
 	defer func() { session.Close() }()
-	var l letter
+	var l testMessage
 	for n := int(next.Add(1)) - 1; n < s.Messages; n = int(next.Add(1)) - 1 {
-		l = sharedCorpus().writeLetter(s, n, l.text[:0])
+		l = sharedCorpus().generate(s, n, l.text[:0])
 		time.Sleep(s.Pause)
 		var err error
 		if session == nil {
 			session, err = s.connect(ctx, targets[n%len(targets)])
 		}
 		if err == nil {
-			err = session.sendLetter(l)
+			err = session.sendTestMessage(l)
 		}
 		if err != nil {
 			return fmt.Errorf("message %d: %w", n, err)
 		}
 		bytes.Add(int64(len(l.text)))
-		// With a pause, a new connection lets the messages go to each member in turn, because the leader is faster than the followers.
-		if s.IsSecure || s.Pause > 0 {
-			_ = session.command("QUIT\r\n", "221") // the message is accepted already
+		// Latency scenarios also reconnect for every message, which spreads the
+		// messages evenly across the members. The leader is faster than the
+		// followers, so sticking to one member would skew the result.
+		if s.UseTLS || s.Pause > 0 {
+			_ = session.command("QUIT\r\n", "221") // the message has already been accepted
 			session.Close()
 			session = nil
 		}
@@ -134,13 +141,14 @@ func (s Scenario) sendLetters(ctx context.Context, targets []string, next, bytes
 	return nil
 }
 
-// clientTLS has the key exchange of OpenSSL 3.0, which most mail servers use. It does not resume sessions.
+// clientTLS mimics the key exchange of OpenSSL 3.0, which most mail servers
+// use. It doesn't resume sessions.
 var clientTLS = &tls.Config{InsecureSkipVerify: true, CurvePreferences: []tls.CurveID{tls.X25519}}
 
-// connect opens a session, with STARTTLS if the scenario has it.
+// connect opens an SMTP session, using STARTTLS if the scenario calls for it.
 func (s Scenario) connect(ctx context.Context, target string) (*Session, error) {
 	session, err := Dial(ctx, target)
-	if err != nil || !s.IsSecure {
+	if err != nil || !s.UseTLS {
 		return session, err
 	}
 	if err := session.command("STARTTLS\r\n", "220"); err != nil {
@@ -151,8 +159,9 @@ func (s Scenario) connect(ctx context.Context, target string) (*Session, error) 
 	return session, session.command("EHLO load.invalid\r\n", "250")
 }
 
-// sendLetter sends a letter with pipelined commands. It adds dueField, by which the sink measures the latency.
-func (s *Session) sendLetter(l letter) error {
+// sendTestMessage sends l using pipelined commands. Unless l is untimed, it
+// prepends a dueField header so that the sink can measure latency.
+func (s *Session) sendTestMessage(l testMessage) error {
 	var commands strings.Builder
 	fmt.Fprintf(&commands, "MAIL FROM:<%s>\r\n", l.from)
 	for _, to := range l.to {

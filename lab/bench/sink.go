@@ -15,21 +15,24 @@ import (
 	"time"
 )
 
-// sink is an LMTP server that accepts and discards all mail, except as badday.go says. It measures the latency of messages
-// that have the field dueField.
+// sink is an LMTP server that stands in for the mailbox server. It discards the
+// mail it accepts, and records the latency of each message that has a dueField
+// header. To simulate a Backlog, it defers mail for throttlingDomain and delays
+// mail for slowMailbox.
 type sink struct {
 	l    net.Listener
 	work sync.WaitGroup
 
-	roundTrip atomic.Int64 // nanoseconds by which the replies to each group of commands are delayed
+	roundTrip atomic.Int64 // delay before each batch of replies, in nanoseconds
 
 	mu    sync.Mutex
-	took  []time.Duration // guarded by mu
-	count int             // guarded by mu; the recipients of all accepted messages
-	timed int             // guarded by mu; the part of count whose messages have dueField
+	took  []time.Duration // guarded by mu; latencies not yet collected
+	count int             // guarded by mu; total recipients delivered
+	timed int             // guarded by mu; like count, but only for messages with dueField
 }
 
-// dueField is the header field with the time at which a message was due, in Unix nanoseconds.
+// dueField starts the header that records when a message was due to be sent, in
+// Unix nanoseconds.
 const dueField = "X-Load-Due: "
 
 func newSink() (*sink, error) {
@@ -44,7 +47,7 @@ func newSink() (*sink, error) {
 			if err != nil {
 				return
 			}
-			go func() { defer c.Close(); s.serve(c) }() // ends when the member closes the connection
+			go func() { defer c.Close(); s.serve(c) }() // exits when the client disconnects
 		}
 	})
 	return s, nil
@@ -57,21 +60,22 @@ func (s *sink) close() {
 	s.work.Wait()
 }
 
-// taken returns the number of deliveries, which is one for each recipient of a message.
-func (s *sink) taken() int {
+// delivered returns the number of deliveries so far, counting each recipient
+// separately.
+func (s *sink) delivered() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.count
 }
 
-// takenTimed is like taken, but counts only messages with dueField.
-func (s *sink) takenTimed() int {
+// deliveredTimed is like delivered, but only counts messages with a dueField header.
+func (s *sink) deliveredTimed() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.timed
 }
 
-// latencies returns the latencies since the last call, sorted.
+// latencies returns the sorted latencies recorded since the last call, and clears them.
 func (s *sink) latencies() []time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -81,14 +85,14 @@ func (s *sink) latencies() []time.Duration {
 	return took
 }
 
-// serve answers the commands of one connection. It sends its replies when it has no more commands to read, so a client
-// that pipelines needs fewer round trips.
+// serve handles one connection. It holds back replies until there are no more
+// commands to read, so a client that pipelines needs fewer round trips.
 func (s *sink) serve(c net.Conn) {
 	r := bufio.NewReaderSize(c, 64<<10)
 	replies := bytes.NewBufferString("220 sink\r\n")
 	flush := func() {
 		time.Sleep(time.Duration(s.roundTrip.Load()))
-		_, _ = replies.WriteTo(c) // the next read fails too
+		_, _ = replies.WriteTo(c) // on error, the next read will fail too
 	}
 	var recipients []string
 	for {
@@ -115,10 +119,10 @@ func (s *sink) serve(c net.Conn) {
 		case "DATA":
 			replies.WriteString("354 OK\r\n")
 			flush()
-			if !s.message(r, recipients) {
+			if !s.readMessage(r, recipients) {
 				return
 			}
-			// Each reply differs, as those of Dovecot do, because mailraft stores the replies.
+			// Make each reply unique, as Dovecot does, because mailraft stores them.
 			for _, address := range recipients {
 				fmt.Fprintf(replies, "250 2.0.0 <%s> %x Saved\r\n", address, rand.Uint64())
 			}
@@ -133,25 +137,26 @@ func (s *sink) serve(c net.Conn) {
 	}
 }
 
-// message reads a message up to the final dot.
-func (s *sink) message(r *bufio.Reader, recipients []string) bool {
+// readMessage reads a message up to the final dot and records its delivery. It
+// returns false on a read error.
+func (s *sink) readMessage(r *bufio.Reader, recipients []string) bool {
 	var due int64
-	for begun := true; ; {
+	for atLineStart := true; ; {
 		line, err := r.ReadSlice('\n')
 		if err != nil && err != bufio.ErrBufferFull {
 			return false
 		}
-		if begun && string(line) == ".\r\n" {
+		if atLineStart && string(line) == ".\r\n" {
 			break
 		}
-		if rest, ok := bytes.CutPrefix(line, []byte(dueField)); ok && begun && due == 0 {
+		if rest, ok := bytes.CutPrefix(line, []byte(dueField)); ok && atLineStart && due == 0 {
 			due, _ = strconv.ParseInt(string(bytes.TrimSpace(rest)), 10, 64)
 		}
-		begun = err == nil
+		atLineStart = err == nil
 	}
 	for _, recipient := range recipients {
 		if recipient == slowMailbox {
-			time.Sleep(slowMailboxTime)
+			time.Sleep(slowMailboxDelay)
 		}
 	}
 	s.mu.Lock()
@@ -164,9 +169,10 @@ func (s *sink) message(r *bufio.Reader, recipients []string) bool {
 	return true
 }
 
-// sendNew sends a message at each interval until ctx ends. A slow reply does not delay the next
-// message, because the sessions take turns.
-func sendNew(ctx context.Context, targets []string, every time.Duration, size int, to string) error {
+// sendPeriodically sends messages at a fixed interval until ctx is canceled. It
+// rotates through several sessions so that a slow reply doesn't delay the next
+// message.
+func sendPeriodically(ctx context.Context, targets []string, every time.Duration, size int, to string) error {
 	const sessions = 12
 	var wg sync.WaitGroup
 	errs := make([]error, sessions)
@@ -196,7 +202,7 @@ func sendNew(ctx context.Context, targets []string, every time.Duration, size in
 	return nil
 }
 
-// send sends one message with an additional header field.
+// send is like Send, but prepends field to the message's header.
 func (s *Session) send(to, field string, size int) error {
 	if err := s.command("MAIL FROM:<load@sender.invalid>\r\nRCPT TO:<"+to+">\r\nDATA\r\n", "250", "250", "354"); err != nil {
 		return err

@@ -7,11 +7,12 @@ import (
 	"time"
 )
 
-// ErrNoStrace is returned if strace is missing, which is needed to slow down syncs.
+// ErrNoStrace is returned if Plan.SyncTime is set but strace isn't installed.
 var ErrNoStrace = errors.New("cannot slow down syncs: strace is not installed")
 
-// slowSyncs returns a command prefix that delays each sync of a command and its children by d.
-// It uses strace, which intercepts no other system calls.
+// slowSyncs returns a command prefix that uses strace to delay every fsync and
+// fdatasync by d, including in child processes. Other system calls aren't
+// intercepted. It returns nil if d isn't positive.
 func slowSyncs(d time.Duration) ([]string, error) {
 	if d <= 0 {
 		return nil, nil

@@ -5,16 +5,15 @@ import (
 	"io"
 )
 
-// Table writes the medians as a Markdown table. The ratio compares a system with the first one
-// at the same load. It is the median of the ratios in each round, because the conditions differ
-// between rounds.
+// Table writes the medians of rows as a Markdown table. Its ratio column
+// compares each system with the first one under the same load; see Ratio.
 func Table(w io.Writer, rows []Row) {
 	fmt.Fprintln(w,
 		"| Size | Sessions | System | Messages/s (range) | MB/s | p50 (ms) | p99 (ms) | CPU per message (µs) | Write amplification | Ratio |")
 	fmt.Fprintln(w, "|---|---|---|---|---|---|---|---|---|---|")
 	var base Row
 	for _, r := range rows {
-		if len(r.counted()) == 0 {
+		if len(r.validRuns()) == 0 {
 			continue
 		}
 		ratio := ""
@@ -29,7 +28,7 @@ func Table(w io.Writer, rows []Row) {
 		for _, run := range r.Runs {
 			errors += run.Errors
 		}
-		for _, run := range r.counted() {
+		for _, run := range r.validRuns() {
 			low, high = min(low, run.Rate()), max(high, run.Rate())
 		}
 		if errors > 0 {
@@ -45,8 +44,9 @@ func Table(w io.Writer, rows []Row) {
 	}
 }
 
-// Ratio returns the median ratio of the rates of two rows, over the rounds in which both accepted
-// mail.
+// Ratio returns the median ratio of r's throughput to base's. It compares runs
+// within each round, because conditions vary from one round to the next, and
+// skips rounds in which either accepted no mail.
 func Ratio(r, base Row) float64 {
 	var all []float64
 	for i := range min(len(r.Runs), len(base.Runs)) {

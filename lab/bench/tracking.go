@@ -20,45 +20,48 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Tracking measures how the size and the speed of tracking records depend on their number.
+// Tracking is a benchmark that measures how disk usage, write time and search
+// time scale with the number of tracking records, which store each message's
+// delivery history. It uses a tracking store directly, without a cluster.
 type Tracking struct {
 	Dir    string
-	Counts []int // numbers of records, in ascending order
+	Counts []int // record counts to test, in ascending order
 	Out    io.Writer
 
 	rng      *rand.Rand
 	words    []string
-	word     *rand.Zipf // few words and hosts are frequent
+	word     *rand.Zipf // word and host pick indexes into words, favoring a few common ones
 	host     *rand.Zipf
 	searches []search
-	results  Growth // for its table
+	results  Growth // only used to collect and format the results
 }
 
-// search is a search for the newest records.
+// search is a query for the most recent matching records.
 type search struct {
 	name  string
 	terms [][]string
-	id    mail.ID // if it is not zero, the search also reads the record with this ID
+	id    mail.ID // if nonzero, also fetch the record with this ID
 }
 
 const (
-	wordsCount   = 20_000
-	trackedDays  = 30
-	busyShare    = 20 // one of so many messages is to the same address
-	searchRounds = 5
+	vocabularySize = 20_000
+	trackedDays    = 30
+	busyShare      = 20 // one in this many messages goes to the same address
+	searchRounds   = 5
 )
 
-// Report writes records, searches them, and writes the results to a file.
+// Report runs the benchmark and writes the results to file as Markdown,
+// updating it after each count. It requires root to drop the page cache.
 func (t *Tracking) Report(ctx context.Context, file string) (err error) {
 	t.rng = rand.New(rand.NewPCG(1, 1))
-	for range wordsCount {
+	for range vocabularySize {
 		word := make([]byte, 3+t.rng.IntN(7))
 		for i := range word {
 			word[i] = byte('a' + min(t.rng.IntN(26), t.rng.IntN(26)))
 		}
 		t.words = append(t.words, string(word))
 	}
-	t.word, t.host = rand.NewZipf(t.rng, 1.1, 5, wordsCount-1), rand.NewZipf(t.rng, 1.2, 3, wordsCount-1)
+	t.word, t.host = rand.NewZipf(t.rng, 1.1, 5, vocabularySize-1), rand.NewZipf(t.rng, 1.2, 3, vocabularySize-1)
 	t.results = Growth{Held: t.Counts, Plan: Plan{Out: t.Out}}
 	dir, err := os.MkdirTemp(t.Dir, "mailraft-tracking-")
 	if err != nil {
@@ -85,7 +88,7 @@ func (t *Tracking) Report(ctx context.Context, file string) (err error) {
 	return nil
 }
 
-// writePage writes the results so far.
+// writePage writes the results collected so far to file.
 func (t *Tracking) writePage(file string) error {
 	out, err := os.Create(file)
 	if err != nil {
@@ -101,12 +104,13 @@ The largest data set spans %d days, and the smaller ones cover the start of that
 
 %s, %s.
 
-| | |`, busyShare, searchRounds, trackedDays, machine(cmp.Or(t.Dir, os.TempDir())), time.Now().UTC().Format(time.DateOnly))
+| | |`, busyShare, searchRounds, trackedDays, describeMachine(cmp.Or(t.Dir, os.TempDir())), time.Now().UTC().Format(time.DateOnly))
 	t.results.writeTable(out, "records")
 	return out.Close()
 }
 
-// write adds records until there are n.
+// write grows the store in dir to n records, starting at record number from. It
+// measures the write time and size per record.
 func (t *Tracking) write(ctx context.Context, dir string, from, n int) error {
 	s, err := tracking.Open(vfs.Default, dir, hclog.NewNullLogger())
 	if err != nil {
@@ -130,15 +134,16 @@ func (t *Tracking) write(ctx context.Context, dir string, from, n int) error {
 			batch = batch[:0]
 		}
 	}
-	t.results.note("time to record a message", "µs", false, float64(time.Since(began).Microseconds())/float64(n-from))
+	t.results.record("time to record a message", "µs", false, float64(time.Since(began).Microseconds())/float64(n-from))
 	if err := s.Flush(); err != nil {
 		return err
 	}
-	t.results.note("size per record, including indexes", "bytes", false, float64(dirSize(dir))/float64(n))
+	t.results.record("size per record, including indexes", "bytes", false, float64(dirSize(dir))/float64(n))
 	return ctx.Err()
 }
 
-// message returns the i-th of n messages, which were accepted in trackedDays days.
+// message generates the ith of n messages, whose arrival times are spread
+// evenly over trackedDays.
 func (t *Tracking) message(i, n int) *tables.Message {
 	at := mail.At(time.Date(2026, 11, 1, 0, 0, 0, 0, time.UTC)).Add(time.Duration(i) * (trackedDays * 24 * time.Hour / time.Duration(n)))
 	word := func() string { return t.words[t.word.Uint64()] }
@@ -184,7 +189,7 @@ func (t *Tracking) message(i, n int) *tables.Message {
 		}},
 		Events: []tables.Event{
 			{Kind: tables.EventReceive, At: at, Member: owner},
-			{Kind: tables.EventRedirect, At: at, Member: owner},
+			{Kind: tables.EventHARedirect, At: at, Member: owner},
 			{Kind: tables.EventShadow, At: at, Member: owner%3 + 1},
 			{Kind: tables.EventDeliver, At: at.Add(300 * time.Millisecond), Member: owner, Recipient: to, Text: saved.String()},
 			{Kind: tables.EventDiscard, At: at.Add(5 * time.Second), Member: owner%3 + 1},
@@ -192,7 +197,8 @@ func (t *Tracking) message(i, n int) *tables.Message {
 	}
 }
 
-// chooseSearches sets the searches. r is one of the oldest records, so that all days are searched for it.
+// chooseSearches initializes t.searches. r should be one of the oldest records,
+// so that finding it requires searching every day.
 func (t *Tracking) chooseSearches(r tracking.Record) {
 	rare := func(kind string) [][]string {
 		for _, term := range r.Terms {
@@ -207,14 +213,14 @@ func (t *Tracking) chooseSearches(r tracking.Record) {
 		{name: "busy address (1 in 20 messages)", terms: [][]string{{"r:busy@example.org"}}},
 		{name: "rarely used address", terms: rare("s:")},
 		{name: "Message-ID", terms: rare("m:")},
-		{name: "queue ID", terms: [][]string{{"g:" + r.ID.String()}}, id: r.ID}, // its resubmissions, and the message itself
+		{name: "queue ID", terms: [][]string{{"g:" + r.ID.String()}}, id: r.ID}, // the message and its resubmissions
 		{name: "common word", terms: [][]string{frequent}},
 		{name: "two common words and an address", terms: [][]string{frequent, {"w:" + t.words[1]}, {"r:busy@example.org"}}},
 		{name: "word with no matches", terms: [][]string{{"w:none"}}},
 	}
 }
 
-// search measures each search several times.
+// search records the median time for each of t.searches.
 func (t *Tracking) search(dir string) error {
 	for _, x := range t.searches {
 		var times []float64
@@ -225,12 +231,12 @@ func (t *Tracking) search(dir string) error {
 			}
 			times = append(times, ms(took))
 		}
-		t.results.note(x.name, "ms", false, median(times))
+		t.results.record(x.name, "ms", false, median(times))
 	}
 	return nil
 }
 
-// searchCold returns the time of a search after the file cache was dropped and the store was opened.
+// searchCold times a search on a newly opened store, after dropping the page cache.
 func searchCold(dir string, x search) (time.Duration, error) {
 	if err := os.WriteFile("/proc/sys/vm/drop_caches", []byte("3"), 0); err != nil {
 		return 0, fmt.Errorf("drop page cache: %w", err)

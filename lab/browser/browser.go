@@ -1,7 +1,10 @@
-// Package browser drives Chromium, so that tests see the pages of mailraft as people do, and documents have current
-// pictures of them.
+// Package browser drives a headless Chromium, so that tests can check
+// mailraft's web pages as users see them and take screenshots for the
+// documentation. Call Start to get a Browser, then use Browser.Run and Read to
+// run chromedp actions.
 //
-// The browser cannot send anything beyond the loopback interface. The package knows nothing about the pages.
+// The browser can only reach the loopback interface. The package has no
+// knowledge of any particular page.
 package browser
 
 import (
@@ -17,7 +20,7 @@ import (
 	"github.com/chromedp/chromedp"
 )
 
-// Browser is a running Chromium with one page.
+// Browser is a running Chromium instance with a single tab.
 type Browser struct {
 	ctx context.Context
 
@@ -25,28 +28,28 @@ type Browser struct {
 	problems []string // guarded by mu
 }
 
-// ErrMissing means that Chromium is not installed.
+// ErrMissing is returned by Start if Chromium isn't installed.
 var ErrMissing = errors.New("chromium is not installed")
 
-// Start runs Chromium until ctx ends.
+// Start launches Chromium, which runs until ctx is canceled.
 func Start(ctx context.Context) (*Browser, error) {
-	exe, err := findProgram()
+	exe, err := findChromium()
 	if err != nil {
 		return nil, err
 	}
 	options := append(slices.Clone(chromedp.DefaultExecAllocatorOptions[:]), chromedp.ExecPath(exe), chromedp.ProxyServer("direct://"),
 		chromedp.Flag("disable-component-update", true), chromedp.Flag("host-resolver-rules", "MAP * ~NOTFOUND , EXCLUDE 127.0.0.1"))
-	options = append(options, chromedp.IgnoreCertErrors) // tests sign their certificates themselves
+	options = append(options, chromedp.IgnoreCertErrors) // tests use self-signed certificates
 	if os.Getuid() == 0 {
-		options = append(options, chromedp.NoSandbox) // Chromium refuses to run as root with one
+		options = append(options, chromedp.NoSandbox) // Chromium won't run sandboxed as root
 	}
 	b := &Browser{}
-	b.ctx, _ = chromedp.NewContext(ctx, chromedp.WithAllocatorOptions(options...)) // ends with its parent
+	b.ctx, _ = chromedp.NewContext(ctx, chromedp.WithAllocatorOptions(options...)) // canceled along with ctx
 	messages := chromedp.Console(b.ctx)
 	go func() {
 		for m, err := range messages {
 			if err != nil {
-				return // the browser was stopped
+				return // the browser has stopped
 			}
 			b.record(m)
 		}
@@ -54,7 +57,7 @@ func Start(ctx context.Context) (*Browser, error) {
 	return b, b.Run(chromedp.Navigate("about:blank"))
 }
 
-func findProgram() (string, error) {
+func findChromium() (string, error) {
 	for _, name := range []string{"chromium", "chromium-browser", "google-chrome"} {
 		if path, err := exec.LookPath(name); err == nil {
 			return path, nil
@@ -71,7 +74,8 @@ func (b *Browser) record(m chromedp.ConsoleMessage) {
 	}
 }
 
-// Problems returns the errors and warnings in the console of the browser since the last call.
+// Problems returns the exceptions, errors and warnings logged to the JavaScript
+// console since the last call.
 func (b *Browser) Problems() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -80,39 +84,42 @@ func (b *Browser) Problems() []string {
 	return list
 }
 
-// actionTime limits the time for one action, such as waiting for an element.
-const actionTime = 30 * time.Second
+// actionTimeout limits each call to Run or Read, including any time spent
+// waiting for an element.
+const actionTimeout = 30 * time.Second
 
-// Run runs actions in the page.
+// Run runs actions in order, and fails if they take more than 30 seconds in total.
 func (b *Browser) Run(actions ...chromedp.Action[chromedp.Void]) error {
-	ctx, cancel := context.WithTimeout(b.ctx, actionTime)
+	ctx, cancel := context.WithTimeout(b.ctx, actionTimeout)
 	defer cancel()
 	return chromedp.Do(ctx, actions...)
 }
 
-// Read returns the result of an action.
+// Read runs action and returns its result, with the same timeout as Browser.Run.
 func Read[T any](b *Browser, action chromedp.Action[T]) (T, error) {
-	ctx, cancel := context.WithTimeout(b.ctx, actionTime)
+	ctx, cancel := context.WithTimeout(b.ctx, actionTimeout)
 	defer cancel()
 	return chromedp.Run(ctx, action)
 }
 
-// Resize sets the size of the window in CSS pixels.
+// Resize sets the viewport size in CSS pixels.
 func (b *Browser) Resize(width, height int64) error {
 	return b.Run(chromedp.EmulateViewport(width, height))
 }
 
-// Overflow returns by how many pixels the page is wider than the window.
+// Overflow returns the number of pixels by which the page is wider than the
+// viewport, or 0 if it fits.
 func (b *Browser) Overflow() (int, error) {
 	return Read(b, chromedp.Evaluate[int](`Math.max(0, document.documentElement.scrollWidth - document.documentElement.clientWidth)`))
 }
 
-// Text returns the visible text of the elements that a CSS selector finds. It is empty if there are none.
+// Text returns the visible text of all elements matching a CSS selector, joined
+// by newlines. It returns "" if nothing matches.
 func (b *Browser) Text(selector string) (string, error) {
 	return Read(b, chromedp.Evaluate[string](fmt.Sprintf(`[...document.querySelectorAll(%q)].map(e => e.innerText).join("\n")`, selector)))
 }
 
-// Screenshot writes a PNG picture of the window.
+// Screenshot saves a PNG image of the viewport to path.
 func (b *Browser) Screenshot(path string) error {
 	picture, err := Read(b, chromedp.CaptureScreenshot())
 	if err != nil {

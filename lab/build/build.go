@@ -1,7 +1,12 @@
-// Package build compiles mailraft for programs that test or measure it: the lab,
-// the end-to-end tests, and the tests that must fail without a certain guard. It
-// can change the source for one compilation. It runs the go command, so it works
-// only inside the source tree.
+// Package build compiles mailraft for tests and benchmarks, optionally with
+// patched source code. Its users are the lab, the end-to-end tests, and tests
+// that remove a safeguard to confirm that something then fails.
+//
+// [Mailraft] builds the binaries. An [Edit] describes one patch, which is
+// applied through the go command's -overlay flag without touching the checkout.
+// Commonly used sets of edits are in variants.go.
+//
+// The package runs the go command, so it only works inside the source tree.
 package build
 
 import (
@@ -13,8 +18,8 @@ import (
 	"strings"
 )
 
-// Mailraft compiles the mailraft binary with the given changes and writes it to
-// path. The hook for Dovecot is written beside it.
+// Mailraft compiles the mailraft binary with edits applied and writes it to
+// path. It also writes mailraft-hook, the Dovecot hook, to the same directory.
 func Mailraft(path string, edits ...Edit) error {
 	dir, err := os.MkdirTemp("", "mailraft-build-")
 	if err != nil {
@@ -25,7 +30,7 @@ func Mailraft(path string, edits ...Edit) error {
 	if err != nil {
 		return err
 	}
-	root, err := FindRoot()
+	root, err := Root()
 	if err != nil {
 		return err
 	}
@@ -43,8 +48,9 @@ func Mailraft(path string, edits ...Edit) error {
 	return nil
 }
 
-// FindRoot returns the directory of the product's module. The working directory must be in that module or in the lab.
-func FindRoot() (string, error) {
+// Root returns the root directory of the mailraft module. The working directory
+// must be inside that module or the lab module.
+func Root() (string, error) {
 	dir, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "mailraft").Output()
 	if err != nil {
 		return "", fmt.Errorf("find the source tree: %w", err)
@@ -52,23 +58,23 @@ func FindRoot() (string, error) {
 	return strings.TrimSpace(string(dir)), nil
 }
 
-// Edit replaces one text in a source file. The file on disk stays as it is: the
-// compiler reads a changed copy.
+// An Edit replaces one string in a source file, or adds a new file. It only
+// affects a temporary copy, never the file in the checkout.
 type Edit struct {
-	File string // path below the root of the product's module
-	Old  string // must be in File exactly once; empty if File does not exist yet
+	File string // relative to the root of the mailraft module
+	Old  string // must occur exactly once in File; empty to add a new file
 	New  string
 }
 
-// Overlay writes changed copies of source files to dir, and returns the path of
-// the list of them that the go command reads with -overlay. It fails if the
-// source no longer has a text that an edit replaces.
+// Overlay applies edits in order to copies of the source files, which it writes
+// to dir. It returns the path of a JSON file to pass to the go command's
+// -overlay flag. It fails unless each edit's Old text occurs exactly once.
 func Overlay(dir string, edits ...Edit) (string, error) {
-	root, err := FindRoot()
+	root, err := Root()
 	if err != nil {
 		return "", err
 	}
-	copies := map[string]string{} // path of the file: path of its copy
+	copies := map[string]string{} // source path -> path of the edited copy
 	for _, e := range edits {
 		file := filepath.Join(root, e.File)
 		from := file

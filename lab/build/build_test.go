@@ -7,12 +7,12 @@ import (
 	"testing"
 )
 
-// This test finds source changes that break a variant. Without it, only slow tests
-// would notice, because only they compile the variants.
+// This catches source changes that break a variant. Otherwise only the slow
+// tests would notice, since nothing else compiles the variants.
 func TestVariantsMatchTheSource(t *testing.T) {
 	all := map[string][]Edit{
-		"Clock": Clock, "Disk": Disk, "Impatient": Impatient, "ShortLog": ShortLog, "NextRelease": NextRelease,
-		"QuickErasure": QuickErasure, "WithoutDelimiters": WithoutDelimiters, "OtherFiles": OtherFiles,
+		"Clock": Clock, "Disk": Disk, "Impatient": QuickAlerts, "ShortLog": ShortLog, "NextRelease": NextRelease,
+		"QuickErasure": QuickErasure, "WithoutDelimiters": WithoutDelimiters, "OtherFiles": ChangedHostFiles,
 	}
 	for name, edits := range all {
 		if _, err := Overlay(t.TempDir(), edits...); err != nil {
@@ -31,7 +31,7 @@ func TestOverlayAppliesAllEditsOfAFile(t *testing.T) {
 	}
 }
 
-func TestOverlayRefusesTextThatIsNotThereOnce(t *testing.T) {
+func TestOverlayRequiresExactlyOneMatch(t *testing.T) {
 	for _, e := range []Edit{
 		{"go.mod", "no such text", "x"},
 		{"go.mod", "\n", "x"},

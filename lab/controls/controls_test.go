@@ -1,5 +1,6 @@
-// Package controls_test proves that tests can fail: it removes a safety check from the source,
-// and expects the test of that check to notice.
+// Package controls_test runs negative controls for the test suite. Each one
+// removes a safety check from the source and verifies that the tests covering
+// it fail.
 package controls_test
 
 import (
@@ -18,14 +19,14 @@ import (
 
 var runControls = flag.Bool("controls", false, "run the tests that must fail without their guard, which takes minutes")
 
-// control names a safety check in the source, and tests that must fail without it.
+// A control pairs a safety check with the tests that must fail without it.
 type control struct {
 	edit  build.Edit // removes the safety check
-	tests []string   // in the same package, or in that of packageOfTest
-	harm  string     // consequence that the tests must notice
+	tests []string   // located by packageOfTest
+	harm  string     // what goes wrong without the check
 }
 
-// controls has the checks that keep accepted mail and Raft's log safe.
+// controls covers the checks that protect accepted mail and the Raft log.
 var controls = []control{
 	{build.Edit{File: "store/content/segment.go", Old: "err := f.f.SyncData()", New: "err := error(nil)"},
 		[]string{"TestCrashEverywhere"}, "acknowledged content is lost in a power failure"},
@@ -50,25 +51,25 @@ var controls = []control{
 
 	// The rules of a pair of Dovecots.
 	{build.Edit{File: "mailhost/replication/loss/loss.go", Old: "when: !e.IsNew,", New: "when: false,"},
-		[]string{"TestClassifyTellsLossFromDeletion"}, "a lost file passes for a deletion"},
+		[]string{"TestClassifyDistinguishesLossFromDeletion"}, "a lost file passes for a deletion"},
 	{build.Edit{File: "mailhost/replication/sync.go", Old: " && !j.isMassLoss(len(lost))", New: ""},
 		[]string{"TestMassLossSuspendsTheMailbox"}, "a mass loss of the active server empties the passive mailbox"},
 	{build.Edit{File: "mailhost/replication/sync.go", Old: "j.quarantine(ctx, lost)", New: "error(nil)"},
-		[]string{"TestRandomHistoriesKeepThePromises"}, "a loss of the active server reaches the passive one"},
-	{build.Edit{File: "mailhost/replication/sync.go", Old: "case len(found.own) > 0 && (isPassiveDamaged || !isUsed):", New: "case false:"},
-		[]string{"TestRandomHistoriesKeepThePromises"}, "mail that only a damaged passive server has is archived"},
+		[]string{"TestRandomHistoriesKeepTheGuarantees"}, "a loss of the active server reaches the passive one"},
+	{build.Edit{File: "mailhost/replication/sync.go", Old: "case len(found.passiveOnly) > 0 && (isPassiveDamaged || !isUsed):", New: "case false:"},
+		[]string{"TestRandomHistoriesKeepTheGuarantees"}, "mail that only a damaged passive server has is archived"},
 	{build.Edit{File: "mailhost/replication/verify.go", Old: "j.checkNothingVanished(ctx, before[active], after)", New: "error(nil)"},
 		[]string{"TestFileThatIsLostDuringARoundReturnsToItsFolder"}, "a file that is lost during a push is lost on both servers"},
 	{build.Edit{File: "mailhost/replication/sync.go", Old: "err = j.merge(ctx, f)", New: "err = nil"},
-		[]string{"TestRandomHistoriesKeepThePromises"}, "the last changes of a failed server are lost"},
+		[]string{"TestRandomHistoriesKeepTheGuarantees"}, "the last changes of a failed server are lost"},
 
 	// Known faults of hashicorp/raft; cluster/DESIGN.md has the list.
 	{build.Edit{File: "cluster/transport/transport.go", Old: "SetHeartbeatHandler(func(raft.RPC)) {}",
 		New: "SetHeartbeatHandler(f func(raft.RPC)) { t.NetworkTransport.SetHeartbeatHandler(f) }"},
-		[]string{"TestHeartbeatsTakeNoFastPath"}, "hashicorp/raft #695"},
+		[]string{"TestHeartbeatsDoNotUseFastPath"}, "hashicorp/raft #695"},
 	{build.Edit{File: "cluster/leadership.go", Old: "if now-t.first > 2*electionTimeout {", New: "if false {"},
-		[]string{"TestTransferThatDoesNotEndStopsTheProcess"}, "hashicorp/raft #696"},
-	{build.Edit{File: "store/raftlog/watchdog.go", Old: "p.ticks > ticksMax", New: "p.ticks < 0"},
+		[]string{"TestStuckTransferStopsTheProcess"}, "hashicorp/raft #696"},
+	{build.Edit{File: "store/raftlog/watchdog.go", Old: "p.ticks > maxTicks", New: "p.ticks < 0"},
 		[]string{"TestHangingWriteStopsTheProcess"}, "hashicorp/raft #503"},
 	{build.Edit{File: "store/raftlog/vote.go", Old: "s.voteTerm, s.votePending = val, true\n",
 		New: "s.voteTerm, s.votePending = val, true\ncand, _ := s.Get(keyVoteCand)\nreturn s.db.Set(keyVote, seal(keyVote, append(binary.BigEndian.AppendUint64(nil, val), cand...)))\n"},
@@ -77,50 +78,51 @@ var controls = []control{
 		[]string{"TestMatchState"}, "hashicorp/raft #697"},
 }
 
-// outageControls has the rules for members that are half alive, for steps of the time, and for recovery.
+// outageControls covers the handling of partially failed members, clock jumps
+// and recovery.
 var outageControls = []control{
-	{build.Edit{File: "cluster/replace.go", Old: "Store(limps || crashed)", New: "Store(crashed)"},
-		[]string{"TestLimpingLeaderIsReplacedOnce"}, "a leader with a blocked port or a slow disk stops all mail"},
-	{build.Edit{File: "cluster/replace.go", Old: "Store(limps || crashed)", New: "Store(limps || crashed && false)"},
-		[]string{"TestCrashedLeaderIsReplacedAtOnce"}, "mail waits for seconds after a crash of the leader"},
+	{build.Edit{File: "cluster/replace.go", Old: "Store(stalled || crashed)", New: "Store(crashed)"},
+		[]string{"TestDegradedLeaderIsReplacedOnce"}, "a leader with a blocked port or a slow disk stops all mail"},
+	{build.Edit{File: "cluster/replace.go", Old: "Store(stalled || crashed)", New: "Store(stalled || crashed && false)"},
+		[]string{"TestCrashedLeaderIsReplacedImmediately"}, "mail waits for seconds after a crash of the leader"},
 	{build.Edit{File: "cluster/replace.go", Old: "complaints > len(n.Voters())/2", New: "complaints > 0"},
-		[]string{"TestLeaderStaysIfItIsNotToBlame"}, "one follower with a broken network deposes the leader"},
-	{build.Edit{File: "cluster/replace.go", Old: "probeLimit + 4*ownDelay", New: "probeLimit + 0*ownDelay"},
-		[]string{"TestLeaderStaysIfItIsNotToBlame"}, "the leader is replaced although all disks are slow"},
+		[]string{"TestLeaderIsKeptIfItIsNotToBlame"}, "one follower with a broken network deposes the leader"},
+	{build.Edit{File: "cluster/replace.go", Old: "probeLateAfter + 4*ownDelay", New: "probeLateAfter + 0*ownDelay"},
+		[]string{"TestLeaderIsKeptIfItIsNotToBlame"}, "the leader is replaced although all disks are slow"},
 	{build.Edit{File: "cluster/replace.go", Old: "mayVote && isVoter", New: "mayVote || isVoter"},
-		[]string{"TestLeaderStaysIfItIsNotToBlame"}, "members depose a leader although they cannot elect another one"},
+		[]string{"TestLeaderIsKeptIfItIsNotToBlame"}, "members depose a leader although they cannot elect another one"},
 	{build.Edit{File: "cluster/replace.go", Old: "s != nil && s.leader == id", New: "false && s.leader == id"},
-		[]string{"TestLimpingLeaderDoesNotWinItsRoleBack", "TestRoleIsNotHandedBackToALimpingLeader"}, "a faulty leader gets its role back"},
-	{build.Edit{File: "cluster/grant.go", Old: "max(span, 3*patience)", New: "max(span, 0)"},
+		[]string{"TestDegradedLeaderIsNotReelected", "TestLeadershipIsNotHandedBackToDegradedLeader"}, "a faulty leader gets its role back"},
+	{build.Edit{File: "cluster/grant.go", Old: "max(span, 3*leaderGracePeriod)", New: "max(span, 0)"},
 		[]string{"TestUnreachableLeaderDoesNotBlameTheMajority"}, "a leader with a blocked port declares the healthy majority down"},
-	{build.Edit{File: "cluster/jump.go", Old: "r.jumped = bootAt.Sub(d.bootAt) > jumpMax", New: ""},
-		[]string{"TestCommonTimeWaitsAfterAJumpOfAllClocks"}, "a wrong time server deletes the Safety Net"},
+	{build.Edit{File: "cluster/jump.go", Old: "r.jumped = bootAt.Sub(d.bootAt) > maxJump", New: ""},
+		[]string{"TestClusterTimeWaitsAfterAllClocksJump"}, "a wrong time server deletes the Safety Net"},
 	{build.Edit{File: "cluster/clock.go", Old: "return now >= at", New: "return true"},
-		[]string{"TestCommonTimeWaitsAfterAJumpOfAllClocks"}, "the time follows wrong clocks when the members restart"},
+		[]string{"TestClusterTimeWaitsAfterAllClocksJump"}, "the time follows wrong clocks when the members restart"},
 	{build.Edit{File: "fsm/time.go", Old: "if at >= b.GraceUntil {", New: "if true {"},
 		[]string{"TestScripts"}, "repeated outages keep mail from being returned"},
 	{build.Edit{File: "deliver/attempt.go", Old: "j.Expires = d.expiryOf(j)", New: ""},
-		[]string{"TestOldMessageIsTriedUntilTheGraceEnds"}, "queued mail is returned in the first seconds after an outage"},
+		[]string{"TestOldMessageIsRetriedDuringGracePeriod"}, "queued mail is returned in the first seconds after an outage"},
 	{build.Edit{File: "admin/parameterloss.go", Old: "if len(losses) == 0 {", New: "if true {"},
-		[]string{"TestParametersThatRemoveMailAtOnceNeedConsent"}, "a wrong unit deletes the Safety Net"},
+		[]string{"TestParametersThatRemoveMailImmediatelyNeedConfirmation"}, "a wrong unit deletes the Safety Net"},
 	{build.Edit{File: "fsm/tables/settings.go", Old: "m.InService() || isDrainedVoter", New: "m.InService() || false && isDrainedVoter"},
 		[]string{"TestScripts/drain-mail"}, "all mail is refused while one member is drained and another one is down"},
 	{build.Edit{File: "fsm/queue/accept.go", Old: "ReopenDrain(t, a.shadow)", New: ""},
 		[]string{"TestScripts/drain-mail"}, "a member is shown as drained although it has the only second copy of a message"},
-	{build.Edit{File: "fsm/safetynet/resubmit.go", Old: "d.silent = c.Silent", New: ""},
+	{build.Edit{File: "fsm/safetynet/resubmit.go", Old: "d.unresponsive = c.Unresponsive", New: ""},
 		[]string{"TestScripts/resubmit-silent"}, "a resubmit request gives work to a dead member"},
 	{build.Edit{File: "fsm/tables/request_counts.go", Old: "if now.server != before.server {", New: "if false {"},
 		[]string{"TestScripts/resubmit-silent"}, "a resubmit request names a dead member as the sender of mail that others have sent"},
-	{build.Edit{File: "internal/logbuffer/logbuffer.go", Old: "case <-time.After(flushTime):", New: ""},
+	{build.Edit{File: "internal/logbuffer/logbuffer.go", Old: "case <-time.After(flushTimeout):", New: ""},
 		[]string{"TestCloseDoesNotWaitForAStalledReader"}, "a process does not exit while the reader of its log stalls"},
-	{build.Edit{File: "member/peering/addresses.go", Old: "a.claims[id], ownFormer}", New: "a.claims[id], ownFormer[:0]}"},
-		[]string{"TestDialFindsAMemberAtTheAddressThatThisOneHasLeft"}, "two members that swap their addresses do not find each other"},
+	{build.Edit{File: "member/peering/addresses.go", Old: "a.advertised[id], ownFormer}", New: "a.advertised[id], ownFormer[:0]}"},
+		[]string{"TestDialFindsPeerAtOwnFormerAddress"}, "two members that swap their addresses do not find each other"},
 	{build.Edit{File: "member/peering/addresses.go", Old: "who.Member != 0 && who.Member != id", New: "false"},
-		[]string{"TestDialFindsAMemberAtTheAddressThatThisOneHasLeft"}, "a call reaches the member that has taken over an address"},
-	{build.Edit{File: "frontend/member.go", Old: "m.askReady(answerTimeout) != nil", New: "false"},
+		[]string{"TestDialFindsPeerAtOwnFormerAddress"}, "a call reaches the member that has taken over an address"},
+	{build.Edit{File: "frontend/member.go", Old: "m.checkReady(connectTimeout) != nil", New: "false"},
 		[]string{"TestClientGetsTheNearestReadyMember"}, "a drained member gets new sessions from a front end"},
-	{build.Edit{File: "deliver/attempt.go", Old: "j.Expires = now.Add(probeMax)", New: "_ = probeMax"},
-		[]string{"TestMailIsNotReturnedWhileOthersReachItsDestination"}, "mail is returned although another member can deliver it"},
+	{build.Edit{File: "deliver/attempt.go", Old: "j.Expires = now.Add(maxProbeInterval)", New: "_ = maxProbeInterval"},
+		[]string{"TestMailDoesNotBounceWhileOtherMembersCanReachDestination"}, "mail is returned although another member can deliver it"},
 	{build.Edit{File: "member/queue/detour.go", Old: "return helpers, q.probe(q.ctx, addr)", New: "return helpers, context.Canceled"},
 		[]string{"TestOthersDeliverWhatOneMemberCannot"}, "mail moves although its member reaches the destination"},
 	{build.Edit{File: "member/queue/drain.go", Old: "if paused && q.voidHandOvers(lease) {", New: "if paused {"},
@@ -129,60 +131,60 @@ var outageControls = []control{
 		[]string{"TestRestartLoop"}, "a member that is killed again and again keeps its mail"},
 	{build.Edit{File: "member/peering/condition.go", Old: "rivals > 1", New: "rivals > 0"},
 		[]string{"TestOnePeerCannotStopAMajority"}, "the image of a drill stops a working majority"},
-	{build.Edit{File: "member/peering/condition.go", Old: "p.knowsMore && !self.served", New: "p.knowsMore"},
+	{build.Edit{File: "member/peering/condition.go", Old: "p.reportsRollback && !self.served", New: "p.reportsRollback"},
 		[]string{"TestOnePeerCannotStopAMajority"}, "one peer ends the votes of a working majority"},
 	{build.Edit{File: "member/peering/greeter.go", Old: " && !p.isSuspect", New: ""},
 		[]string{"TestDecide"}, "a removed member makes the others wait for an operator"},
 	{build.Edit{File: "cluster/repair/supply.go", Old: "absent[id] = c.ID", New: "_ = id"},
 		[]string{"TestSupply"}, "salvage skips the only copy of a message"},
-	{build.Edit{File: "admin/status/judge.go", Old: "j.limitToOwnView()", New: ""},
-		[]string{"TestPartialFaultsAreNoStop"}, "a member that is cut off says that all mail has stopped"},
-	{build.Edit{File: "admin/status/members.go", Old: "lacksQuorum && j.othersHaveQuorum()", New: "false"},
-		[]string{"TestPartialFaultsAreNoStop"}, "the status says that mail has stopped, although a member reports that it works"},
-	{build.Edit{File: "admin/view/member.go", Old: "awayMin || works", New: "awayMin || works && false"},
-		[]string{"TestPartialFaultsAreNoStop"}, "members that accept mail are shown as down"},
-	{build.Edit{File: "admin/status/members.go", Old: "slices.DeleteFunc(j.findDown(), j.hasReplied)", New: "j.findDown()"},
+	{build.Edit{File: "admin/status/evaluate.go", Old: "e.limitToOwnView()", New: ""},
+		[]string{"TestPartialFailuresAreNotReportedAsOutage"}, "a member that is cut off says that all mail has stopped"},
+	{build.Edit{File: "admin/status/members.go", Old: "noQuorum && e.othersHaveQuorum()", New: "false"},
+		[]string{"TestPartialFailuresAreNotReportedAsOutage"}, "the status says that mail has stopped, although a member reports that it works"},
+	{build.Edit{File: "admin/view/member.go", Old: "downThreshold || acceptsMail", New: "downThreshold || acceptsMail && false"},
+		[]string{"TestPartialFailuresAreNotReportedAsOutage"}, "members that accept mail are shown as down"},
+	{build.Edit{File: "admin/status/members.go", Old: "slices.DeleteFunc(e.downVoters(), e.hasResponded)", New: "e.downVoters()"},
 		[]string{"TestMembersThatReplyAreNotCalledUnreachable"}, "a member says that it cannot reach itself"},
-	{build.Edit{File: "admin/status/judge.go", Old: "j.judgeContacts()", New: ""},
-		[]string{"TestPartialFaultsAreNoStop"}, "a broken link between running members is not reported"},
-	{build.Edit{File: "admin/status/mail.go", Old: "j.judgeWaiting()", New: ""},
-		[]string{"TestPartialFaultsAreNoStop"}, "check is OK while the mail of another member waits"},
-	{build.Edit{File: "member/queue/refusals.go", Old: "now.Sub(r.trying) >= slotTime", New: "false"},
-		[]string{"TestEarlierSuccessDoesNotHideAFault"}, "a member whose clients hang counts as accepting"},
+	{build.Edit{File: "admin/status/evaluate.go", Old: "e.evaluateConnectivity()", New: ""},
+		[]string{"TestPartialFailuresAreNotReportedAsOutage"}, "a broken link between running members is not reported"},
+	{build.Edit{File: "admin/status/mail.go", Old: "e.evaluateMemberDelivery()", New: ""},
+		[]string{"TestPartialFailuresAreNotReportedAsOutage"}, "check is OK while the mail of another member waits"},
+	{build.Edit{File: "member/queue/deferrals.go", Old: "now.Sub(r.tryingSince) >= slotDuration", New: "false"},
+		[]string{"TestEarlierSuccessDoesNotHideFailure"}, "a member whose clients hang counts as accepting"},
 	{build.Edit{File: "internal/limit/stopwatch.go", Old: "return min(w.last, w.before)", New: "return 0"},
-		[]string{"TestStopwatchShowsOnlyLastingDelays"}, "a slow disk is not named"},
-	{build.Edit{File: "fsm/tables/settings.go", Old: "&& !leavesAPair", New: "&& (true || leavesAPair)"},
+		[]string{"TestStopwatchReportsOnlySustainedLatency"}, "a slow disk is not named"},
+	{build.Edit{File: "fsm/tables/settings.go", Old: "&& !isLeavingPair", New: "&& (true || isLeavingPair)"},
 		[]string{"TestScripts/drain-pair"}, "the removal of one of two members never ends under steady mail"},
-	{build.Edit{File: "admin/status/boundary.go", Old: "Add(clientLife)", New: "Add(2 * clientLife)"},
+	{build.Edit{File: "admin/status/boundary.go", Old: "Add(clientCertLifetime)", New: "Add(2 * clientCertLifetime)"},
 		[]string{"TestExpiringPeersAreReported"}, "check is OK although a mailbox server has an expired certificate"},
 	{build.Edit{File: "member/peering/vote.go", Old: "isHealing && applied >= g.healing.Index", New: "isHealing && applied >= 0"},
 		[]string{"TestHealedMemberVotesOnlyWithItsEntries"}, "a member votes although it has lost committed entries"},
 	{build.Edit{File: "store/state/count.go", Old: "t.Present != t.Last", New: "false"},
-		[]string{"TestDamagedManifestLeavesNoHole"}, "a member leads with a state that lacks entries"},
-	{build.Edit{File: "member/datadir/restarts.go", Old: "fl.last = suspects", New: "_ = suspects"},
+		[]string{"TestCorruptManifestLeavesNoGap"}, "a member leads with a state that lacks entries"},
+	{build.Edit{File: "member/datadir/restarts.go", Old: "fl.crashed = suspects", New: "_ = suspects"},
 		[]string{"TestRestartLoopCountsAsOneCrash"}, "a message that gets its member killed goes from member to member for ever"},
 	{build.Edit{File: "fsm/apply.go", Old: "recordOutage(t, at)", New: ""},
-		[]string{"TestLostQuorumLeavesAnEvent"}, "a short outage leaves no event"},
+		[]string{"TestQuorumLossIsRecordedAsEvent"}, "a short outage leaves no event"},
 	{build.Edit{File: "member/alert/alert.go", Old: " || !a.reportOutages(ctx, &st)", New: ""},
 		[]string{"TestAlerts"}, "a short outage causes no alert"},
 	{build.Edit{File: "member/peering/greeter.go", Old: "range theirs.Unapplied {", New: "range theirs.Unapplied[:0] {"},
 		[]string{"TestForkIsFoundInTheUnappliedLog"}, "a copy with another history is elected, and replaces accepted mail"},
 
 	// The episodes of the simulation must notice a missing rule too.
-	{build.Edit{File: "cluster/replace.go", Old: "Store(limps || crashed)", New: "Store(crashed)"},
-		[]string{"TestEpisodes/slow-disk/leader"}, "a leader with a slow disk delays all mail"},
-	{build.Edit{File: "member/queue/detour.go", Old: "d.EndHanging(key)", New: ""},
-		[]string{"TestEpisodes/mailbox-drops/follower"}, "mail waits for minutes on a connection whose packets are dropped"},
+	{build.Edit{File: "cluster/replace.go", Old: "Store(stalled || crashed)", New: "Store(crashed)"},
+		[]string{"TestScenarios/slow-disk/leader"}, "a leader with a slow disk delays all mail"},
+	{build.Edit{File: "member/queue/detour.go", Old: "d.InterruptStalled(key)", New: ""},
+		[]string{"TestScenarios/mailbox-drops/follower"}, "mail waits for minutes on a connection whose packets are dropped"},
 	{build.Edit{File: "member/queue/detour.go", Old: "to.Failures > 0 || to.Stalled", New: "to.Stalled"},
-		[]string{"TestEpisodes/mailbox-refuses/follower"}, "mail waits at a member that cannot connect to the mailbox server"},
+		[]string{"TestScenarios/mailbox-refuses/follower"}, "mail waits at a member that cannot connect to the mailbox server"},
 	{build.Edit{File: "member/queue/drain.go", Old: "if q.KeepsRestarting() {", New: "if false {"},
-		[]string{"TestEpisodes/restart-loop/follower"}, "a member that is killed again and again keeps its mail"},
+		[]string{"TestScenarios/restart-loop/follower"}, "a member that is killed again and again keeps its mail"},
 	{build.Edit{File: "member/peering/condition.go", Old: "!majorityWorks || rivals > 1", New: "!majorityWorks || true"},
-		[]string{"TestEpisodes/image-of-a-drill/leader"}, "the image of a drill stops a working majority"},
+		[]string{"TestScenarios/image-of-a-drill/leader"}, "the image of a drill stops a working majority"},
 }
 
-// shapeControls has the rules for shards and the witness.
-var shapeControls = []control{
+// topologyControls covers the rules for shards and the witness.
+var topologyControls = []control{
 	{build.Edit{File: "fsm/join.go", Old: "row.Shard, row.Witness = old.Shard, old.Witness", New: ""},
 		[]string{"TestScripts/witness", "TestScripts/shards"}, "the replacement of a member gets another role"},
 	{build.Edit{File: "fsm/queue/accept.go", Old: "e.Shard = t.Settings().Member(s.Primary).Shard", New: ""},
@@ -197,28 +199,29 @@ var shapeControls = []control{
 		[]string{"TestScripts/witness"}, "a witness takes over a message that it can never deliver"},
 	{build.Edit{File: "fsm/queue/holders.go", Old: "return !holder.Witness && (", New: "return ("},
 		[]string{"TestScripts/witness"}, "a witness gets a Primary Safety Net that it can never send again"},
-	{build.Edit{File: "cluster/leader/databases.go", Old: "s.Voter(m.ID) && !m.Witness", New: "s.Voter(m.ID)"},
-		[]string{"TestOnlyRunningMembersWithoutTheWitnessJudgeCopies"}, "a database of two servers never fails over"},
+	{build.Edit{File: "cluster/leader/databases.go", Old: "s.IsVoter(m.ID) && !m.Witness", New: "s.IsVoter(m.ID)"},
+		[]string{"TestObserversExcludeDownMembersAndWitnesses"}, "a database of two servers never fails over"},
 	{build.Edit{File: "cluster/replica/close.go", Old: "u.markOverdue()", New: ""},
 		[]string{"TestStandInReplacesAPeerWhoseDiskHangs"}, "a shard of two refuses all mail while one of its disks hangs"},
 
 	// The simulation must notice a missing rule by looking at the content on the disks.
 	{build.Edit{File: "cluster/repair/scan.go", Old: "if !r.keeps(c) {", New: "if false {"},
 		[]string{"TestSeeds"}, "each member fetches all mail"},
-	{build.Edit{File: "cluster/replica/standin.go", Old: "if u.r.Suffice(takingPart) {", New: "if false {"},
+	{build.Edit{File: "cluster/replica/standin.go", Old: "if u.r.NeedsNoStandIn(participants) {", New: "if false {"},
 		[]string{"TestSeeds"}, "a stand-in stores mail although all members of the shard are well"},
-	{build.Edit{File: "cluster/repair/sweep.go", Old: "v.HasContent(c.ID); ok ||", New: "v.HasContent(c.ID); ok && !v.Settings().Member(r.Self).Witness ||"},
+	{build.Edit{File: "cluster/repair/sweep.go", Old: "v.LookupContent(c.ID); ok ||", New: "v.LookupContent(c.ID); ok && !v.Settings().Member(r.Self).Witness ||"},
 		[]string{"TestStandInIsTheLastHolder"}, "a witness deletes the last copy of a message"},
 	{build.Edit{File: "cluster/leader/voters.go", Old: "isTakenOver && d.canLeave(m)", New: "isTakenOver"},
-		[]string{"TestMemberLeavesAfterTheRefill"}, "a restart during its removal shuts out a member that has the only second copy"},
+		[]string{"TestMemberLeavesAfterBackfill"}, "a restart during its removal shuts out a member that has the only second copy"},
 }
 
-func TestShapeControls(t *testing.T)  { removeChecks(t, shapeControls) }
-func TestControls(t *testing.T)       { removeChecks(t, controls) }
-func TestOutageControls(t *testing.T) { removeChecks(t, outageControls) }
+func TestTopologyControls(t *testing.T) { removeChecks(t, topologyControls) }
+func TestControls(t *testing.T)         { removeChecks(t, controls) }
+func TestOutageControls(t *testing.T)   { removeChecks(t, outageControls) }
 
-// removeChecks removes each check in turn, and expects its tests to fail. Without -controls it checks only
-// that each edit still matches the source, and that its tests exist.
+// removeChecks removes each check in turn and expects its tests to fail.
+// Without -controls, it only verifies that each edit still matches the source
+// and that the tests exist.
 func removeChecks(t *testing.T, list []control) {
 	for _, c := range list {
 		t.Run(c.edit.File, func(t *testing.T) {
@@ -235,7 +238,7 @@ func removeChecks(t *testing.T, list []control) {
 			for _, test := range c.tests {
 				cmd := exec.Command("go", "-C", filepath.Join("../..", packageOfTest(c.edit.File, test)), "test",
 					"-vet=off", "-count=1", "-timeout=150s", "-overlay="+overlay, "-run=^"+test+"$")
-				cmd.Env = append(cmd.Environ(), "SIM_ROUNDS=8") // for TestEpisodes; some harm shows only with every third seed
+				cmd.Env = append(cmd.Environ(), "SIM_ROUNDS=8") // for TestScenarios; some harm shows only with every third seed
 				if test == "TestSeeds" {
 					cmd.Env = append(cmd.Env, "SIM_SEEDS=2", "SIM_LENGTH=30s", "SIM_SHAPE=2x2+witness")
 				}
@@ -261,29 +264,31 @@ func checkExists(t *testing.T, pkg, test string) {
 
 func hasSubtest(pkg, name string) bool {
 	if pkg == "./lab/simulation" {
-		return slices.ContainsFunc(simulation.Episodes(), func(e simulation.Episode) bool { return e.String() == name })
+		return slices.ContainsFunc(simulation.Scenarios(), func(e simulation.Scenario) bool { return e.String() == name })
 	}
 	scripts, _ := filepath.Glob(filepath.Join("../../testdata", pkg, name+".*")) // a bad pattern matches nothing
 	return len(scripts) > 0
 }
 
-// unusualPackages has the packages of tests for which the rules of packageOfTest do not hold.
-var unusualPackages = map[string]string{
-	"TestPartialFaultsAreNoStop":              "./admin/status",
-	"TestEarlierSuccessDoesNotHideAFault":     "./member/queue",
-	"TestHealedMemberVotesOnlyWithItsEntries": "./lab/simulation",
-	"TestSeeds":                      "./lab/simulation",
-	"TestStandInIsTheLastHolder":     "./lab/simulation",
-	"TestMemberLeavesAfterTheRefill": "./lab/simulation",
-	"TestLostQuorumLeavesAnEvent":    "./admin",
+// packageOverrides maps tests that don't follow packageOfTest's rules to their
+// packages.
+var packageOverrides = map[string]string{
+	"TestPartialFailuresAreNotReportedAsOutage": "./admin/status",
+	"TestEarlierSuccessDoesNotHideFailure":      "./member/queue",
+	"TestHealedMemberVotesOnlyWithItsEntries":   "./lab/simulation",
+	"TestSeeds":                       "./lab/simulation",
+	"TestStandInIsTheLastHolder":      "./lab/simulation",
+	"TestMemberLeavesAfterBackfill":   "./lab/simulation",
+	"TestQuorumLossIsRecordedAsEvent": "./admin",
 }
 
-// packageOfTest returns the package with a test of a file.
+// packageOfTest returns the package that contains test, given the source file
+// that it covers.
 func packageOfTest(file, test string) string {
-	if dir, ok := unusualPackages[test]; ok {
+	if dir, ok := packageOverrides[test]; ok {
 		return dir
 	}
-	if strings.HasPrefix(test, "TestEpisodes/") {
+	if strings.HasPrefix(test, "TestScenarios/") {
 		return "./lab/simulation"
 	}
 	if path.Dir(file) == "mailhost/replication" { // the model also runs the scheduler

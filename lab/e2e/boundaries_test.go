@@ -13,8 +13,10 @@ import (
 	"mailraft/lab/page"
 )
 
-// Two boundaries are connected in both ways of docs/install/sizing.md. Each of them must accept a message for recipients of
-// both, and each recipient must get it once, in the boundary that has the mailbox.
+// TestConnectedBoundaries connects two clusters using both methods in
+// docs/install/sizing.md. Either cluster must accept a message with recipients
+// in both, and each recipient must get it once, in the cluster that hosts their
+// mailbox.
 func TestConnectedBoundaries(t *testing.T) {
 	t.Parallel()
 	west, east := startRegion(t, "west.example", "wanda"), startRegion(t, "east.example", "emil")
@@ -42,7 +44,8 @@ func isReply(err error, code int) bool {
 	return errors.As(err, &reply) && reply.Code == code
 }
 
-// region is a boundary with a domain of its own, and with one user in the shared domain example.org.
+// region is a cluster with its own domain, plus one user in the shared domain
+// example.org.
 type region struct {
 	*boundary
 	user string
@@ -56,7 +59,7 @@ func startRegion(t *testing.T, domain, user string) *region {
 	return &region{boundary: b, user: user}
 }
 
-// connect runs the commands of the document, so that mail for the other region goes there.
+// connect runs the documented commands to route the other region's mail to it.
 func (r *region) connect(other *region) {
 	r.t.Helper()
 	p := page.Read(r.t, "install/sizing").Replace("mx.east.example:25", other.Members[0].SMTP, "east.example", other.Domain, "emil", other.user)
@@ -65,7 +68,8 @@ func (r *region) connect(other *region) {
 	}
 }
 
-// runCommands runs a code block of a document that has only mailraft commands.
+// runCommands runs a code block from the docs, which may contain only mailraft
+// commands.
 func (b *boundary) runCommands(block string) {
 	b.t.Helper()
 	for line := range strings.Lines(block) {
@@ -74,7 +78,7 @@ func (b *boundary) runCommands(block string) {
 	}
 }
 
-// checkMailboxes checks the number of messages in mailboxes.
+// checkMailboxes checks the message count of each mailbox in want.
 func (r *region) checkMailboxes(want map[string]int) {
 	r.t.Helper()
 	for name, n := range want {

@@ -42,28 +42,31 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// boundary is a running boundary with the operations that scenarios use.
+// boundary wraps a running cluster with test helpers.
 type boundary struct {
 	*loopback.Boundary
 	t   *testing.T
 	ctx context.Context
 }
 
-// scenarioTime limits how long a scenario may run. It is much longer than any scenario needs, so that
-// tests do not fail on a slow machine. A run with more faults or actions than usual raises it with -scenario-time.
+// scenarioTime is the timeout for each scenario. It's generous, so that tests
+// pass on slow machines. Use -scenario-time to extend it for runs with more
+// faults or actions than usual.
 var scenarioTime = 12 * time.Minute
 
-// startBoundary runs three members. They stop when the test ends, at the latest after scenarioTime.
+// startBoundary starts three members, which run until the test ends or
+// scenarioTime expires.
 func startBoundary(t *testing.T, params map[string]string) *boundary {
 	t.Helper()
 	return startWithOptions(t, loopback.Options{Params: params})
 }
 
-// slowTakeover is for tests without a takeover. It keeps members from being declared
-// down when a busy machine delays them for a few seconds.
+// slowTakeover is for tests that don't expect a takeover. It prevents members
+// from being declared down when a busy machine stalls them for a few seconds.
 var slowTakeover = map[string]string{"shadow-resubmit-time-span": "30s"}
 
-// startWithOptions runs a boundary with the given options, and with defaults for the others.
+// startWithOptions starts a cluster, using defaults for any options that o
+// leaves unset.
 func startWithOptions(t *testing.T, o loopback.Options) *boundary {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), scenarioTime)
@@ -73,7 +76,7 @@ func startWithOptions(t *testing.T, o loopback.Options) *boundary {
 		p[k] = v
 	}
 	o.Exe, o.Dir, o.Members, o.Domain, o.Params = cmp.Or(o.Exe, exe), t.TempDir(), cmp.Or(o.Members, 3), cmp.Or(o.Domain, "example.test"), p
-	o.Wait = cmp.Or(o.Wait, scenarioTime)
+	o.StartTimeout = cmp.Or(o.StartTimeout, scenarioTime)
 	b, err := loopback.Start(ctx, o)
 	if err != nil {
 		printLogs(t, o.Dir)
@@ -89,8 +92,8 @@ func startWithOptions(t *testing.T, o loopback.Options) *boundary {
 	return &boundary{b, t, ctx}
 }
 
-// checkNoPanic fails the test if a member has panicked. Otherwise this could go unnoticed,
-// because the other members take over its work.
+// checkNoPanic fails the test if a member panicked. A panic could otherwise go
+// unnoticed, because the remaining members take over.
 func checkNoPanic(t *testing.T, dir string) {
 	files, _ := filepath.Glob(filepath.Join(dir, "[mw]*", "mailraft.log"))
 	for _, f := range files {
@@ -123,10 +126,10 @@ func (b *boundary) targets() []string {
 	return all
 }
 
-// newSender returns a sender of messages up to 60 kB for all members.
+// newSender returns a sender that sends messages of up to 60 kB to all members.
 func (b *boundary) newSender(count, sessions int, every time.Duration) *ledger.Sender {
 	return &ledger.Sender{Ledger: ledger.New(), Targets: b.targets(), From: "sender@example.org", Count: count, Sessions: sessions,
-		Pause: 100 * time.Millisecond, Every: every,
+		RetryDelay: 100 * time.Millisecond, Interval: every,
 		Recipient: func(n int) string { return fmt.Sprintf("user%d@example.test", n%mailboxes) },
 		Size:      func(n int) int { return 500 + n*997%60_000 }}
 }
@@ -148,7 +151,8 @@ func (b *boundary) cli(args ...string) string {
 	return out
 }
 
-// eventually retries f until it returns nil. It fails when the time of the test is over.
+// eventually retries f until it returns nil, and fails the test if the scenario
+// times out.
 func (b *boundary) eventually(what string, f func() error) {
 	b.t.Helper()
 	var last error
@@ -168,12 +172,13 @@ func (b *boundary) eventually(what string, f func() error) {
 	}
 }
 
-// awaitAdvice waits until "mailraft status" on a member begins with a headline, and until the first command under
-// "What to do" is the given one. An empty command means that there is nothing to do.
+// awaitAdvice waits until the output of "mailraft status" on m starts with
+// headline and the first command under "What to do" matches command. An empty
+// command means that there should be nothing to do.
 func (b *boundary) awaitAdvice(m *loopback.Member, headline, command string) {
 	b.t.Helper()
 	b.eventually(fmt.Sprintf("%s reports %q", m.Name, headline), func() error {
-		out, _ := b.Ask(b.ctx, m, "status") // its exit code depends on the health
+		out, _ := b.CLIOn(b.ctx, m, "status") // its exit code depends on the health
 		_, advice, _ := strings.Cut(out, "\nWhat to do:\n")
 		first := ""
 		for line := range strings.Lines(advice) {
@@ -188,7 +193,7 @@ func (b *boundary) awaitAdvice(m *loopback.Member, headline, command string) {
 	})
 }
 
-// makeLeader makes a member the leader. It retries, because the present leader can be busy.
+// makeLeader transfers leadership to m, retrying in case the current leader is busy.
 func (b *boundary) makeLeader(m *loopback.Member) {
 	b.t.Helper()
 	b.eventually(m.Name+" leads", func() error {
@@ -225,10 +230,10 @@ func (b *boundary) auditIn(l *ledger.Ledger, dir string) ledger.Audit {
 		}
 		return err
 	})
-	if len(a.Damaged) > 0 {
-		b.t.Errorf("%d messages arrived with changed content, such as %s", len(a.Damaged), a.Damaged[0])
+	if len(a.Corrupted) > 0 {
+		b.t.Errorf("%d messages arrived with changed content, such as %s", len(a.Corrupted), a.Corrupted[0])
 	}
-	if r := l.Refusals(); len(r) > 0 {
+	if r := l.Rejections(); len(r) > 0 {
 		b.t.Errorf("%d permanent replies, such as %q", len(r), r[0])
 	}
 	b.t.Logf("accepted %d, delivered %d, duplicates %d (of messages sent again %d), delivered without acknowledgement %d",

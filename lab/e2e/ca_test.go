@@ -23,7 +23,7 @@ func (b *boundary) caInfo() (i api.CAInfo) {
 	return i
 }
 
-// awaitRenewal waits until the new CA issues certificates, and n members have one.
+// awaitRenewal waits until the new CA is issuing certificates and n members have one.
 func (b *boundary) awaitRenewal(n int) {
 	b.t.Helper()
 	b.eventually("members renew with the new CA", func() error {
@@ -40,8 +40,8 @@ func (b *boundary) awaitRenewal(n int) {
 	})
 }
 
-// The CA is replaced under load. Then it is replaced again while a member is down. That
-// member must be rejected with a reason, and must be able to join again.
+// TestCARotate rotates the CA under load, then again while a member is down.
+// That member must be told why it's rejected, and must be able to rejoin.
 func TestCARotate(t *testing.T) {
 	t.Parallel()
 	b := startWithOptions(t, loopback.Options{})

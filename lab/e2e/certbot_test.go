@@ -10,7 +10,8 @@ import (
 	"testing"
 )
 
-// certbot runs its hook only once for each renewal. So the hook must refuse nothing but a wrong pair of files.
+// certbot runs its hook only once per renewal, so the hook should only fail if
+// the certificate and key don't match.
 func TestCertbotHook(t *testing.T) {
 	t.Parallel()
 	hook, err := os.ReadFile("../../cmd/mailraft/packaging/certbot-hook.sh")

@@ -19,7 +19,7 @@ import (
 var errNotYet = errors.New("not yet")
 
 // Messages from swaks and from Python's smtplib must be accepted and delivered.
-func TestForeignClients(t *testing.T) {
+func TestThirdPartyClients(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, slowTakeover)
 	for i, m := range b.Members {
@@ -48,7 +48,8 @@ func TestForeignClients(t *testing.T) {
 	b.checkSameState()
 }
 
-// awaitMessage waits for the only message in a mailbox, and returns it with LF as line end.
+// awaitMessage waits for a mailbox to contain a single message, and returns it
+// with LF line endings.
 func (b *boundary) awaitMessage(mailbox string) string {
 	b.t.Helper()
 	var text string
@@ -67,8 +68,9 @@ func (b *boundary) awaitMessage(mailbox string) string {
 	return text
 }
 
-// findMail returns the new messages in copy a of DB1 for a name, in any domain. An empty name stands
-// for all mailboxes. Links between domains are not followed.
+// findMail returns the new message files for the local part name, in any
+// domain, in copy a of DB1. An empty name matches all mailboxes. It doesn't
+// follow symlinks between domains.
 func (b *boundary) findMail(name string) (files []string, err error) {
 	err = filepath.WalkDir(filepath.Join(b.mailDir(), "DB1", "a"), func(path string, d fs.DirEntry, err error) error {
 		folder := filepath.Dir(path)
@@ -92,7 +94,7 @@ func runCommand(t *testing.T, name string, args ...string) string {
 	return string(out)
 }
 
-// A member must pass a message of 150 MB on without keeping it in memory.
+// A member must relay a 150 MB message without buffering it in memory.
 func TestLargeMessage(t *testing.T) {
 	b := startBoundary(t, map[string]string{"message-size-max": "200MiB"})
 	warm := b.newSender(1000, 6, 0)
@@ -114,7 +116,7 @@ func TestLargeMessage(t *testing.T) {
 	b.checkSameState()
 }
 
-// peakMemory runs f, and returns the highest resident memory size of each member.
+// peakMemory runs f and returns each member's peak resident set size.
 func (b *boundary) peakMemory(f func()) []int64 {
 	done := make(chan struct{})
 	go func() { defer close(done); f() }()
@@ -145,7 +147,7 @@ func (b *boundary) memorySizes() []int64 {
 	return all
 }
 
-// If the mailbox server rejects a recipient, the sender must get a report.
+// The sender must get a bounce if the mailbox server rejects a recipient.
 func TestBounce(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, slowTakeover)

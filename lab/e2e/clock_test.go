@@ -19,7 +19,7 @@ import (
 
 const threeDays = 72 * time.Hour
 
-// clocks is a boundary whose members have adjustable wall clocks.
+// clocks is a cluster whose members have adjustable wall clocks.
 type clocks struct {
 	*boundary
 	dir string
@@ -53,9 +53,9 @@ func (c *clocks) writeClock(t *testing.T, i int, off time.Duration) {
 	}
 }
 
-// setClocks sets the clocks of the leader and of the two others, and waits until every member
-// reports the given health. It keeps the leader in office, because the clocks are
-// relative to it.
+// setClocks sets the three members' clock offsets, starting with the leader's,
+// and waits until they all report the given health. The offsets are assigned by
+// role, so it transfers leadership back to lead if necessary.
 func (c *clocks) setClocks(lead *loopback.Member, clocks [3]time.Duration, health, reason string) {
 	c.t.Helper()
 	c.makeLeader(lead)
@@ -103,7 +103,7 @@ func (b *boundary) countItems(args ...string) int {
 	return len(strings.Fields(b.cli(append(args, "-o", "id")...)))
 }
 
-// timeAhead returns how far the time of the boundary is ahead of the real time.
+// timeAhead returns how far cluster time is ahead of real time.
 func (b *boundary) timeAhead() time.Duration {
 	b.t.Helper()
 	st, err := b.Status(b.ctx, b.leader())
@@ -113,9 +113,9 @@ func (b *boundary) timeAhead() time.Duration {
 	return time.Until(st.Time.Std())
 }
 
-// checkRefusingNextHop checks the advice if a next hop has accepted no mail for 20 minutes. All clocks must be three
-// days ahead.
-func (c *clocks) checkRefusingNextHop() {
+// checkDeferringNextHop checks the advice given when a next hop hasn't accepted
+// any mail for 20 minutes. All clocks must already be three days ahead.
+func (c *clocks) checkDeferringNextHop() {
 	c.t.Helper()
 	hop, m := "smtp://"+startDeferringServer(c.t), c.Members[0]
 	c.cli("directory", "domain", "add", "partner.test", "--next-hop", hop)
@@ -136,8 +136,9 @@ func (c *clocks) checkRefusingNextHop() {
 	c.awaitAdvice(m, "Mail is flowing.", "")
 }
 
-// The wall clocks of single members and of all members are wrong. The boundary must follow
-// only a majority, must not expire anything early, and must keep delivering mail.
+// TestWrongClocks skews the wall clocks of individual members, and of all of
+// them. The cluster must only follow a majority, never expire anything early,
+// and keep delivering mail.
 func TestWrongClocks(t *testing.T) {
 	t.Parallel()
 	c := newClocks(t)
@@ -211,7 +212,7 @@ func TestWrongClocks(t *testing.T) {
 	c.awaitAdvice(c.Members[0], "Queue db/DB1 has been suspended for 3d", "mailraft queue resume db/DB1")
 	c.cli("queue", "resume", "db/DB1")
 	c.audit(waiting.Ledger)
-	c.checkRefusingNextHop()
+	c.checkDeferringNextHop()
 	if out := c.cli("status"); !strings.Contains(out, "expiry is paused until") {
 		t.Errorf("status doesn't mention the pause:\n%s", out)
 	}

@@ -4,7 +4,8 @@ package e2e
 
 import "fmt"
 
-// changeHoldTime changes the hold time, after a mistake in the unit that the preview reveals.
+// changeHoldTime changes the hold time, first entering the wrong unit to check
+// that the preview reveals the mistake.
 func (v *visitor) changeHoldTime() {
 	v.t.Helper()
 	v.open("settings", 1030) // the narrowest window with the search field beside the navigation
@@ -40,7 +41,8 @@ func (v *visitor) fill(name, value string) {
 	""}`, name, value))
 }
 
-// submitDialog waits until the preview has a text, makes the change, and waits until the dialog has closed.
+// submitDialog waits for the expected preview text, submits the dialog and
+// waits for it to close.
 func (v *visitor) submitDialog(preview string) {
 	v.t.Helper()
 	v.awaitText("dialog .preview", preview)

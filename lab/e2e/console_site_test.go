@@ -15,21 +15,23 @@ import (
 	"mailraft/internal/await"
 )
 
-// reportingSite plays the services on the two servers of a site. Copy a of DB2 is on the host of m1, and copy b on that of m2.
+// reportingSite simulates the status reports from a site's two servers. Copy a
+// of DB2 is on m1's host, and copy b is on m2's.
 type reportingSite struct {
 	*boundary
 	mu       sync.Mutex
 	findings map[string][]api.Finding // guarded by mu; by copy
 }
 
-// setFindings sets what the server of a copy reports from now on.
+// setFindings sets the findings that a copy's server will report from now on.
 func (s *reportingSite) setFindings(copy string, findings ...api.Finding) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.findings[copy] = findings
 }
 
-// report sends the reports of a server until the test ends. It ignores errors, because the test stops members.
+// report keeps sending a server's reports until the test ends. It ignores
+// errors, because the test stops members.
 func (s *reportingSite) report(copy string, m *loopback.Member, usual api.ServerReport) {
 	ctx, cancel := context.WithCancel(s.ctx)
 	var running sync.WaitGroup
@@ -39,7 +41,7 @@ func (s *reportingSite) report(copy string, m *loopback.Member, usual api.Server
 		client := api.NewClient(m.Socket)
 		defer client.Close()
 		for await.Sleep(ctx, time.Second) {
-			order := api.ServerOrder{Copy: copy, ServerReport: usual}
+			order := api.ServerRequest{Copy: copy, ServerReport: usual}
 			s.mu.Lock()
 			order.Findings = slices.Clone(s.findings[copy])
 			s.mu.Unlock()
@@ -53,7 +55,8 @@ func (s *reportingSite) report(copy string, m *loopback.Member, usual api.Server
 	})
 }
 
-// An administrator keeps the overview open while a boundary becomes a site, gets faults, and loses its active server.
+// TestConsoleShowsSite keeps the overview open while a cluster's servers start
+// reporting as a site, develop problems and finally fail over.
 func TestConsoleShowsSite(t *testing.T) {
 	params := map[string]string{"failover-after": "5s", "unresponsive-primary-timeout": "3s"}
 	b := startWithOptions(t, loopback.Options{Members: 2, Witness: true, Params: params})
@@ -109,7 +112,8 @@ func TestConsoleShowsSite(t *testing.T) {
 	v.checkProblems()
 }
 
-// checkOverviewWidths checks the open overview in windows of several widths.
+// checkOverviewWidths checks the overview, which must already be open, at
+// several window widths.
 func (v *visitor) checkOverviewWidths() {
 	v.t.Helper()
 	for _, width := range []int64{390, 800, 1440} {

@@ -23,17 +23,18 @@ import (
 	"github.com/chromedp/chromedp/kb"
 )
 
-// pictures is for "make pictures".
+// pictures is set by "make pictures".
 var pictures = flag.String("pictures", "", "write pictures of the console to this `directory`")
 
 // visitor is an administrator who uses the console in a browser.
 type visitor struct {
 	*boundary
 	*browser.Browser
-	base string // address of the overview
+	base string // URL of the overview
 }
 
-// visitConsole runs "mailraft console" as a remote administrator, and opens it in a browser.
+// visitConsole runs "mailraft console" as a remote administrator, and opens it
+// in a browser.
 func (b *boundary) visitConsole() *visitor {
 	b.t.Helper()
 	dir := filepath.Join(b.t.TempDir(), "identity")
@@ -76,7 +77,7 @@ func (v *visitor) do(actions ...chromedp.Action[chromedp.Void]) {
 	}
 }
 
-// press sends keys to the page, as an administrator without a mouse.
+// press sends keystrokes to the page.
 func (v *visitor) press(keys ...string) {
 	v.t.Helper()
 	v.eventually("the script handles keys", func() error { return v.check(`document.querySelector("body > dialog")`) })
@@ -85,7 +86,7 @@ func (v *visitor) press(keys ...string) {
 	}
 }
 
-// awaitText waits until an element contains a text, without reloading the page.
+// awaitText waits until an element contains want, without reloading the page.
 func (v *visitor) awaitText(selector, want string) {
 	v.t.Helper()
 	v.eventually(fmt.Sprintf("%s contains %q", selector, want), func() error {
@@ -113,8 +114,9 @@ func (v *visitor) awaitElement(selector string) {
 	})
 }
 
-// call calls a method of an element as soon as the element exists, in one script, because a live region can replace
-// the element at any time.
+// call waits for an element and calls one of its methods. The lookup and the
+// call happen in the same script, because a live region could replace the
+// element at any time.
 func (v *visitor) call(selector, method string) {
 	v.t.Helper()
 	v.eventually(selector+" exists", func() error {
@@ -122,7 +124,8 @@ func (v *visitor) call(selector, method string) {
 	})
 }
 
-// open opens a page in a window of the given width, and checks that nothing is cut off or broken.
+// open opens a page in a window of the given width, and checks that nothing is
+// cut off or broken.
 func (v *visitor) open(path string, width int64) {
 	v.t.Helper()
 	v.do(chromedp.Navigate(v.base + path))
@@ -130,7 +133,7 @@ func (v *visitor) open(path string, width int64) {
 	v.checkWidth(path, width)
 }
 
-// checkWidth changes the width of the window, and checks that the open page fits into it.
+// checkWidth resizes the window and checks that the current page still fits.
 func (v *visitor) checkWidth(path string, width int64) {
 	v.t.Helper()
 	if err := v.Resize(width, 900); err != nil {
@@ -148,7 +151,8 @@ func (v *visitor) checkWidth(path string, width int64) {
 	})
 }
 
-// checkPages opens all pages and the given ones in windows of several widths. It ends with the overview.
+// checkPages opens the standard pages and any extra paths at several window
+// widths, ending on the overview.
 func (v *visitor) checkPages(more ...string) {
 	v.t.Helper()
 	for _, path := range append([]string{"queues", "queues?by=error", "messages", "databases", "requests", "settings"}, more...) {
@@ -160,7 +164,7 @@ func (v *visitor) checkPages(more ...string) {
 	v.checkWidth("", 1440)
 }
 
-// takePicture writes a picture of the page if the test was asked to.
+// takePicture saves a screenshot if -pictures is set.
 func (v *visitor) takePicture(name string) {
 	v.t.Helper()
 	if *pictures == "" {
@@ -178,7 +182,8 @@ func (v *visitor) checkProblems() {
 	}
 }
 
-// sendMail sends messages to the databases, and some to a next hop that refuses them.
+// sendMail sends messages to the databases, and a few to a next hop that won't
+// accept them.
 func (b *boundary) sendMail(count int) {
 	b.t.Helper()
 	for i := range count {
@@ -190,8 +195,9 @@ func (b *boundary) sendMail(count int) {
 	}
 }
 
-// An administrator sees each situation in the browser, and controls the boundary with it.
-// It runs alone, because the browser shows an error if a busy machine delays a page for seconds.
+// TestConsole monitors and manages a cluster from a browser. It doesn't run in
+// parallel with other tests, because the browser shows an error if a busy
+// machine delays a page by a few seconds.
 func TestConsole(t *testing.T) {
 	b := startBoundary(t, map[string]string{"failover-after": "3s"})
 	v := b.visitConsole()
@@ -215,7 +221,7 @@ func TestConsole(t *testing.T) {
 	v.suspendQueue()
 	v.openDialogInTab()
 	v.activateCopy()
-	v.findMailThatWasSentAgain()
+	v.findResubmittedMail()
 	v.changeHoldTime()
 	v.showLongWords()
 	v.watchMembers()
@@ -225,12 +231,12 @@ func TestConsole(t *testing.T) {
 	v.openTabs()
 }
 
-// copyDir returns the directory with the mailboxes of a database copy.
+// copyDir returns the directory that holds a database copy's mailboxes.
 func (b *boundary) copyDir(database, copy string) string {
 	return filepath.Join(b.mailDir(), database, copy)
 }
 
-// searchMessage finds a message with the keyboard only.
+// searchMessage searches for a message using only the keyboard.
 func (v *visitor) searchMessage() {
 	v.t.Helper()
 	v.press("/", "i", "n", "v", "o", "i", "c", "e", " ", "3", kb.Enter)
@@ -240,7 +246,8 @@ func (v *visitor) searchMessage() {
 	v.takePicture("message")
 }
 
-// updateRows changes the order of a list while a button in it has the focus. The button must keep its meaning.
+// updateRows reorders a list while one of its buttons has focus. The button
+// must still refer to the same item.
 func (v *visitor) updateRows() {
 	v.t.Helper()
 	v.evaluate(`import(document.querySelector("script[type=module]").src).then(script => window.updateRegion = script.updateRegion); ""`)
@@ -264,7 +271,7 @@ func (v *visitor) updateRows() {
 	}
 }
 
-// suspendQueue suspends and resumes a queue with the keyboard only.
+// suspendQueue suspends and resumes a queue using only the keyboard.
 func (v *visitor) suspendQueue() {
 	v.t.Helper()
 	v.press("g", "q")
@@ -283,7 +290,7 @@ func (v *visitor) suspendQueue() {
 	v.awaitElement(suspendLink)
 }
 
-// activateCopy activates another copy of a database after its preview, with the keyboard.
+// activateCopy previews and activates another database copy using the keyboard.
 func (v *visitor) activateCopy() {
 	v.t.Helper()
 	v.open("databases", 1440)
@@ -300,8 +307,9 @@ func (v *visitor) activateCopy() {
 	v.checkPages("requests/1")
 }
 
-// findMailThatWasSentAgain searches for what a caller says, in the console and on the command line.
-func (v *visitor) findMailThatWasSentAgain() {
+// findResubmittedMail searches for a message using the words a helpdesk caller
+// might give, both in the console and on the command line.
+func (v *visitor) findResubmittedMail() {
 	v.t.Helper()
 	const subject, words = "Rechnung für März", "berta lieferant märz since yesterday"
 	v.eventually("a message is accepted", func() error {
@@ -327,7 +335,8 @@ func (v *visitor) findMailThatWasSentAgain() {
 	v.awaitText("main tbody", subject)
 }
 
-// showLongWords opens the pages of a message whose addresses and subject have no space at which a line could end.
+// showLongWords opens the pages for a message whose addresses and subject have
+// no spaces to wrap at.
 func (v *visitor) showLongWords() {
 	v.t.Helper()
 	word := strings.Repeat("w", 60)
@@ -355,10 +364,12 @@ func (v *visitor) evaluate(script string) (text string) {
 	return text
 }
 
-// chooseOption selects an option of the first list in the dialog or in the page.
+// chooseOption is a script that selects an option in the first drop-down list
+// of the dialog or page.
 const chooseOption = `{ const list = document.querySelector("form[data-preview] select"); list.value = %q; list.dispatchEvent(new Event("input", { bubbles: true })); "" }`
 
-// openDialogInTab opens a dialog as a page of its own, which must update its preview as well.
+// openDialogInTab opens a dialog as a standalone page, and checks that its
+// preview still updates.
 func (v *visitor) openDialogInTab() {
 	v.t.Helper()
 	v.do(chromedp.Navigate(v.base + "databases/DB2/activate?copy=b"))
@@ -367,7 +378,8 @@ func (v *visitor) openDialogInTab() {
 	v.awaitText("main code", "--data-through 2d")
 }
 
-// receiveLatePreview changes a value of a dialog twice. The first preview arrives last, and must not be shown.
+// receiveLatePreview changes a value in a dialog twice. The first preview
+// arrives last and must be ignored.
 func (v *visitor) receiveLatePreview() {
 	v.t.Helper()
 	v.evaluate(`{ const real = fetch; window.fetch = async (...request) => {
@@ -393,7 +405,8 @@ func (v *visitor) receiveLatePreview() {
 	v.awaitElement("dialog [data-go]:enabled")
 }
 
-// openTabs opens more pages than the browser has connections to the console, which must not exclude the next one.
+// openTabs opens more tabs than the browser allows connections to the console,
+// and checks that they all load.
 func (v *visitor) openTabs() {
 	v.t.Helper()
 	v.evaluate(`window.tabs = Array.from({ length: 8 }, () => window.open("queues")); ""`)
@@ -405,7 +418,8 @@ func (v *visitor) openTabs() {
 	})
 }
 
-// watchFrozenMembers keeps the overview open while all members hang, but their connections stay open.
+// watchFrozenMembers keeps the overview open while all members hang without
+// closing their connections.
 func (v *visitor) watchFrozenMembers() {
 	v.t.Helper()
 	signal := func(s syscall.Signal) {
@@ -421,7 +435,7 @@ func (v *visitor) watchFrozenMembers() {
 	v.awaitText("body:not([data-offline]) #headline", "Mail is flowing")
 }
 
-// watchMailboxServers keeps the overview open while the copies of databases fail.
+// watchMailboxServers keeps the overview open while database copies fail.
 func (v *visitor) watchMailboxServers() {
 	v.t.Helper()
 	restore := v.removeCopy("DB2", "b")
@@ -435,7 +449,7 @@ func (v *visitor) watchMailboxServers() {
 	v.awaitText("#headline", "Mail is flowing")
 }
 
-// removeCopy makes a copy of a database fail until restore is called.
+// removeCopy makes a database copy fail until restore is called.
 func (v *visitor) removeCopy(database, copy string) (restore func()) {
 	v.t.Helper()
 	dir := v.copyDir(database, copy)
@@ -448,7 +462,8 @@ func (v *visitor) removeCopy(database, copy string) (restore func()) {
 	return func() { rename(dir+"-away", dir) }
 }
 
-// watchMembers keeps the overview open while members die, also the one that the console talks to.
+// watchMembers keeps the overview open while members are killed, including the
+// one the console is connected to.
 func (v *visitor) watchMembers() {
 	v.t.Helper()
 	v.open("", 1440)

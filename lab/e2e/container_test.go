@@ -15,8 +15,9 @@ import (
 	"mailraft/lab/page"
 )
 
-// An administrator follows docs/standalone/containers.md on three hosts with Podman. A container is killed while it has queued mail, and is
-// then replaced, as in an upgrade.
+// TestContainers follows docs/standalone/containers.md on three Podman hosts.
+// It kills a container that has queued mail, then replaces it as an upgrade
+// would.
 func TestContainers(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
@@ -55,7 +56,7 @@ func TestContainers(t *testing.T) {
 
 const inContainer = "docker compose exec mailraft "
 
-// startContainers creates a boundary on three hosts with the commands of the guide.
+// startContainers creates a cluster on three hosts using the guide's commands.
 func startContainers(t *testing.T, guide *page.Page) []*containerHost {
 	image := buildImage(t)
 
@@ -78,7 +79,7 @@ func startContainers(t *testing.T, guide *page.Page) []*containerHost {
 	return hosts
 }
 
-// buildImage writes the image as "make image" does, and returns its path.
+// buildImage builds the image the same way as "make image" and returns its path.
 func buildImage(t *testing.T) string {
 	dir := t.TempDir()
 	path := dir + "/mailraft-0.1.0-image-amd64.tar"
@@ -87,15 +88,16 @@ func buildImage(t *testing.T) string {
 	return path
 }
 
-// containerHost is a host with its own name, network and Podman.
+// containerHost is a host with its own hostname, network and Podman instance.
 type containerHost struct {
 	t    *testing.T
 	addr string
-	dir  string // has compose.yaml, and the socket and the storage of Podman
+	dir  string // holds compose.yaml and Podman's socket and storage
 }
 
-// podmanScript runs in new namespaces, so that Podman shares no state with that of another host or of this machine.
-// The shell is the first process there, so all others end with it.
+// podmanScript runs in new namespaces, so Podman shares no state with other
+// test hosts or the real machine. The shell is PID 1 there, so all other
+// processes exit with it.
 const podmanScript = `
 	hostname $NAME
 	printf '127.0.0.1 localhost\n%s\n' "$ADDRESS $NAME.example.org $NAME" >hosts
@@ -136,7 +138,8 @@ func startPodman(t *testing.T, i int) *containerHost {
 	return h
 }
 
-// dockerScript gives Debian's programs the name that the guide uses. "exec" needs -T, because the test has no terminal.
+// dockerScript wraps Debian's tools in the docker command that the guide uses.
+// "exec" needs -T because the test has no terminal.
 const dockerScript = `#!/bin/bash
 case "$1 $2" in
 "compose exec") exec docker-compose exec -T "${@:3}" ;;
@@ -175,7 +178,7 @@ func (h *containerHost) await(command string) (out string) {
 	return out
 }
 
-// receive lets the member accept the message with the given number.
+// receive sends message number n to the host's member.
 func (h *containerHost) receive(n int) {
 	h.t.Helper()
 	h.run(fmt.Sprintf("swaks --server %s --from you@example.net --to anna@example.org --add-header '%s: %d'", h.addr, ledger.Marker, n), "")

@@ -17,20 +17,21 @@ import (
 	"mailraft/lab/page"
 )
 
-// cyrus is a host with Debian's packages of Cyrus. They cannot be installed beside Dovecot, so the host has
-// namespaces of its own, in which the unpacked packages lie over /etc, /usr and /var. The paths and ports
-// in docs/standalone/cyrus.md work there as they are printed.
+// cyrus is a host running Debian's Cyrus packages. They can't be installed
+// alongside Dovecot, so the host has its own namespaces, with the unpacked
+// packages overlaid on /etc, /usr and /var. The paths and ports in
+// docs/standalone/cyrus.md work there unchanged.
 type cyrus struct {
 	b      *boundary
-	name   string // of the host
-	prefix string // of a user's folders
-	holder int    // ID of the process that keeps the namespaces
+	name   string // hostname
+	prefix string // prefix of a user's folder names
+	holder int    // PID of the process that keeps the namespaces alive
 }
 
-// cyrusPassword is the password of all users.
+// cyrusPassword is every user's password.
 const cyrusPassword = "SECRET"
 
-// unpackCyrus returns a directory with the files of Cyrus, and of the libraries that it needs.
+// unpackCyrus unpacks Cyrus and the libraries it needs, and returns their directory.
 func unpackCyrus(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -42,8 +43,9 @@ func unpackCyrus(t *testing.T) string {
 	return dir
 }
 
-// newCyrus creates the namespaces of a host, in the network with the given number. Its file systems ignore fsync,
-// which makes Cyrus much faster, because the test only kills processes.
+// newCyrus creates a host's namespaces on the given network number. Its
+// filesystems ignore fsync, which makes Cyrus much faster and is safe because
+// the test only kills processes.
 func newCyrus(b *boundary, packages, name string, network int) *cyrus {
 	b.t.Helper()
 	cmd := exec.Command("ip", "netns", "exec", fmt.Sprint("h", network), "sh", "-ec", `
@@ -77,9 +79,10 @@ func newCyrus(b *boundary, packages, name string, network int) *cyrus {
 	return c
 }
 
-// installCyrus does what the scripts of the packages do, and what an administrator has done before reading the page.
-// The host has no systemd, so a script takes the place of systemctl. Cyrus gets a PID namespace, so that none of
-// its processes survives a crash.
+// installCyrus replaces the packages' install scripts, and does the setup that
+// the guide assumes is already done. The host has no systemd, so a script
+// stands in for systemctl. Cyrus runs in a PID namespace so that none of its
+// processes survive a crash.
 const installCyrus = `
 echo 127.0.0.1 $(hostname) >>/etc/hosts
 useradd --system --gid mail cyrus
@@ -112,20 +115,21 @@ chmod 755 /usr/local/sbin/systemctl
 
 const killCyrus = `kill -KILL $(pgrep --parent $(cat /run/cyrus.pid)) && rm /run/cyrus.pid && sleep 1`
 
-// useAlternateNamespace changes the names of folders from Debian's default, INBOX.Trash, to that of Cyrus, Trash.
+// useAlternateNamespace switches folder naming from Debian's default
+// (INBOX.Trash) to the upstream default (Trash).
 func (c *cyrus) useAlternateNamespace() {
 	c.run(`sed -i -E 's/^(altnamespace|unixhierarchysep): no/\1: yes/' /etc/imapd.conf`)
 	c.prefix = ""
 }
 
-// writeBlock adds a code block to the file that its first comment names.
+// writeBlock appends a code block to the file named in its first comment.
 func (c *cyrus) writeBlock(block string) {
 	c.b.t.Helper()
 	path, _ := page.FileName(block)
 	c.run("cat >>" + path + " <<'END'\n" + block + "END")
 }
 
-// try runs a shell script as root of the host, and returns its output.
+// try runs a shell script as root on the host and returns its output.
 func (c *cyrus) try(script string) (string, error) {
 	cmd := exec.Command("nsenter", "--target", fmt.Sprint(c.holder), "--mount", "--net", "timeout", "3m", "sh", "-ec", script)
 	cmd.Env = []string{"HOME=/var/root", "PATH=/usr/local/sbin:/usr/sbin:/usr/bin:" + filepath.Dir(exe)}
@@ -140,7 +144,7 @@ func (c *cyrus) run(script string) {
 	}
 }
 
-// imap runs a command in a session, and returns the answer.
+// imap runs an IMAP command in a session and returns the response.
 func (c *cyrus) imap(session *textproto.Conn, format string, args ...any) string {
 	c.b.t.Helper()
 	answer, err := runIMAP(session, fmt.Sprintf(format, args...))
@@ -150,7 +154,7 @@ func (c *cyrus) imap(session *textproto.Conn, format string, args ...any) string
 	return answer
 }
 
-// installRule makes a Sieve script the active one of a user, by ManageSieve.
+// installRule uploads and activates a user's Sieve script via ManageSieve.
 func (c *cyrus) installRule(user, script string) {
 	t := c.b.t
 	t.Helper()

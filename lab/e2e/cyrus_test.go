@@ -18,9 +18,10 @@ import (
 	"mailraft/lab/page"
 )
 
-// Two Cyrus servers are set up with the files and commands in docs/standalone/cyrus.md. The first one is killed while its replica
-// is behind. It returns and becomes the replica, and then the second one is killed. After each failover, no mail is
-// missing or there twice, and no vacation reply was sent again.
+// TestCyrus sets up two Cyrus servers using the files and commands in
+// docs/standalone/cyrus.md. It kills the first while the replica is lagging,
+// brings it back as the replica, then kills the second. Neither failover may
+// lose or duplicate mail, or repeat a vacation reply.
 func TestCyrus(t *testing.T) {
 	const packages = "MAILRAFT_E2E_CYRUS"
 	if os.Getenv(packages) == "" { // the namespace has no access to Debian's archive
@@ -45,15 +46,16 @@ func TestCyrus(t *testing.T) {
 	s.CheckComplete("")
 }
 
-// cyrusSite is docs/standalone/cyrus.md with its servers, and a record of what the users should have.
+// cyrusSite holds the guide (docs/standalone/cyrus.md), the servers built from
+// it and the mail that users should have.
 type cyrusSite struct {
 	*page.Page
 	b             *boundary
 	first, second *cyrus
-	outside       *sink // gets vacation replies and redirects
+	outside       *sink // receives vacation replies and redirects
 	users         []string
-	sent          int          // messages are numbered from 0, and the number selects the user
-	deleted       map[int]bool // messages that the user has deleted for good
+	sent          int          // message count; numbers start at 0 and determine the recipient
+	deleted       map[int]bool // messages that users have permanently deleted
 }
 
 const (
@@ -66,7 +68,8 @@ const (
 		"10.77.3.2 mbx1.example.org\n10.77.4.2 mbx2.example.org\n"
 )
 
-// startCyrusSite starts three members, both servers and HAProxy, and connects them as the page says.
+// startCyrusSite starts three members, both servers and HAProxy, and connects
+// them as the guide describes.
 func startCyrusSite(t *testing.T, packages string) *cyrusSite {
 	dir := t.TempDir()
 	newHosts(t, 5)
@@ -86,7 +89,7 @@ func startCyrusSite(t *testing.T, packages string) *cyrusSite {
 		Params: map[string]string{"failover-after": "15s", "shadow-resubmit-time-span": "30s"},
 		Host:   hostAddr,
 		Wrap:   func(i int) []string { return []string{"ip", "netns", "exec", fmt.Sprint("h", i)} },
-		Edit: func(_ int, text string) string {
+		EditConfig: func(_ int, text string) string {
 			return text + s.Block("deliver.imap") + fmt.Sprintf("ca-file = %q\n", filepath.Join(dir, "roots"))
 		},
 	})
@@ -107,7 +110,8 @@ func startCyrusSite(t *testing.T, packages string) *cyrusSite {
 	return s
 }
 
-// play runs each line of a block on the host that its comment names, or on a member.
+// play runs each line of a block on the host named in its comment, or otherwise
+// on a member.
 func (s *cyrusSite) play(block string) {
 	s.b.t.Helper()
 	for line := range strings.Lines(block) {
@@ -139,17 +143,18 @@ func (s *cyrusSite) createUsers() {
 	}
 }
 
-// failOver replicates one round of mail with the cron job, and the next round only for half of the users. Then it
-// kills the active server while mail arrives, and checks the mailboxes on the other one.
+// failOver replicates one round of mail with the cron job, and a second round
+// for only half the users. It then kills the active server while mail is
+// arriving, and checks the mailboxes on the other one.
 func (s *cyrusSite) failOver(from, to *cyrus, copy, job string) {
 	s.sendMail(cyrusRound)
-	s.letUsersWork(from)
+	s.simulateUsers(from)
 	time.Sleep(2 * cyrusSlack) // this round is too old to be sent again
 	from.run(job)
 	replicated := s.sent
 
 	s.sendMail(cyrusRound)
-	s.letUsersWork(from)
+	s.simulateUsers(from)
 	for i := 0; i < cyrusUsers; i += 2 {
 		from.run("cyrus sync_client -u -S " + to.name + " " + s.users[i])
 	}
@@ -163,8 +168,8 @@ func (s *cyrusSite) failOver(from, to *cyrus, copy, job string) {
 	s.checkRules()
 }
 
-// sendMail sends messages to the users in turn. Each user gets some without a Message-ID, and some that share
-// their Message-ID and their date.
+// sendMail sends messages to the users round-robin. Each user gets some with no
+// Message-ID, and some with identical Message-IDs and dates.
 func (s *cyrusSite) sendMail(count int) {
 	for range count {
 		n := s.sent
@@ -184,7 +189,7 @@ func (s *cyrusSite) sendMail(count int) {
 	}
 }
 
-// awaitUsersOn waits until all mail is delivered, and HAProxy sends users to a server.
+// awaitUsersOn waits until all mail is delivered and HAProxy routes users to c.
 func (s *cyrusSite) awaitUsersOn(c *cyrus) {
 	s.b.awaitEmptyQueue()
 	s.b.eventually("users reach "+c.name, func() error {
@@ -202,8 +207,8 @@ var (
 
 const fetchSubjects = "UID FETCH 1:* (UID BODY.PEEK[HEADER.FIELDS (SUBJECT)])"
 
-// letUsersWork lets each user archive, trash or delete some of the messages in INBOX.
-func (s *cyrusSite) letUsersWork(c *cyrus) {
+// simulateUsers has each user archive, trash or delete some of their INBOX messages.
+func (s *cyrusSite) simulateUsers(c *cyrus) {
 	s.awaitUsersOn(c)
 	for _, user := range s.users {
 		session := logInByIMAP(s.b.t, imapProxyAddr, user, cyrusPassword)
@@ -226,8 +231,9 @@ func (s *cyrusSite) letUsersWork(c *cyrus) {
 	}
 }
 
-// checkMailboxes compares what the users find with the record. A deleted message may come back only if it was
-// delivered after the last complete replication, which has copied the given number of messages.
+// checkMailboxes checks that users see the expected mail. A deleted message may
+// only reappear if it was delivered after the last complete replication.
+// replicated is the number of messages delivered before that point.
 func (s *cyrusSite) checkMailboxes(c *cyrus, replicated int) {
 	s.awaitUsersOn(c)
 	found := map[int]int{}
@@ -259,8 +265,10 @@ func (s *cyrusSite) checkMailboxes(c *cyrus, replicated int) {
 	}
 }
 
-// checkRules checks that each message for an absent user has caused one reply. A message that was in flight at the
-// kill may have caused two. It only counts repeated redirects, because no header field prevents them in Cyrus.
+// checkRules checks that each message to a user on vacation triggered exactly
+// one reply. Repeated replies are tolerated for messages that were in flight
+// during the kill. Repeated redirects are only counted, because Cyrus has no
+// header that prevents them.
 func (s *cyrusSite) checkRules() {
 	caused := map[int]int{}
 	for _, text := range s.outside.messages() {
@@ -286,7 +294,8 @@ func (s *cyrusSite) checkRules() {
 	}
 }
 
-// countSubjects counts the numbers of the messages whose subjects are in a text.
+// countSubjects increments counts for each message number that appears in a
+// Subject header in text.
 func countSubjects(counts map[int]int, text string) {
 	for _, m := range numberInSubject.FindAllStringSubmatch(text, -1) {
 		n, _ := strconv.Atoi(m[1])

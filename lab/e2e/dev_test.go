@@ -15,13 +15,14 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 )
 
-// A newcomer kills a member of "mailraft dev", and starts it as advised, with a log reader that soon ends.
+// TestKilledMemberOfDev kills a "mailraft dev" member and restarts it with the
+// suggested command. The member must keep running after its log pipe is closed.
 func TestKilledMemberOfDev(t *testing.T) {
 	t.Parallel()
 	dev := exec.Command(exe, "dev", "--dir", t.TempDir(), "--smtp-port", "0", "-o", "json")
 	out, _ := dev.StdoutPipe() // it fails only after Start
 	notices, _ := dev.StderrPipe()
-	startUntilEnd(t, dev)
+	startWithCleanup(t, dev)
 	var d loopback.Description
 	if err := json.NewDecoder(out).Decode(&d); err != nil {
 		reason, _ := io.ReadAll(notices)
@@ -51,12 +52,12 @@ func TestKilledMemberOfDev(t *testing.T) {
 	}
 	member := exec.Command(exe, advice[1:]...)
 	log, _ := member.StderrPipe()
-	startUntilEnd(t, member)
+	startWithCleanup(t, member)
 	log.Close()
 	awaitStatus("Mail is flowing.")
 }
 
-func startUntilEnd(t *testing.T, cmd *exec.Cmd) {
+func startWithCleanup(t *testing.T, cmd *exec.Cmd) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}

@@ -17,16 +17,19 @@ import (
 
 var dialToneUsers = map[string]string{"anna@example.org": "", "bert@example.org": "", "carl@example.org": ""}
 
-// dialTone is a boundary with a pair of mailbox servers, and a third server that stands in for them.
+// dialTone is a cluster with a pair of mailbox servers, plus a third server
+// that temporarily replaces them.
 type dialTone struct {
 	*boundary
 	mbx1, mbx2, mbx3 *shippedDovecot
-	identity         string         // certificate with the role mailbox
-	sent             map[string]int // 1 for each recipient and subject, in the form of listMail
+	identity         string         // certificate with the mailbox role
+	sent             map[string]int // 1 for each recipient and subject, keyed as in listMail
 }
 
-// Runs the commands under "Both mailbox servers are down" in docs/operations/failover.md. An empty server must get all mail, and
-// the pair must get the mail of the outage, although it has synchronized and reported before its activation.
+// TestDialTone follows "Both mailbox servers are down" in
+// docs/operations/failover.md. The empty server must receive all mail. The pair
+// must then receive the mail from the outage, even though it synced and
+// reported before being reactivated.
 func TestDialTone(t *testing.T) {
 	t.Parallel()
 	s := startDialTone(t)
@@ -101,7 +104,8 @@ func (s *dialTone) send(subject string) {
 	}
 }
 
-// saveSentMail stores a message on the third server that has not passed through mailraft, as a mail program does.
+// saveSentMail saves a message directly on the third server, bypassing mailraft
+// as a mail client would.
 func (s *dialTone) saveSentMail() {
 	s.t.Helper()
 	s.mbx3.run("doveadm", "-c", s.mbx3.config(), "mailbox", "create", "-u", "anna@example.org", "Sent")
@@ -112,14 +116,15 @@ func (s *dialTone) saveSentMail() {
 	}
 }
 
-// synchronize runs one round of the service.
+// synchronize runs one replication round.
 func (s *dialTone) synchronize() {
 	s.t.Helper()
 	s.mbx1.run(exe, "dovecot", "sync", "--once", "--dovecot-config", s.mbx1.config(), "--peer", s.mbx2.doveadm,
 		"--database", "DB2", "--copy", "a", "--peer-copy", "b", "--addr", s.clusterAddr(s.Members[0]), "--identity", s.identity)
 }
 
-// checkMailboxRole checks that the certificate of the service can report, but not without a source, and cannot see the status.
+// checkMailboxRole checks that the replication service's certificate can only
+// submit reports that specify a source, and can't read the status.
 func (s *dialTone) checkMailboxRole() {
 	s.t.Helper()
 	for command, want := range map[string]string{
@@ -134,7 +139,8 @@ func (s *dialTone) checkMailboxRole() {
 	}
 }
 
-// runBlock runs commands of the document. doveadm is that of the first server.
+// runBlock runs a code block from the guide. Any doveadm commands run against
+// the first server.
 func (s *dialTone) runBlock(block string) {
 	s.t.Helper()
 	functions := fmt.Sprintf(`mailraft() { %s "$@"; }; doveadm() { command doveadm -c %s "$@"; }`, exe, s.mbx1.config())
@@ -156,7 +162,8 @@ func (s *dialTone) awaitMail(d *shippedDovecot) {
 	})
 }
 
-// listMail counts the messages of a server by user, folder and subject. It leaves out the duplicates that the service has removed.
+// listMail counts a server's messages by user, folder and subject, excluding
+// duplicates that the replication service has removed.
 func listMail(d *shippedDovecot) map[string]int {
 	counts := map[string]int{}
 	out := d.run("doveadm", "-c", d.config(), "-f", "tab", "fetch", "-A", "mailbox hdr.subject", "not", "keyword", "$MailraftDuplicate")

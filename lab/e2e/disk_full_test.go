@@ -17,8 +17,9 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 )
 
-// A flood of mail fills the disks of all members, which is critical. The documented command
-// frees them, although all of the mail is new.
+// TestFullDisks floods the cluster until every member's disk is full, which is
+// a critical condition. The documented command must free up space even though
+// all the mail is recent.
 func TestFullDisks(t *testing.T) {
 	if !runInNamespace(t) {
 		return
@@ -58,22 +59,25 @@ func TestFullDisks(t *testing.T) {
 	t.Logf("all members accept mail again after %s", time.Since(begin).Round(time.Second))
 }
 
-// startOnSmallDisks runs a boundary whose members have disks of their own. Only clients at 127.0.0.1 are listed.
-func startOnSmallDisks(t *testing.T, size, spaceMin string) *boundary {
+// startOnSmallDisks starts a cluster in which each member has its own small
+// filesystem. Only clients at 127.0.0.1 are trusted.
+func startOnSmallDisks(t *testing.T, size, minSpace string) *boundary {
 	t.Helper()
 	runCommand(t, "ip", "link", "set", "lo", "up")
-	return startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: func(_ int, text string) string {
+	return startWithOptions(t, loopback.Options{Params: slowTakeover, EditConfig: func(_ int, text string) string {
 		dir := regexp.MustCompile(`(?m)^dir = "(.*)"`).FindStringSubmatch(text)[1]
 		runCommand(t, "mkdir", "-p", dir)
 		runCommand(t, "mount", "-t", "tmpfs", "-o", "size="+size, "tmpfs", dir)
 		t.Cleanup(func() { runCommand(t, "umount", dir) })
-		return strings.NewReplacer("256MiB", spaceMin, "127.0.0.0/8", "127.0.0.1/32").Replace(text)
+		return strings.NewReplacer("256MiB", minSpace, "127.0.0.0/8", "127.0.0.1/32").Replace(text)
 	}})
 }
 
-// A stranger floods all members from many addresses of one network, with forged senders. Only this network has to
-// wait, also after a restart. The remedy of the status frees the disks, and a later request reports the gap.
-func TestStrangerFillsDisks(t *testing.T) {
+// TestUntrustedClientFillsDisks floods all members with forged senders from
+// many addresses in one network. Only that network may be deferred, even after
+// a restart. The fix suggested by "mailraft status" must free up space, and a
+// later resubmit request must report the gap.
+func TestUntrustedClientFillsDisks(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
 		return
@@ -114,7 +118,7 @@ func TestStrangerFillsDisks(t *testing.T) {
 	const remedy = "safetynet purge --client 127.0.9.0/24"
 	b.eventually("the status names the stranger", func() error {
 		_ = flood(b.Members[0], large[:900_000]) // the last large message may have left room for smaller ones
-		if out, _ := b.Ask(b.ctx, b.Members[0], "status"); !strings.Contains(out, "mailraft "+remedy) {
+		if out, _ := b.CLIOn(b.ctx, b.Members[0], "status"); !strings.Contains(out, "mailraft "+remedy) {
 			return errors.New(out)
 		}
 		return nil

@@ -1,7 +1,9 @@
-// Package e2e contains scenarios with real processes: three members, real mail
-// programs as clients and servers, and failures under load. A ledger outside the
-// boundary records every 250, and is compared with the mailboxes at the end.
+// Package e2e contains end-to-end tests that run real processes: a three-member
+// cluster with real mail clients and servers, and failures injected under load.
+// A ledger outside the cluster records every message that gets a 250 reply, and
+// is compared with the mailboxes at the end.
 //
-// The tests have the build tag e2e and run with "make e2e". They use only loopback
-// addresses. Tests that measure something run alone, all others in parallel.
+// The tests require the e2e build tag; run them with "make e2e". They only use
+// loopback addresses. Tests that take measurements run one at a time, and the
+// rest run in parallel.
 package e2e

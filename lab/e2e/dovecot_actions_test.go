@@ -18,10 +18,12 @@ import (
 	"mailraft/lab/mailuser"
 )
 
-// This file has the actions of TestPairInOrdinaryUse. The actions on one mailbox follow each other, so that the test knows
-// the messages that the mailbox must have. They do not wait for the service.
+// This file contains the actions for TestPairInOrdinaryUse. Each mailbox's
+// actions run sequentially, so the test always knows which messages it should
+// contain. They don't wait for replication.
 
-// routineUser is a mailbox, and the record of the folders and messages that it should have.
+// routineUser is a mailbox, along with the folders and messages it's expected
+// to contain.
 type routineUser struct {
 	name            string
 	active, passive syncPeer
@@ -29,20 +31,21 @@ type routineUser struct {
 	session         *mailuser.Session // nil until an action needs it
 
 	folders    []string
-	letters    []filedLetter
-	copied     []filedLetter // the originals that the mail program has copied, and will expunge later
-	hasBackup  bool          // of the active server
+	messages   []filedMessage
+	copied     []filedMessage // originals that the client has copied and will expunge later
+	hasBackup  bool           // whether the active server has been backed up
 	lastNumber int
-	story      []routineEvent
+	events     []routineEvent
 }
 
-// filedLetter is a message in a folder. An action treats all copies in one folder alike.
-type filedLetter struct {
+// filedMessage is a message in a folder. An action applies to all copies of the
+// message in that folder.
+type filedMessage struct {
 	folder string
 	number int
 }
 
-func (l filedLetter) subject() string { return formatSubject(l.number) }
+func (l filedMessage) subject() string { return formatSubject(l.number) }
 
 type routineEvent struct {
 	at   time.Time
@@ -60,12 +63,12 @@ type routineAction struct {
 
 var routineMix = []routineAction{
 	{weight: 18, run: (*routineUser).receive},
-	{weight: 6, run: (*routineUser).appendLetter},
+	{weight: 6, run: (*routineUser).appendMessage},
 	{weight: 8, run: (*routineUser).changeFlag},
-	{weight: 10, run: (*routineUser).moveLetter},
-	{weight: 5, run: (*routineUser).copyLetter},
+	{weight: 10, run: (*routineUser).moveMessage},
+	{weight: 5, run: (*routineUser).copyMessage},
 	{weight: 4, run: (*routineUser).expungeCopied},
-	{weight: 7, run: (*routineUser).deleteLetter},
+	{weight: 7, run: (*routineUser).deleteMessage},
 	{weight: 3, run: (*routineUser).deleteByPOP3},
 	{weight: 5, run: (*routineUser).createFolder},
 	{weight: 2, run: (*routineUser).renameFolder},
@@ -86,10 +89,10 @@ var routineMix = []routineAction{
 	{weight: 1, run: (*routineUser).runPassiveBackup},
 }
 
-// errNothingToDo means that the mailbox has nothing to which an action applies. Such an action does not count.
+// errNothingToDo means that an action had nothing to act on, and shouldn't be counted.
 var errNothingToDo = errors.New("there is nothing to do")
 
-// work runs some random actions.
+// work runs count random actions.
 func (u *routineUser) work(count int) error {
 	defer u.logOut()
 
@@ -120,15 +123,15 @@ func (u *routineUser) work(count int) error {
 
 func pickOne[T any](random *rand.Rand, all []T) T { return all[random.IntN(len(all))] }
 
-func (u *routineUser) tell(text string) {
+func (u *routineUser) recordEvent(text string) {
 	firstLine, _, _ := strings.Cut(text, "\r\n")
-	u.story = append(u.story, routineEvent{at: time.Now(), text: firstLine})
+	u.events = append(u.events, routineEvent{at: time.Now(), text: firstLine})
 }
 
-// tellStory returns the last commands before a time.
-func (u *routineUser) tellStory(before time.Time) string {
+// eventsBefore formats the most recent commands before the given time.
+func (u *routineUser) eventsBefore(before time.Time) string {
 	var lines []string
-	for _, e := range u.story {
+	for _, e := range u.events {
 		if e.at.Before(before) {
 			lines = append(lines, e.at.Format("04:05.000 ")+e.text)
 		}
@@ -136,25 +139,25 @@ func (u *routineUser) tellStory(before time.Time) string {
 	return strings.Join(lastOf(lines, 25), "\n")
 }
 
-// The record.
+// Tracking the expected state.
 
-// formatSubject returns subjects of equal length, because a search finds parts of words.
+// formatSubject returns a fixed-length subject, because searches match substrings.
 func formatSubject(number int) string { return fmt.Sprintf("letter#%05d", number) }
 
-// addLetter records a new message, and returns its text.
-func (u *routineUser) addLetter(folder string) string {
+// addMessage records a new message and returns its text.
+func (u *routineUser) addMessage(folder string) string {
 	u.lastNumber++
-	l := filedLetter{folder: folder, number: u.lastNumber}
-	u.letters = append(u.letters, l)
+	l := filedMessage{folder: folder, number: u.lastNumber}
+	u.messages = append(u.messages, l)
 	return fmt.Sprintf("Message-ID: <%d@example.org>\r\nSubject: %s\r\n\r\n%s", l.number, l.subject(), strings.Repeat("Some text.\r\n", 100))
 }
 
-// expectMail returns the record for the audit.
+// expectMail returns the expected mailbox contents for the audit.
 func (u *routineUser) expectMail() mailuser.Record {
 	record := mailuser.Record{}
 	for number := 1; number <= u.lastNumber; number++ {
 		var folders []string
-		for _, l := range u.letters {
+		for _, l := range u.messages {
 			if l.number == number {
 				folders = append(folders, l.folder)
 			}
@@ -164,32 +167,33 @@ func (u *routineUser) expectMail() mailuser.Record {
 	return record
 }
 
-// withLetter calls an action with a random message and another folder, which may be its own.
-func (u *routineUser) withLetter(action func(l filedLetter, target string) error) error {
-	if len(u.letters) == 0 {
+// withMessage calls action with a random message and a random target folder,
+// which may be the one it's already in.
+func (u *routineUser) withMessage(action func(l filedMessage, target string) error) error {
+	if len(u.messages) == 0 {
 		return errNothingToDo
 	}
-	return action(pickOne(u.random, u.letters), pickOne(u.random, u.folders))
+	return action(pickOne(u.random, u.messages), pickOne(u.random, u.folders))
 }
 
-func (u *routineUser) recordCopy(l filedLetter, target string) {
-	for _, other := range u.letters {
+func (u *routineUser) recordCopy(l filedMessage, target string) {
+	for _, other := range u.messages {
 		if other == l {
-			u.letters = append(u.letters, filedLetter{folder: target, number: l.number})
+			u.messages = append(u.messages, filedMessage{folder: target, number: l.number})
 		}
 	}
 }
 
-func (u *routineUser) recordDeletion(l filedLetter) {
-	u.letters = slices.DeleteFunc(u.letters, func(other filedLetter) bool { return other == l })
+func (u *routineUser) recordDeletion(l filedMessage) {
+	u.messages = slices.DeleteFunc(u.messages, func(other filedMessage) bool { return other == l })
 }
 
-// routineFolders are few, so that users often give a folder the name of a former one.
+// routineFolders is deliberately short, so that folder names are often reused.
 var routineFolders = []string{"Archive", "Archive/2026", "Work", "Work/Plans", "Work/Plans/Old", "Trash", "Lists", "Lists/Go"}
 
 func isWithin(folder, parent string) bool { return strings.HasPrefix(folder+"/", parent+"/") }
 
-// withRenaming calls an action with a folder and an unused name for it, and records the renaming.
+// withRenaming calls action with a folder and an unused name, and records the rename.
 func (u *routineUser) withRenaming(action func(old, name string) error) error {
 	old, name := pickOne(u.random, u.folders), pickOne(u.random, routineFolders)
 	isUsed := slices.ContainsFunc(u.folders, func(folder string) bool { return isWithin(folder, name) })
@@ -211,13 +215,14 @@ func (u *routineUser) withRenaming(action func(old, name string) error) error {
 	for i := range u.folders {
 		rename(&u.folders[i])
 	}
-	for i := range u.letters {
-		rename(&u.letters[i].folder)
+	for i := range u.messages {
+		rename(&u.messages[i].folder)
 	}
 	return nil
 }
 
-// withDeletion calls an action with a folder, and records its deletion. Its subfolders stay.
+// withDeletion calls action with a folder and records its deletion. Subfolders
+// are kept.
 func (u *routineUser) withDeletion(action func(name string) error) error {
 	name := pickOne(u.random, u.folders)
 	if name == "INBOX" {
@@ -225,22 +230,22 @@ func (u *routineUser) withDeletion(action func(name string) error) error {
 	}
 
 	u.folders = slices.DeleteFunc(u.folders, func(folder string) bool { return folder == name })
-	u.letters = slices.DeleteFunc(u.letters, func(l filedLetter) bool { return l.folder == name })
+	u.messages = slices.DeleteFunc(u.messages, func(l filedMessage) bool { return l.folder == name })
 	return action(name)
 }
 
-// The actions of the user.
+// User actions.
 
-// do runs an action in the user's session, which stays open like that of a mail program.
+// do runs an action in the user's session, which stays open as a mail client's would.
 func (u *routineUser) do(what string, action func() error) (err error) {
 	if u.session == nil {
-		u.tell("LOGIN")
+		u.recordEvent("LOGIN")
 		if u.session, err = u.active.logIn(u.name); err != nil {
 			return err
 		}
 	}
 
-	u.tell(what)
+	u.recordEvent(what)
 	if err := action(); err != nil {
 		return fmt.Errorf("%s: %w", what, err)
 	}
@@ -248,7 +253,7 @@ func (u *routineUser) do(what string, action func() error) (err error) {
 }
 
 // doWith runs an action with the UIDs of a message in its folder.
-func (u *routineUser) doWith(l filedLetter, what string, action func(uids []imap.UID) error) error {
+func (u *routineUser) doWith(l filedMessage, what string, action func(uids []imap.UID) error) error {
 	return u.do(fmt.Sprintf("%s: %s in %s", what, l.subject(), l.folder), func() error {
 		folder, err := u.session.ReadFolder(l.folder, mailuser.ReadOptions{})
 		if err != nil {
@@ -270,14 +275,14 @@ func (u *routineUser) doWith(l filedLetter, what string, action func(uids []imap
 
 func (u *routineUser) logOut() {
 	if u.session != nil {
-		u.tell("LOGOUT")
+		u.recordEvent("LOGOUT")
 		_ = u.session.Logout().Wait() // all other commands have their replies
 		u.session.Close()
 		u.session = nil
 	}
 }
 
-// runDialogue sends commands of LMTP or POP3, which must all succeed.
+// runDialogue sends LMTP or POP3 commands, all of which must succeed.
 func runDialogue(addr string, commands ...string) error {
 	c, err := textproto.Dial("tcp", addr)
 	if err != nil {
@@ -303,22 +308,22 @@ func runDialogue(addr string, commands ...string) error {
 }
 
 func (u *routineUser) receive() error {
-	text := u.addLetter("INBOX")
+	text := u.addMessage("INBOX")
 	stamp := fmt.Sprintf("X-Mailraft-Id: %024d; %s\r\n", u.lastNumber, firstDelivery)
-	u.tell(fmt.Sprint("LMTP delivers letter ", u.lastNumber))
+	u.recordEvent(fmt.Sprint("LMTP delivers letter ", u.lastNumber))
 	return runDialogue(u.active.lmtp, "LHLO mx", "MAIL FROM:<s@sender.example>", "RCPT TO:<"+u.name+">", "DATA", stamp+text+".")
 }
 
-func (u *routineUser) appendLetter() error {
+func (u *routineUser) appendMessage() error {
 	folder := pickOne(u.random, u.folders)
-	text := u.addLetter(folder)
+	text := u.addMessage(folder)
 	return u.do(fmt.Sprintf("APPEND letter %d to %s", u.lastNumber, folder), func() error { return u.session.Save(folder, []byte(text)) })
 }
 
 var routineFlags = []string{`\Seen`, `\Flagged`, `\Answered`, "$Junk", "Later"}
 
 func (u *routineUser) changeFlag() error {
-	return u.withLetter(func(l filedLetter, _ string) error {
+	return u.withMessage(func(l filedMessage, _ string) error {
 		isAdded, flag := pickOne(u.random, []bool{true, true, false}), imap.Flag(pickOne(u.random, routineFlags))
 		if isAdded {
 			return u.doWith(l, "add "+string(flag), func(uids []imap.UID) error { return u.session.AddFlag(flag, uids...) })
@@ -327,8 +332,8 @@ func (u *routineUser) changeFlag() error {
 	})
 }
 
-func (u *routineUser) moveLetter() error {
-	return u.withLetter(func(l filedLetter, target string) error {
+func (u *routineUser) moveMessage() error {
+	return u.withMessage(func(l filedMessage, target string) error {
 		if target == l.folder {
 			return errNothingToDo
 		}
@@ -338,43 +343,44 @@ func (u *routineUser) moveLetter() error {
 	})
 }
 
-func (u *routineUser) copyLetter() error {
-	return u.withLetter(func(l filedLetter, target string) error {
+func (u *routineUser) copyMessage() error {
+	return u.withMessage(func(l filedMessage, target string) error {
 		u.recordCopy(l, target)
 		u.copied = append(u.copied, l)
 		return u.doWith(l, "COPY to "+target, func(uids []imap.UID) error { return u.session.CopyTo(target, uids...) })
 	})
 }
 
-// expungeCopied ends the move of a mail program that lacks the command MOVE.
+// expungeCopied completes a move for a client that doesn't support MOVE.
 func (u *routineUser) expungeCopied() error {
 	for len(u.copied) > 0 {
 		l := u.copied[0]
-		if u.copied = u.copied[1:]; slices.Contains(u.letters, l) {
+		if u.copied = u.copied[1:]; slices.Contains(u.messages, l) {
 			return u.expunge(l)
 		}
 	}
 	return errNothingToDo
 }
 
-func (u *routineUser) deleteLetter() error {
-	return u.withLetter(func(l filedLetter, _ string) error { return u.expunge(l) })
+func (u *routineUser) deleteMessage() error {
+	return u.withMessage(func(l filedMessage, _ string) error { return u.expunge(l) })
 }
 
-func (u *routineUser) expunge(l filedLetter) error {
+func (u *routineUser) expunge(l filedMessage) error {
 	u.recordDeletion(l)
 	return u.doWith(l, "EXPUNGE", func(uids []imap.UID) error { return u.session.Remove(uids...) })
 }
 
-// deleteByPOP3 deletes the first message of INBOX. The record has the messages of each folder in the order of their UIDs.
+// deleteByPOP3 deletes the first message in INBOX. It relies on each folder's
+// messages being recorded in UID order.
 func (u *routineUser) deleteByPOP3() error {
-	first := slices.IndexFunc(u.letters, func(l filedLetter) bool { return l.folder == "INBOX" })
+	first := slices.IndexFunc(u.messages, func(l filedMessage) bool { return l.folder == "INBOX" })
 	if first < 0 {
 		return errNothingToDo
 	}
 
-	u.tell("POP3 deletes " + u.letters[first].subject())
-	u.letters = slices.Delete(u.letters, first, first+1)
+	u.recordEvent("POP3 deletes " + u.messages[first].subject())
+	u.messages = slices.Delete(u.messages, first, first+1)
 	return runDialogue(u.active.pop3, "USER "+u.name, "PASS "+dovecotPassword, "DELE 1", "QUIT")
 }
 
@@ -408,12 +414,12 @@ func (u *routineUser) changeSubscription() error {
 	return u.do("UNSUBSCRIBE "+name, func() error { return u.session.Unsubscribe(name).Wait() })
 }
 
-// The jobs of the administrator.
+// Administrator jobs.
 
-// runOn runs a mail command of doveadm for the user on a server, and returns its output.
+// runOn runs a doveadm mail command for the user on d and returns its output.
 func (u *routineUser) runOn(d syncPeer, input, name string, args ...string) (string, error) {
 	words := slices.Concat(strings.Fields(name), []string{"-u", u.name}, args)
-	u.tell("doveadm " + strings.Join(words, " "))
+	u.recordEvent("doveadm " + strings.Join(words, " "))
 
 	var messages strings.Builder
 	cmd := d.command(append([]string{"doveadm", "-c", d.config()}, words...)...)
@@ -430,7 +436,8 @@ func (u *routineUser) run(name string, args ...string) error {
 	return err
 }
 
-// skipWithoutExpunged excuses a job that has run before Dovecot has created Expunged.
+// skipWithoutExpunged tolerates the error from a job that ran before Dovecot
+// created Expunged.
 func skipWithoutExpunged(err error) error {
 	if err != nil && strings.Contains(err.Error(), "Mailbox doesn't exist: "+expunged) {
 		return errNothingToDo
@@ -438,7 +445,9 @@ func skipWithoutExpunged(err error) error {
 	return err
 }
 
-// ignoreDeletedParents excuses a job for all folders. doveadm complains of a listed name that is no folder, but goes on.
+// ignoreDeletedParents tolerates the error from a job that covers all folders.
+// doveadm complains about a deleted parent folder that's still listed, but
+// continues.
 func ignoreDeletedParents(err error) error {
 	if err != nil && strings.Contains(err.Error(), "Mailbox doesn't exist: ") {
 		return nil
@@ -447,16 +456,16 @@ func ignoreDeletedParents(err error) error {
 }
 
 func (u *routineUser) runExpunge() error {
-	return u.withLetter(func(l filedLetter, _ string) error {
+	return u.withMessage(func(l filedMessage, _ string) error {
 		switch u.random.IntN(4) {
 		case 0:
 			return skipWithoutExpunged(u.run("expunge", "mailbox", expunged, "all"))
 		case 1:
-			u.letters = slices.DeleteFunc(u.letters, func(other filedLetter) bool { return other.number == l.number })
+			u.messages = slices.DeleteFunc(u.messages, func(other filedMessage) bool { return other.number == l.number })
 			return ignoreDeletedParents(u.run("expunge", "mailbox", "*", "subject", l.subject()))
 		case 2:
 			if l.folder != "INBOX" {
-				u.letters = slices.DeleteFunc(u.letters, func(other filedLetter) bool { return other.folder == l.folder })
+				u.messages = slices.DeleteFunc(u.messages, func(other filedMessage) bool { return other.folder == l.folder })
 				return u.run("expunge", "mailbox", l.folder, "all")
 			}
 		}
@@ -466,7 +475,7 @@ func (u *routineUser) runExpunge() error {
 }
 
 func (u *routineUser) runMove() error {
-	return u.withLetter(func(l filedLetter, target string) error {
+	return u.withMessage(func(l filedMessage, target string) error {
 		if target == l.folder {
 			return errNothingToDo
 		}
@@ -476,11 +485,11 @@ func (u *routineUser) runMove() error {
 	})
 }
 
-// runUndelete brings a recently deleted message back, as a helpdesk does.
+// runUndelete restores a recently deleted message, as a helpdesk would.
 func (u *routineUser) runUndelete() error {
 	number := u.lastNumber - u.random.IntN(20)
 	subject := formatSubject(number)
-	isShown := slices.ContainsFunc(u.letters, func(l filedLetter) bool { return l.number == number })
+	isShown := slices.ContainsFunc(u.messages, func(l filedMessage) bool { return l.number == number })
 	if isShown || number < 1 {
 		return errNothingToDo
 	}
@@ -492,9 +501,9 @@ func (u *routineUser) runUndelete() error {
 }
 
 func (u *routineUser) runDeduplicate() error {
-	return u.withLetter(func(chosen filedLetter, _ string) error {
-		isSeen := map[filedLetter]bool{}
-		u.letters = slices.DeleteFunc(u.letters, func(l filedLetter) bool {
+	return u.withMessage(func(chosen filedMessage, _ string) error {
+		isSeen := map[filedMessage]bool{}
+		u.messages = slices.DeleteFunc(u.messages, func(l filedMessage) bool {
 			isDuplicate := isSeen[l] && l.folder == chosen.folder
 			isSeen[l] = true
 			return isDuplicate
@@ -505,7 +514,7 @@ func (u *routineUser) runDeduplicate() error {
 
 func (u *routineUser) runSave() error {
 	folder := pickOne(u.random, u.folders)
-	_, err := u.runOn(u.active, u.addLetter(folder), "save", "-m", folder)
+	_, err := u.runOn(u.active, u.addMessage(folder), "save", "-m", folder)
 	return err
 }
 
@@ -522,7 +531,7 @@ func (u *routineUser) runDelete() error {
 	return u.withDeletion(func(name string) error { return u.run("mailbox delete", name) })
 }
 
-// runMaintenance runs a job that changes no message.
+// runMaintenance runs a job that doesn't change any messages.
 func (u *routineUser) runMaintenance() error {
 	switch u.random.IntN(4) {
 	case 0:
@@ -537,8 +546,10 @@ func (u *routineUser) runMaintenance() error {
 	return u.run("quota recalc")
 }
 
-// awaitRebuilds waits until Dovecot no longer rebuilds the user's indexes. With mdbox, a process that has had the mailbox open during
-// "doveadm force-resync" rebuilds them again, which would end the user's next session.
+// awaitRebuilds waits until Dovecot has stopped rebuilding the user's indexes.
+// With mdbox, any process that had the mailbox open during "doveadm
+// force-resync" rebuilds them again, which would disconnect the user's next
+// session.
 func (u *routineUser) awaitRebuilds() {
 	count := func() int {
 		log, _ := os.ReadFile(filepath.Join(u.active.dir, "dovecot.log")) // an unread log has no rebuilds
@@ -556,13 +567,14 @@ func (u *routineUser) awaitRebuilds() {
 	}
 }
 
-func (u *routineUser) findBackupDir(d syncPeer) string {
+func (u *routineUser) backupDir(d syncPeer) string {
 	return filepath.Join(d.dir, "mail", ".backup-"+u.name)
 }
 
-// backUp updates the backup of a server. If doveadm cannot do that, as after some changes of folders, it begins a new one.
+// backUp updates a server's backup. If doveadm can't, as happens after some
+// folder changes, it starts a fresh one.
 func (u *routineUser) backUp(d syncPeer) error {
-	dir := u.findBackupDir(d)
+	dir := u.backupDir(d)
 	if _, err := u.runOn(d, "", "backup", "maildir:"+dir); err == nil {
 		return nil
 	}
@@ -580,14 +592,15 @@ func (u *routineUser) runBackup() error {
 }
 
 func (u *routineUser) runPassiveBackup() error {
-	u.tell("the next command runs on the passive server")
+	u.recordEvent("the next command runs on the passive server")
 	if err := u.backUp(u.passive); err != nil {
-		u.tell(err.Error()) // the service can change or delete the folders that doveadm is reading
+		u.recordEvent(err.Error()) // the service can change or delete the folders that doveadm is reading
 	}
 	return nil
 }
 
-// ignoreChangesDuringBackup accepts the exit code with which doveadm reports that the service has changed Expunged meanwhile.
+// ignoreChangesDuringBackup tolerates the exit code that doveadm returns when
+// the replication service changes Expunged during the backup.
 func ignoreChangesDuringBackup(err error) error {
 	if err != nil && strings.Contains(err.Error(), "exit status 2:") {
 		return nil
@@ -595,30 +608,32 @@ func ignoreChangesDuringBackup(err error) error {
 	return err
 }
 
-// runImport restores the copies of a message that the last backup has.
+// runImport restores all copies of a message from the last backup.
 func (u *routineUser) runImport() error {
 	if !u.hasBackup {
 		return errNothingToDo
 	}
-	return u.withLetter(func(l filedLetter, _ string) error {
-		err := u.run("import", "maildir:"+u.findBackupDir(u.active), "", "subject", l.subject(), "not", "mailbox", expunged)
+	return u.withMessage(func(l filedMessage, _ string) error {
+		err := u.run("import", "maildir:"+u.backupDir(u.active), "", "subject", l.subject(), "not", "mailbox", expunged)
 		return errors.Join(ignoreDeletedParents(err), u.recordArrivals(l.number))
 	})
 }
 
-// recordArrivals records the further copies of a message that a job has stored. The record lacks the messages of the source.
+// recordArrivals records any additional copies of a message that a job stored.
+// It has to query Dovecot, because the test doesn't track the contents of the
+// job's source.
 func (u *routineUser) recordArrivals(number int) error {
 	out, err := u.runOn(u.active, "", "-f flow fetch", "mailbox", "subject", formatSubject(number), "not", "mailbox", expunged)
-	known := slices.Clone(u.letters)
+	known := slices.Clone(u.messages)
 
 	for line := range strings.Lines(out) {
-		l := filedLetter{folder: strings.TrimSpace(strings.TrimPrefix(line, "mailbox=")), number: number}
+		l := filedMessage{folder: strings.TrimSpace(strings.TrimPrefix(line, "mailbox=")), number: number}
 		if i := slices.Index(known, l); i >= 0 {
 			known = slices.Delete(known, i, i+1)
 			continue
 		}
 
-		u.letters = append(u.letters, l)
+		u.messages = append(u.messages, l)
 		if !slices.Contains(u.folders, l.folder) {
 			u.folders = append(u.folders, l.folder)
 		}

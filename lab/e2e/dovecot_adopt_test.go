@@ -12,7 +12,8 @@ import (
 	"testing"
 )
 
-// These tests give "mailraft dovecot setup" the settings of running sites on which a pair would lose mail.
+// These tests run "mailraft dovecot setup" on existing sites whose settings
+// would cause a pair to lose mail.
 
 func TestDovecotSetupRefusesAPairThatCannotListItsUsers(t *testing.T) {
 	t.Parallel()
@@ -38,7 +39,7 @@ func TestDovecotSetupRefusesAPairThatCannotListItsUsers(t *testing.T) {
 	}
 }
 
-func TestDovecotSetupRefusesAPairWithSettingsThatWouldDefeatIt(t *testing.T) {
+func TestDovecotSetupRefusesAPairWithIncompatibleSettings(t *testing.T) {
 	t.Parallel()
 	const public23, public24 = " type = public\n location = maildir:DIR/team\n}\n", " type = public\n mail_driver = maildir\n mail_path = DIR/team\n}\n"
 	public := byVersion(public23, public24)
@@ -86,7 +87,7 @@ func TestDovecotSetupRefusesAPairWhoseMailboxesShareAHome(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			d := startForRehearsal(t, "", c.settings, "")
+			d := startForSelfTest(t, "", c.settings, "")
 			var users string
 			for i := range 2 * c.domains {
 				domain := fmt.Sprintf("d%d.test", i/2)
@@ -102,8 +103,9 @@ func TestDovecotSetupRefusesAPairWhoseMailboxesShareAHome(t *testing.T) {
 	}
 }
 
-// The list breaks after the setup. Each round is a new process, as after a restart of the service.
-func TestDovecotCopyIsEmptyUntilTheListedUsersAreCopied(t *testing.T) {
+// Listing users starts to fail after setup. Each round runs in a new process,
+// as if the replication service had restarted.
+func TestDovecotCopyIsEmptyUntilTheListedUsersAreSynced(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
 	a.save("INBOX", 1, "", "\ntext\n")
@@ -131,7 +133,7 @@ func TestDovecotCopyIsEmptyUntilTheListedUsersAreCopied(t *testing.T) {
 	}
 }
 
-// replicatorSettings are those of Dovecot's manual for 2.3.
+// replicatorSettings comes from the Dovecot 2.3 manual.
 const replicatorSettings = `
 mail_plugins = $mail_plugins notify replication
 service aggregator {
@@ -159,7 +161,8 @@ plugin {
 }
 `
 
-// Follows "Replace the Dovecot replicator" in docs/standalone/dovecot.md, while a user goes on working.
+// This test follows "Replace the Dovecot replicator" in
+// docs/standalone/dovecot.md while a user keeps working.
 func TestDovecotMovesFromTheReplicatorWithoutCopyingAgain(t *testing.T) {
 	t.Parallel()
 	if *dovecot24Tree != "" {
@@ -229,7 +232,7 @@ type mailFile struct {
 	inode uint64
 }
 
-// listFiles returns the files of the messages in Ann's Maildir, by subject.
+// listFiles returns the message files in Ann's Maildir, by subject.
 func (d syncPeer) listFiles() map[string]mailFile {
 	files := map[string]mailFile{}
 	_ = filepath.Walk(d.home("ann")+"/Maildir", func(path string, info fs.FileInfo, _ error) error { // Dovecot may be renaming files

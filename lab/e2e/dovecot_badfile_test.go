@@ -10,7 +10,8 @@ import (
 	"testing"
 )
 
-// writeOldMail writes a message into a directory of Ann's Maildir, past Dovecot.
+// writeOldMail writes a message directly into a directory of Ann's Maildir,
+// bypassing Dovecot.
 func (d syncPeer) writeOldMail(dir, name, text string) {
 	dir = d.home("ann") + "/Maildir/" + dir
 	runCommand(d.t, "mkdir", "-p", dir+"/cur", dir+"/new", dir+"/tmp")
@@ -18,7 +19,8 @@ func (d syncPeer) writeOldMail(dir, name, text string) {
 	runCommand(d.t, "chown", "-R", "65534:65534", d.home("ann"))
 }
 
-// writeManyMessages makes Ann's Maildir so large that the passive server starts the run of its first copy.
+// writeManyMessages makes Ann's Maildir large enough that the initial sync is
+// started from the passive server.
 func (d syncPeer) writeManyMessages() {
 	d.writeOldMail(".Many", "0.many", "Subject: 100\n\n")
 	for n := range 500 {
@@ -26,7 +28,7 @@ func (d syncPeer) writeManyMessages() {
 	}
 }
 
-// describeFolders returns the identity and the counters of Ann's folders.
+// describeFolders returns the identifiers and counters of Ann's folders.
 func (d syncPeer) describeFolders() string {
 	out, _ := d.command("sh", "-c", `doveadm -c "$0" mailbox status -u ann 'messages uidnext uidvalidity guid' '*' | sort`, d.config()).Output()
 	return string(out)
@@ -46,7 +48,7 @@ func TestDovecotSyncCopiesOddOldFiles(t *testing.T) {
 	b.expectVisible("INBOX", "2 INBOX", "3 Old", "3 Copy")
 }
 
-func TestDovecotSyncNamesABadFileAndItsRemedy(t *testing.T) {
+func TestDovecotSyncReportsABadFileAndHowToFixIt(t *testing.T) {
 	t.Parallel()
 	text := "Subject: 2\n\n" + strings.Repeat("text\n", 100_000)
 	var packed bytes.Buffer

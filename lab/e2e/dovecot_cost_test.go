@@ -42,11 +42,11 @@ The table shows total CPU time on both servers, in milliseconds, with no idle ba
 `
 )
 
-// workload describes the users of a measurement.
+// workload describes the users and their activity in a benchmark.
 type workload struct {
-	inboxes  []int // the number of messages in each
+	inboxes  []int // message count per inbox
 	changes  int
-	interval time.Duration // between two changes of all users together
+	interval time.Duration // time between changes, across all users
 }
 
 var (
@@ -54,7 +54,8 @@ var (
 	largeInbox = workload{inboxes: []int{100_000}, changes: 10, interval: 5 * time.Second}
 )
 
-// TestSiteCost compares a pair with a single Dovecot, and with the replicator of Dovecot 2.3. "make site-cost" runs it.
+// TestSiteCost compares a mailraft pair with a single Dovecot server and with
+// Dovecot 2.3's replicator. Run it with "make site-cost".
 func TestSiteCost(t *testing.T) {
 	if *costPage == "" {
 		t.Skip("run: make site-cost")
@@ -62,26 +63,26 @@ func TestSiteCost(t *testing.T) {
 
 	var report costReport
 	t.Run("office", func(t *testing.T) {
-		r := startRivals(t, office)
-		report.addRow("Office: initial sync", r.measure(1, (*rival).makeFirstCopy).total)
-		r.runEach((*rival).logIn)
+		r := startDeployments(t, office)
+		report.addRow("Office: initial sync", r.measure(1, (*deployment).runInitialSync).total)
+		r.runEach((*deployment).logIn)
 
-		change := r.measure(office.changes, (*rival).work)
+		change := r.measure(office.changes, (*deployment).work)
 		report.addRow("Office: per change", change.total)
 		report.addRow("Office: per change, excluding members", change.withoutMembers)
 		report.addRow("Office: per change, active server only", change.onActive)
 
 		const seconds = 20
-		report.addRow("Office: per idle second", r.measure(seconds, func(*rival) { time.Sleep(seconds * time.Second) }).total)
+		report.addRow("Office: per idle second", r.measure(seconds, func(*deployment) { time.Sleep(seconds * time.Second) }).total)
 		r.expectEqualServers()
 	})
 	t.Run("large", func(t *testing.T) {
-		r, user := startRivals(t, largeInbox), nameUser(0)
-		r.runEach(func(one *rival) { one.b.copyHome(one.a.home(user), user) })
-		report.addRow("Large inbox: initial sync after copying the files", r.measure(1, (*rival).makeFirstCopy).total)
-		r.runEach((*rival).logIn)
+		r, user := startDeployments(t, largeInbox), numberedUser(0)
+		r.runEach(func(one *deployment) { one.b.copyHome(one.a.home(user), user) })
+		report.addRow("Large inbox: initial sync after copying the files", r.measure(1, (*deployment).runInitialSync).total)
+		r.runEach((*deployment).logIn)
 
-		report.addRow("Large inbox: per change", r.measure(largeInbox.changes, (*rival).work).total)
+		report.addRow("Large inbox: per change", r.measure(largeInbox.changes, (*deployment).work).total)
 		r.expectEqualServers()
 
 		peak := measureMemory(t, r[variant{system: singleDovecot, format: "mdbox"}].a.home(user))
@@ -93,7 +94,7 @@ func TestSiteCost(t *testing.T) {
 	}
 }
 
-// system is one of the ways to run a site that are compared.
+// system is one of the site architectures being compared.
 type system string
 
 const (
@@ -107,13 +108,13 @@ var (
 	costFormats = []string{"maildir", "mdbox"}
 )
 
-// variant is a system with a format of mailboxes.
+// variant combines a system with a mailbox format.
 type variant struct {
 	system system
 	format string
 }
 
-// costs has the processor time of each variant.
+// costs maps each variant to its CPU time.
 type costs map[variant]time.Duration
 
 type costReport struct{ strings.Builder }
@@ -150,22 +151,23 @@ func (c *costReport) save(t *testing.T) {
 	writeText(t, *costPage, page+costHeading+fmt.Sprintf(costText, "`"+commit+"`", version)+c.String(), 0o644)
 }
 
-// rivals are all variants, with the same mailboxes. They work at the same time, so that noise hits them alike.
-type rivals map[variant]*rival
+// deployments holds every variant, each with the same mailboxes. They run
+// concurrently so that noise affects them equally.
+type deployments map[variant]*deployment
 
-// rival is a running variant. The second server of a single Dovecot stays idle.
-type rival struct {
+// deployment is a running variant. For singleDovecot, the second server stays idle.
+type deployment struct {
 	largeSite
 	variant
 	workload
-	desks []*desk
+	officeUsers []*officeUser
 }
 
-func startRivals(t *testing.T, w workload) rivals {
-	r := rivals{}
+func startDeployments(t *testing.T, w workload) deployments {
+	r := deployments{}
 	for _, format := range costFormats {
 		for _, system := range costSystems {
-			one := startRival(t, system, format, len(w.inboxes))
+			one := startDeployment(t, system, format, len(w.inboxes))
 			one.workload, r[one.variant] = w, one
 		}
 	}
@@ -173,7 +175,7 @@ func startRivals(t *testing.T, w workload) rivals {
 	sources := t.TempDir()
 	runCommand(t, "chmod", "755", filepath.Dir(sources), sources)
 	for n, messages := range w.inboxes {
-		user, maildir := nameUser(n), filepath.Join(sources, nameUser(n))
+		user, maildir := numberedUser(n), filepath.Join(sources, numberedUser(n))
 		writeOldMail(t, maildir, messages)
 		for _, format := range costFormats {
 			first := r[variant{system: singleDovecot, format: format}].a
@@ -187,7 +189,7 @@ func startRivals(t *testing.T, w workload) rivals {
 
 const costQuota = "mail_plugins = quota\nplugin {\n quota = count\n quota_vsizes = yes\n quota_rule = *:storage=10G\n}\n"
 
-// plainLMTP delivers as a site without mailraft does.
+// plainLMTP configures delivery for a site without mailraft.
 const plainLMTP = `protocols = imap lmtp
 service lmtp {
   inet_listener lmtp {
@@ -199,9 +201,9 @@ protocol lmtp {
 }
 `
 
-// startRival starts the servers of a variant, which do not replicate yet.
-func startRival(t *testing.T, s system, format string, users int) *rival {
-	one := &rival{variant: variant{system: s, format: format}}
+// startDeployment starts a variant's servers, without enabling replication yet.
+func startDeployment(t *testing.T, s system, format string, users int) *deployment {
+	one := &deployment{variant: variant{system: s, format: format}}
 	start := startUnprepared
 	if s == withMailraft {
 		defaults := map[string]string{"shadow-resubmit-time-span": "30s", "shadow-heartbeat-frequency": "10s"}
@@ -210,7 +212,7 @@ func startRival(t *testing.T, s system, format string, users int) *rival {
 
 	rules := map[string]string{}
 	for n := range users {
-		one.users, rules[nameUser(n)] = append(one.users, nameUser(n)), ""
+		one.users, rules[numberedUser(n)] = append(one.users, numberedUser(n)), ""
 	}
 	site := dovecotSite{format: format, settings: costQuota + "!include_try DIR/rival.conf\n"}
 	one.a, one.b = start(limitScenario(t), t, site), start(limitScenario(t), t, site)
@@ -219,7 +221,8 @@ func startRival(t *testing.T, s system, format string, users int) *rival {
 	return one
 }
 
-// writeOldMail writes a Maildir with 20 folders, and the mail of ten years. The newest messages of each folder are unread.
+// writeOldMail creates a Maildir with 20 folders and ten years of mail. The
+// newest messages in each folder are unread.
 func writeOldMail(t *testing.T, maildir string, inInbox int) {
 	const unread = 50
 	counts := map[string]int{".": inInbox, ".Sent": min(inInbox/10, 1000), ".Trash": 10}
@@ -245,7 +248,8 @@ func writeOldMail(t *testing.T, maildir string, inInbox int) {
 	runCommand(t, "chown", "-R", "65534:65534", maildir)
 }
 
-// importMail gives a user the mail of a Maildir, with the indexes and caches of a mailbox that is in use.
+// importMail imports a Maildir for a user, and builds the indexes and caches
+// that a mailbox in use would have.
 func (d *shippedDovecot) importMail(maildir, format, user string) {
 	server := syncPeer{d}
 	if format == "maildir" {
@@ -260,8 +264,8 @@ func (d *shippedDovecot) copyHome(source, user string) {
 	runCommand(d.t, "cp", "-aT", source, d.home(user))
 }
 
-// runEach calls a function for all rivals at once.
-func (r rivals) runEach(f func(*rival)) {
+// runEach calls f for all deployments concurrently.
+func (r deployments) runEach(f func(*deployment)) {
 	var running sync.WaitGroup
 	for _, one := range r {
 		running.Go(func() { f(one) })
@@ -269,14 +273,14 @@ func (r rivals) runEach(f func(*rival)) {
 	running.Wait()
 }
 
-// measurement has the costs of some work, and two parts of them.
+// measurement holds the total cost of some work, and two subtotals.
 type measurement struct{ total, withoutMembers, onActive costs }
 
-// measure returns the processor time that some work needs for each of its units.
-func (r rivals) measure(units int, work func(*rival)) measurement {
+// measure runs work and returns the CPU time per unit.
+func (r deployments) measure(units int, work func(*deployment)) measurement {
 	var mu sync.Mutex
 	m := measurement{total: costs{}, withoutMembers: costs{}, onActive: costs{}}
-	r.runEach(func(one *rival) {
+	r.runEach(func(one *deployment) {
 		before := one.readUsage()
 		work(one)
 		after := one.readUsage()
@@ -290,20 +294,21 @@ func (r rivals) measure(units int, work func(*rival)) measurement {
 	return m
 }
 
-// processorUsage is the processor time that a rival has used since its start.
-type processorUsage struct{ total, withoutMembers, onActive time.Duration }
+// cpuUsage is the CPU time that a deployment has used since it started.
+type cpuUsage struct{ total, withoutMembers, onActive time.Duration }
 
-func (one *rival) readUsage() processorUsage {
+func (one *deployment) readUsage() cpuUsage {
 	onA, onB := one.listProcesses()
 	if one.system == withMailraft {
 		onA, onB = append(onA, one.Members[0].PID()), append(onB, one.Members[1].PID())
 	}
-	return processorUsage{total: readTreeTime(slices.Concat(onA, onB)), withoutMembers: one.readProcessorTime(), onActive: readTreeTime(onA)}
+	return cpuUsage{total: readTreeTime(slices.Concat(onA, onB)), withoutMembers: one.readCPUTime(), onActive: readTreeTime(onA)}
 }
 
-// expectEqualServers makes sure that a system is not cheap because it has delivered or copied less than it should.
-func (r rivals) expectEqualServers() {
-	r.runEach(func(one *rival) {
+// expectEqualServers ensures that no system looks cheap because it delivered or
+// replicated less than it should have.
+func (r deployments) expectEqualServers() {
+	r.runEach(func(one *deployment) {
 		count := func(d *shippedDovecot) string {
 			out := syncPeer{d}.doveadm("", "mailbox", "status", "-A", "messages unseen", "INBOX", "Sent", "Trash")
 			return strings.Join(slices.Sorted(strings.Lines(out)), "")
@@ -315,7 +320,7 @@ func (r rivals) expectEqualServers() {
 	})
 }
 
-func (one *rival) makeFirstCopy() {
+func (one *deployment) runInitialSync() {
 	if one.system == withMailraft {
 		one.startSync()
 	} else {
@@ -324,10 +329,10 @@ func (one *rival) makeFirstCopy() {
 		one.awaitIdle()
 		one.reloadAsPlainSite(one.b, one.a)
 	}
-	one.awaitCopy()
+	one.awaitReplicated()
 }
 
-func (one *rival) reloadAsPlainSite(d, other *shippedDovecot) {
+func (one *deployment) reloadAsPlainSite(d, other *shippedDovecot) {
 	settings := fmt.Sprintf(plainLMTP, portOfAddress(d.lmtp))
 	if one.system == withReplicator {
 		settings = fmt.Sprintf(replicatorSettings, portOfAddress(d.doveadm), other.doveadm) + settings
@@ -337,8 +342,8 @@ func (one *rival) reloadAsPlainSite(d, other *shippedDovecot) {
 	d.awaitPort(d.lmtp)
 }
 
-// awaitCopy returns when a system has copied all changes.
-func (one *rival) awaitCopy() {
+// awaitReplicated waits until all changes have been replicated.
+func (one *deployment) awaitReplicated() {
 	if one.system == withMailraft {
 		one.awaitReport("DB2", "b")
 	} else {
@@ -346,19 +351,20 @@ func (one *rival) awaitCopy() {
 	}
 }
 
-func (one *rival) awaitIdle() {
+func (one *deployment) awaitIdle() {
 	one.a.await("the servers are idle", func() error { return errorUnless(one.measureLoad(3*time.Second) == 0) })
 }
 
-// desk is the place of a user, who works through the inbox from the newest message.
-type desk struct {
+// officeUser is a user who works through their inbox, newest message first.
+type officeUser struct {
 	user    string
 	session *mailuser.Session
 	nextUID imap.UID
 }
 
-// logIn opens two sessions for each user, of which one stays in IDLE. Then it gets the work of the first changes out of the way.
-func (one *rival) logIn() {
+// logIn opens two sessions per user and leaves one in IDLE. It then makes a few
+// warm-up changes, so that one-time costs aren't measured.
+func (one *deployment) logIn() {
 	switch one.system {
 	case withReplicator: // the first server has failed to reach the second one, and would pause for minutes
 		syncPeer{one.a}.doveadm("", "replicator", "replicate", "-p", "high", "*")
@@ -368,8 +374,8 @@ func (one *rival) logIn() {
 
 	t := one.a.t
 	for n, user := range one.users {
-		d := &desk{user: user, session: one.openInbox(user), nextUID: imap.UID(one.inboxes[n])}
-		one.desks = append(one.desks, d)
+		d := &officeUser{user: user, session: one.openInbox(user), nextUID: imap.UID(one.inboxes[n])}
+		one.officeUsers = append(one.officeUsers, d)
 		if _, err := one.openInbox(user).Idle(); err != nil {
 			t.Fatal(err)
 		}
@@ -377,11 +383,11 @@ func (one *rival) logIn() {
 			t.Fatal(err)
 		}
 	}
-	one.awaitCopy()
-	one.awaitAftermath()
+	one.awaitReplicated()
+	one.awaitFollowUpWork()
 }
 
-func (one *rival) openInbox(user string) *mailuser.Session {
+func (one *deployment) openInbox(user string) *mailuser.Session {
 	session, err := mailuser.Server{Addr: one.a.imap, Password: dovecotPassword}.LogIn(user)
 	if err == nil {
 		one.a.t.Cleanup(func() { session.Close() })
@@ -393,9 +399,10 @@ func (one *rival) openInbox(user string) *mailuser.Session {
 	return session
 }
 
-// work makes the changes of the workload, in the same order for all rivals, and returns when the system is at rest again.
-func (one *rival) work() {
-	type change = func(*desk) error
+// work applies the workload's changes, in the same order for every deployment,
+// and waits until the system is idle again.
+func (one *deployment) work() {
+	type change = func(*officeUser) error
 	var mix []change
 	for _, kind := range []struct {
 		change  change
@@ -407,23 +414,23 @@ func (one *rival) work() {
 	began := time.Now()
 	for n, k := range rand.New(rand.NewPCG(1, 1)).Perm(one.changes) {
 		time.Sleep(time.Until(began.Add(time.Duration(n) * one.interval)))
-		if err := mix[k*len(mix)/one.changes](one.desks[n%len(one.desks)]); err != nil {
+		if err := mix[k*len(mix)/one.changes](one.officeUsers[n%len(one.officeUsers)]); err != nil {
 			one.a.t.Error(err)
 		}
 	}
-	one.awaitAftermath()
+	one.awaitFollowUpWork()
 }
 
-// awaitAftermath waits for all work that the last change causes.
-func (one *rival) awaitAftermath() {
+// awaitFollowUpWork waits for all work triggered by the last change.
+func (one *deployment) awaitFollowUpWork() {
 	time.Sleep(12 * time.Second) // mailraft keeps looking for ten seconds after a delivery
-	one.awaitCopy()
+	one.awaitReplicated()
 }
 
 var officeMail = "Subject: new\r\n\r\n" + strings.Repeat(strings.Repeat("x", 76)+"\r\n", 250)
 
-// deliver does what Postfix would do.
-func (one *rival) deliver(d *desk) error {
+// deliver delivers a message as Postfix would.
+func (one *deployment) deliver(d *officeUser) error {
 	if one.system == withMailraft {
 		return smtp.SendMail(one.Members[0].SMTP, nil, "s@sender.example", []string{d.user}, []byte(officeMail))
 	}
@@ -431,21 +438,26 @@ func (one *rival) deliver(d *desk) error {
 	return nil
 }
 
-func (one *rival) saveSent(d *desk) error { return d.session.Save("Sent", []byte(officeMail)) }
-func (one *rival) markRead(d *desk) error { return d.session.AddFlag(imap.FlagSeen, d.takeUID()) }
-func (one *rival) move(d *desk) error     { return d.session.MoveTo("Trash", d.takeUID()) }
-func (one *rival) remove(d *desk) error   { return d.session.Remove(d.takeUID()) }
+func (one *deployment) saveSent(d *officeUser) error {
+	return d.session.Save("Sent", []byte(officeMail))
+}
+func (one *deployment) markRead(d *officeUser) error {
+	return d.session.AddFlag(imap.FlagSeen, d.takeUID())
+}
+func (one *deployment) move(d *officeUser) error   { return d.session.MoveTo("Trash", d.takeUID()) }
+func (one *deployment) remove(d *officeUser) error { return d.session.Remove(d.takeUID()) }
 
-func (d *desk) takeUID() imap.UID {
+func (d *officeUser) takeUID() imap.UID {
 	d.nextUID--
 	return d.nextUID + 1
 }
 
-// measureMemory lets the service compare nine copies of a home with an mdbox, and returns its peak of resident memory in MB.
+// measureMemory has the replication service compare nine copies of an mdbox
+// home directory, and returns its peak resident memory in MB.
 func measureMemory(t *testing.T, home string) (peak int) {
-	const mailboxes, peakMax = 9, 500
+	const mailboxes, maxPeak = 9, 500
 
-	one := startRival(t, withMailraft, "mdbox", mailboxes)
+	one := startDeployment(t, withMailraft, "mdbox", mailboxes)
 	for _, user := range one.users {
 		one.a.copyHome(home, user)
 		one.b.copyHome(home, user)
@@ -459,15 +471,15 @@ func measureMemory(t *testing.T, home string) (peak int) {
 		writeText(t, one.a.checkpointPath(user), fmt.Sprintf(checkpoint, one.a.home(user)+inbox, one.b.home(user)+inbox), 0o600)
 	}
 
-	one.makeFirstCopy()
+	one.runInitialSync()
 
 	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", one.service.cmd.Process.Pid))
 	_, kilobytes, _ := strings.Cut(string(status), "VmHWM:")
 	if _, err := fmt.Sscan(kilobytes, &peak); err != nil {
 		t.Fatalf("cannot read the memory of the service: %v", err)
 	}
-	if peak /= 1024; peak >= peakMax {
-		t.Errorf("the service has grown to %d MB, want less than %d", peak, peakMax)
+	if peak /= 1024; peak >= maxPeak {
+		t.Errorf("the service has grown to %d MB, want less than %d", peak, maxPeak)
 	}
 	return peak
 }

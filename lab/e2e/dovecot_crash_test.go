@@ -9,11 +9,14 @@ import (
 	"time"
 )
 
-// killAfterSync ends a round when it has copied mail, and before it can record that.
+// killAfterSync kills a round after it has replicated mail, but before it can
+// record that.
 const killAfterSync = `case " $* " in *" sync "*) /usr/bin/doveadm "$@"; kill -9 $PPID; exit;; esac`
 
-// A round has copied messages 2 and 3, and left no checkpoint. Then one server loses message 2, which must not count as deleted.
-// Server a is active. The service may repair the mailbox, quarantine the message, or suspend replication.
+// A round replicates messages 2 and 3 without writing a checkpoint. One server
+// then loses message 2, which must not be treated as a deletion. Server a is
+// active. Repairing the mailbox, quarantining the message and suspending
+// replication are all acceptable.
 func TestDovecotSyncKeepsWhatAnUnrecordedRoundHasCopied(t *testing.T) {
 	t.Parallel()
 	for name, crash := range map[string]func(a, b syncPeer) (intact syncPeer){
@@ -61,8 +64,9 @@ func TestDovecotSyncKeepsWhatAnUnrecordedRoundHasCopied(t *testing.T) {
 	}
 }
 
-// Folders that both servers have created give out the same UIDs. So a UID that one has deleted proves no loss in the other.
-func TestDovecotSyncUnitesFoldersWithGaps(t *testing.T) {
+// Folders created independently on both servers assign the same UIDs, so a UID
+// deleted from one doesn't indicate a loss in the other.
+func TestDovecotSyncMergesFoldersWithUIDGaps(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
 	a.save("INBOX", 1, firstDelivery, "\ntext\n")
@@ -78,7 +82,8 @@ func TestDovecotSyncUnitesFoldersWithGaps(t *testing.T) {
 	a.expectVisible("1 INBOX", "3 Drafts", "4 Drafts")
 }
 
-// A server loses the file of message 1 after the merge has looked for damage, so doveadm removes it from the other one too.
+// A server loses message 1's file after the merge has checked for damage, so
+// doveadm removes it from the other server too.
 func TestDovecotSyncKeepsMailThatIsLostDuringAMerge(t *testing.T) {
 	t.Parallel()
 	for _, loser := range []string{"active", "passive"} {
@@ -108,7 +113,8 @@ func TestDovecotSyncKeepsMailThatIsLostDuringAMerge(t *testing.T) {
 	}
 }
 
-// The deleted folder has left more tombstones in Expunged than the counters explain. Those must not pass for new ones.
+// Deleting the folder leaves more tombstones in Expunged than the counters
+// account for. They must not be mistaken for new ones.
 func TestDovecotSyncFindsALossAfterAFolderWasDeleted(t *testing.T) {
 	t.Parallel()
 	for name, rounds := range map[string]struct{ before, after int }{"first copy": {0, 1}, "later round": {1, 2}} {
@@ -134,7 +140,8 @@ func TestDovecotSyncFindsALossAfterAFolderWasDeleted(t *testing.T) {
 	}
 }
 
-// The new folder begins at UID 1, so its copy looks older than the one that the other server has under the same name.
+// The new folder starts at UID 1, so it looks older than the other server's
+// folder of the same name.
 func TestDovecotSyncMergesAFolderWhoseNameWasReused(t *testing.T) {
 	t.Parallel()
 	for name, script := range map[string]string{"recorded": "", "unrecorded": killAfterSync} {
@@ -155,7 +162,8 @@ func TestDovecotSyncMergesAFolderWhoseNameWasReused(t *testing.T) {
 	}
 }
 
-// The other server remembers that the message has left UID 1 of the folder that the new one replaces.
+// The other server remembers that the message was expunged from UID 1 of the
+// old folder, which has since been replaced.
 func TestDovecotSyncMergesAMessageThatReturnsToAReplacedFolder(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})

@@ -12,7 +12,8 @@ import (
 	"testing"
 )
 
-// forEachFormat runs a test on a pair whose Dovecots create Trash automatically, as most sites do.
+// forEachFormat runs a test for each mailbox format, on a pair that
+// auto-creates Trash as most sites do.
 func forEachFormat(t *testing.T, test func(t *testing.T, a, b syncPeer)) {
 	t.Parallel()
 	const settings = "namespace inbox {\n separator = /\n mailbox Trash {\n auto = subscribe\n }\n}\n"
@@ -31,7 +32,8 @@ func forEachFormat(t *testing.T, test func(t *testing.T, a, b syncPeer)) {
 	}
 }
 
-// expectFolderReseed checks that a sync undoes a change on the passive server without archiving its mailbox.
+// expectFolderReseed checks that a sync undoes a change on the passive server
+// without archiving its mailbox.
 func (d syncPeer) expectFolderReseed(passive syncPeer) {
 	d.t.Helper()
 	want := d.listState("ann")
@@ -119,9 +121,9 @@ func TestDovecotSyncSurvivesAFailoverDuringAnInboxReseed(t *testing.T) {
 			p := startRandomPair(t, format, rand.New(rand.NewPCG(1, 1)))
 			a, b, user := syncPeer{p.servers[0]}, syncPeer{p.servers[1]}, p.users[0]
 			upload := func() int { // bypasses the Safety Net
-				n := len(p.letters)
-				p.letters[n] = &randomLetter{user: user}
-				a.runIMAP(user, fmt.Sprintf("APPEND INBOX {%d+}\r\n%s", len(formatLetter(n)), formatLetter(n)))
+				n := len(p.messages)
+				p.messages[n] = &randomMessage{user: user}
+				a.runIMAP(user, fmt.Sprintf("APPEND INBOX {%d+}\r\n%s", len(formatRandomMessage(n)), formatRandomMessage(n)))
 				return n
 			}
 			old, kept := upload(), upload()
@@ -130,7 +132,7 @@ func TestDovecotSyncSurvivesAFailoverDuringAnInboxReseed(t *testing.T) {
 
 			// Fail the push that would refill the inbox.
 			b.doveadm("", "expunge", "-u", user, "mailbox", "INBOX", "subject", fmt.Sprintf("letter #%d", old))
-			p.letters[old].isOptional = true
+			p.messages[old].isOptional = true
 			p.runRoundWith(fmt.Sprintf("/usr/bin/doveadm -c %s mailbox list -u %s | grep -q spare && exit 75", b.config(), user))
 			isShown := func(n int, folder string) bool {
 				return slices.ContainsFunc(p.list(1), func(m listed) bool { return m.number == n && strings.HasPrefix(m.folder, folder) })

@@ -11,9 +11,10 @@ import (
 	"testing"
 )
 
-// The disk of the passive server runs out of bytes or of inodes while users work. "mailraft status" must say so, and the
-// service must catch up by itself when there is room again.
-func TestDovecotSyncNamesAFullDisk(t *testing.T) {
+// The passive server runs out of disk space or inodes while users are active.
+// "mailraft status" must report this, and replication must catch up
+// automatically once space is freed.
+func TestDovecotSyncReportsAFullDisk(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
 		return
@@ -37,7 +38,7 @@ func TestDovecotSyncNamesAFullDisk(t *testing.T) {
 			host, _ := os.Hostname()
 			want := fmt.Sprintf("disk %s on the passive server %s is full; %s to resume replication", disk, host, c.remedy)
 			p.eventually("the status names the full disk", func() error {
-				out, _ := p.Ask(p.ctx, p.Members[0], "status") // its exit code depends on the health
+				out, _ := p.CLIOn(p.ctx, p.Members[0], "status") // its exit code depends on the health
 				if !strings.Contains(strings.Join(strings.Fields(out), " "), want) {
 					return fmt.Errorf("want %q:\n%s", want, out)
 				}
@@ -54,7 +55,8 @@ func TestDovecotSyncNamesAFullDisk(t *testing.T) {
 	}
 }
 
-// moveToSmallDisk gives the mail of a server a disk of its own, and returns its mount point.
+// moveToSmallDisk moves a server's mail to its own small filesystem and returns
+// the mount point.
 func (p *randomPair) moveToSmallDisk(server int) string {
 	dir := filepath.Join(p.servers[server].dir, "mail")
 	p.service.kill()

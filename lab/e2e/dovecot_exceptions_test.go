@@ -21,7 +21,7 @@ import (
 
 const annAddress, bobAddress = "ann@example.org", "bob@example.org"
 
-func TestDovecotFailoverSendsOlderMailOnlyToExceptions(t *testing.T) {
+func TestDovecotFailoverResubmitsOlderMailOnlyToExceptions(t *testing.T) {
 	t.Parallel()
 	s := startExceptionSite(t)
 	s.setOwner(annAddress, 0)
@@ -42,7 +42,7 @@ func TestDovecotFailoverSendsOlderMailOnlyToExceptions(t *testing.T) {
 	s.expectSubjects(s.b, bobAddress, "old")
 }
 
-func TestDovecotForcedSwitchCopiesTheOtherMailboxes(t *testing.T) {
+func TestDovecotForcedSwitchSyncsTheOtherMailboxes(t *testing.T) {
 	t.Parallel()
 	s := startExceptionSite(t, "--interval", "20s") // so that only the round of a switch copies the draft
 	s.setOwner(annAddress, 0)
@@ -61,7 +61,7 @@ func TestDovecotForcedSwitchCopiesTheOtherMailboxes(t *testing.T) {
 	s.expectSubjects(s.b, bobAddress, "draft", "old")
 }
 
-func TestDovecotCopiesADisabledAccountWhenItIsEnabledAgain(t *testing.T) {
+func TestDovecotReplicatesADisabledAccountOnceReenabled(t *testing.T) {
 	t.Parallel()
 	s := startExceptionSite(t)
 	s.service.kill()
@@ -87,7 +87,8 @@ func TestDovecotCopiesADisabledAccountWhenItIsEnabledAgain(t *testing.T) {
 	s.expectLoggedAtMost(3, "User doesn't exist")
 }
 
-// The host of the service is renewed, so only the other server still knows of the disabled account.
+// The server that runs the replication service is rebuilt, so only its peer
+// still knows about the disabled account.
 func TestDovecotKeepsTheLastCopyOfADisabledAccount(t *testing.T) {
 	t.Parallel()
 	s := startExceptionSite(t)
@@ -107,12 +108,12 @@ func TestDovecotKeepsTheLastCopyOfADisabledAccount(t *testing.T) {
 	s.eventually("the new server is seeded, except for the account", func() error {
 		return errorUnless(isOnlyOnB() && !s.readCopy("DB2", "a").Replication.Unseeded)
 	})
-	if status, _ := s.Ask(s.ctx, s.Members[0], "status"); !strings.Contains(status, "only copy b has") {
+	if status, _ := s.CLIOn(s.ctx, s.Members[0], "status"); !strings.Contains(status, "only copy b has") {
 		t.Errorf("the status does not count the mailbox:\n%s", status)
 	}
 
 	s.cli("database", "activate", "DB2", "--copy", "a")
-	if _, err := s.Ask(s.ctx, s.Members[0], "database", "copy", "remove", "DB2", "b"); !strings.Contains(fmt.Sprint(err), "--confirm DB2") {
+	if _, err := s.CLIOn(s.ctx, s.Members[0], "database", "copy", "remove", "DB2", "b"); !strings.Contains(fmt.Sprint(err), "--confirm DB2") {
 		t.Fatalf("the removal of the last copy has ended with %v", err)
 	}
 
@@ -125,7 +126,7 @@ func TestDovecotKeepsTheLastCopyOfADisabledAccount(t *testing.T) {
 	s.expectSubjects(s.a, annAddress, "old")
 }
 
-// expectLoggedAtMost checks how often each Dovecot has logged an error.
+// expectLoggedAtMost checks that neither Dovecot logged an error more than limit times.
 func (s *exceptionSite) expectLoggedAtMost(limit int, text string) {
 	s.t.Helper()
 	for _, d := range []syncPeer{s.a, s.b} {
@@ -136,7 +137,7 @@ func (s *exceptionSite) expectLoggedAtMost(limit int, text string) {
 	}
 }
 
-func TestDovecotSkipsNamesThatAreNoFolders(t *testing.T) {
+func TestDovecotSkipsNamesThatAreNotFolders(t *testing.T) {
 	t.Parallel()
 	s := startExceptionSite(t)
 	s.a.runIMAP(annAddress, "CREATE Work", "CREATE Work.Sub", "SELECT INBOX", "COPY 1 Work", "COPY 1 Work.Sub")
@@ -158,8 +159,10 @@ func TestDovecotSkipsNamesThatAreNoFolders(t *testing.T) {
 	}
 }
 
-// exceptionSite is a pair with a boundary, whose users Ann and Bob have the message "old" on both servers. Its user database
-// leads all addresses of alias.example to Ann. Dovecot 2.3 lists an entry in their place, and denies it as a user.
+// exceptionSite is a cluster with a pair, where Ann and Bob each have the
+// message "old" on both servers. The userdb maps every address in alias.example
+// to Ann. Dovecot 2.3 lists that alias entry, but then rejects it as an unknown
+// user.
 type exceptionSite struct {
 	*boundary
 	a, b    syncPeer
@@ -212,7 +215,8 @@ func errorUnless(isDone bool) error {
 	return nil
 }
 
-// awaitReplication waits for a report whose time is a margin later than now, and that has a property.
+// awaitReplication waits for a report that satisfies isExpected and has a
+// data-through time at least margin from now.
 func (s *exceptionSite) awaitReplication(what string, margin time.Duration, isExpected func(*api.Replication) bool) {
 	s.t.Helper()
 	after := mail.At(time.Now().Add(margin))
@@ -232,12 +236,13 @@ func (s *exceptionSite) send(subject string, to ...string) {
 	s.awaitEmptyQueue()
 }
 
-// setOwner gives a user's home on copy b to a system user. Root as the owner makes the mailbox fail.
+// setOwner changes the owner of a user's home directory on copy b. Setting it
+// to root breaks the mailbox.
 func (s *exceptionSite) setOwner(user string, uid int) {
 	runCommand(s.t, "chown", "-R", fmt.Sprint(uid), s.b.home(user))
 }
 
-// disable removes a user from the user database of a server.
+// disable removes a user from a server's userdb.
 func (s *exceptionSite) disable(d syncPeer, user string) {
 	s.t.Helper()
 	file := filepath.Join(d.dir, "users")
@@ -249,7 +254,7 @@ func (s *exceptionSite) disable(d syncPeer, user string) {
 	d.await("Dovecot denies "+user, func() error { return errorUnless(d.command("doveadm", "-c", d.config(), "user", user).Run() != nil) })
 }
 
-// expectSubjects checks a user's messages outside of Expunged.
+// expectSubjects checks the subjects of a user's messages, excluding Expunged.
 func (s *exceptionSite) expectSubjects(d syncPeer, user string, want ...string) {
 	s.t.Helper()
 	out := d.doveadm("", "-f", "tab", "fetch", "-u", user, "hdr.subject", "mailbox", "*", "not", "mailbox", expunged)

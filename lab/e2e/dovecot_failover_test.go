@@ -22,17 +22,21 @@ import (
 	"mailraft/lab/mailuser"
 )
 
-// A mailbox server dies while its replica is behind and deliveries are in flight. Users work on the second server.
-// The first one returns, and is activated again before it has all mail. At each stage, each user must have exactly
-// the mail that the record of the test expects, also in mail programs with a cache, and no rule may have sent mail twice.
+// TestMailboxServerDiesWithIMAP kills a mailbox server while its replica is
+// lagging and deliveries are in flight. Users continue on the second server.
+// The first then returns and is reactivated before it has caught up. At every
+// stage, users must have exactly the expected mail, including in caching mail
+// clients, and no Sieve rule may have sent mail twice.
 //
-// The members learn what a mailbox has by IMAP.
+// In this variant, the members use IMAP to check which messages a mailbox
+// already has.
 func TestMailboxServerDiesWithIMAP(t *testing.T) {
 	t.Parallel()
 	startMailSite(t, true).failOverAndReturn()
 }
 
-// This is the same scenario for a site that gives the members no password. The check in Sieve discards what a mailbox has.
+// TestMailboxServerDiesWithSieve runs the same scenario without giving the
+// members an IMAP password, so the Sieve check has to discard the duplicates.
 func TestMailboxServerDiesWithSieve(t *testing.T) {
 	t.Parallel()
 	startMailSite(t, false).failOverAndReturn()
@@ -42,10 +46,10 @@ func (s *mailSite) failOverAndReturn() {
 	s.fallBehind()
 	s.failOver()
 	s.audit("after the failover", s.second)
-	s.judgeByPrograms("after the failover", s.second)
+	s.checkWithClients("after the failover", s.second)
 
 	s.send(30)
-	s.letUsersWork(s.second, s.users)
+	s.simulateUsers(s.second, s.users)
 	s.first.restart()
 	service := s.first.startService(s.syncCommand)
 	s.awaitReport("DB2", "a")
@@ -53,17 +57,17 @@ func (s *mailSite) failOverAndReturn() {
 	s.recordSynchronization(s.users)
 	s.audit("after the return", s.second)
 	s.audit("after the return", s.first)
-	s.judgeByPrograms("after the return", s.second)
+	s.checkWithClients("after the return", s.second)
 
 	s.send(60)
-	s.letUsersWork(s.second, s.users)
-	s.judgeByPrograms("before the planned switch", s.second)
+	s.simulateUsers(s.second, s.users)
+	s.checkWithClients("before the planned switch", s.second)
 	s.switchBack()
 	s.audit("after the planned switch", s.first)
 	s.send(30)
-	s.judgeByPrograms("after the planned switch", s.first)
+	s.checkWithClients("after the planned switch", s.first)
 
-	s.letUsersWork(s.first, s.users)
+	s.simulateUsers(s.first, s.users)
 	s.awaitReport("DB2", "b")
 	service.kill()
 	s.recordSynchronization(s.users)
@@ -72,13 +76,13 @@ func (s *mailSite) failOverAndReturn() {
 	s.checkSameState()
 }
 
-// mailSite is a boundary with the database DB2 on two Dovecots, and their users.
+// mailSite is a cluster with database DB2 on two Dovecot servers, and its users.
 type mailSite struct {
 	*boundary
-	asksByIMAP    bool
+	checksByIMAP  bool
 	first, second *shippedDovecot // copies a and b
 	tap           *lmtpTap        // between the members and the first server
-	outside       *sink           // gets the vacation replies and the redirects
+	outside       *sink           // receives vacation replies and redirects
 	syncCommand   []string        // runs the service on the first server
 
 	users      []*mailUser
@@ -86,16 +90,16 @@ type mailSite struct {
 	random     *rand.Rand
 }
 
-func startMailSite(t *testing.T, asksByIMAP bool) *mailSite {
-	s := &mailSite{asksByIMAP: asksByIMAP, outside: startSink(t), random: rand.New(rand.NewPCG(1, 1))}
+func startMailSite(t *testing.T, checksByIMAP bool) *mailSite {
+	s := &mailSite{checksByIMAP: checksByIMAP, outside: startSink(t), random: rand.New(rand.NewPCG(1, 1))}
 	options := loopback.Options{Params: map[string]string{
 		"failover-after": "2s", "replication-slack": "1s", "retry-schedule": "1s",
 		"shadow-resubmit-time-span": "10m", // a busy machine must not cause a takeover
 	}}
-	if asksByIMAP {
+	if checksByIMAP {
 		password := filepath.Join(t.TempDir(), "password")
 		writeText(t, password, dovecotPassword, 0o600)
-		options.Edit = func(_ int, text string) string {
+		options.EditConfig = func(_ int, text string) string {
 			return text + fmt.Sprintf("\n[[deliver.imap]]\nhosts = [\"127.0.0.1\"]\nuser = %q\npassword-file = %q\n", dovecotMaster, password)
 		}
 	}
@@ -110,13 +114,13 @@ func startMailSite(t *testing.T, asksByIMAP bool) *mailSite {
 	addFirst := []string{"database", "add", "DB2", "--copy", "a=lmtp://" + s.tap.addr}
 	addSecond := []string{"database", "copy", "add", "DB2", "b=lmtp://" + s.second.lmtp}
 	s.syncCommand = []string{exe, "dovecot", "sync", "--dovecot-config", s.first.config(), "--peer", s.second.doveadm}
-	if asksByIMAP {
+	if checksByIMAP {
 		addFirst = append(addFirst, "--imap", "imap://"+s.first.imap)
 		addSecond = append(addSecond, "--imap", "imap://"+s.second.imap)
 	}
 	s.syncCommand = append(s.syncCommand, s.enrollService()...)
 	for _, u := range []*mailUser{s.users[18], s.users[20], s.users[27]} { // the crash finds the first one synchronized
-		u.programs = newMailPrograms(t, u.address)
+		u.programs = newMailClients(t, u.address)
 	}
 	s.cli(addFirst...)
 	s.cli("database", "suspend-activation", "DB2") // a busy machine must not cause a failover
@@ -125,7 +129,8 @@ func startMailSite(t *testing.T, asksByIMAP bool) *mailSite {
 	return s
 }
 
-// enrollService gets a certificate of the role mailbox, and returns the flags with which the service reports.
+// enrollService obtains a certificate with the mailbox role, and returns the
+// flags that the replication service needs to send reports.
 func (s *mailSite) enrollService() []string {
 	identity, addr := filepath.Join(s.first.dir, "identity"), s.clusterAddr(s.Members[0])
 	token := s.cli("boundary", "token", "--role", "mailbox", "-o", "id")
@@ -135,7 +140,7 @@ func (s *mailSite) enrollService() []string {
 	return []string{"--database", "DB2", "--copy", "a", "--peer-copy", "b", "--addr", addr, "--identity", identity}
 }
 
-// addUsers creates a user with each rule on both servers.
+// addUsers creates one user per rule, on both servers.
 func (s *mailSite) addUsers(rules ...rule) {
 	scripts := map[string]string{}
 	for _, r := range rules {
@@ -147,20 +152,21 @@ func (s *mailSite) addUsers(rules ...rule) {
 	s.second.addUsers(scripts)
 }
 
-// fallBehind delivers 540 messages, of which the second server gets the first 390, and then only some.
-// A third of the users begin to work only after that, so that each server creates its own folders for them.
-// The last user is new, and gets even a separate INBOX on each server.
+// fallBehind delivers 540 messages. The first 390 are replicated to the second
+// server, but only some of the rest. A third of the users only become active
+// after those 390, so each server creates their folders independently. The last
+// user is new, so even their INBOX is created separately on each server.
 func (s *mailSite) fallBehind() {
 	for _, count := range []int{240, 150} {
 		s.send(count)
-		s.letUsersWork(s.first, s.users[:20])
+		s.simulateUsers(s.first, s.users[:20])
 		s.first.run(append(slices.Clone(s.syncCommand), "--once")...)
 		s.recordSynchronization(s.users)
 	}
 	s.addUsers(noRule)
 	s.send(150)
-	s.letUsersWork(s.first, s.users)
-	s.judgeByPrograms("before the failover", s.first)
+	s.simulateUsers(s.first, s.users)
+	s.checkWithClients("before the failover", s.first)
 
 	// The crash cuts the last synchronization short. It has finished some users, and only the INBOX of others.
 	sync := []string{"doveadm", "-c", s.first.config(), "sync", "-1", "-f"}
@@ -176,7 +182,7 @@ func (s *mailSite) fallBehind() {
 	}
 }
 
-// recordSynchronization records that both servers know all that these users have done.
+// recordSynchronization records that all of these users' changes have been replicated.
 func (s *mailSite) recordSynchronization(users []*mailUser) {
 	for _, u := range users {
 		for _, l := range u.letters {
@@ -187,7 +193,8 @@ func (s *mailSite) recordSynchronization(users []*mailUser) {
 	}
 }
 
-// recordInboxSynchronization records that the second server knows what a user has done to INBOX, but not to other folders.
+// recordInboxSynchronization records that a user's changes have been replicated
+// for INBOX only.
 func (s *mailSite) recordInboxSynchronization(u *mailUser) {
 	for _, l := range u.letters {
 		if !l.handledOn[s.first] || l.handledOn[s.second] {
@@ -199,7 +206,8 @@ func (s *mailSite) recordInboxSynchronization(u *mailUser) {
 	}
 }
 
-// killFirstServer kills the first server while it stores messages. It has stored some whose replies never reach the members.
+// killFirstServer kills the first server in the middle of deliveries. Some
+// messages are stored, but the members never receive the replies.
 func (s *mailSite) killFirstServer() {
 	s.tap.isWithholding.Store(true)
 	for _, u := range []*mailUser{s.users[0], s.users[4], s.users[8], s.users[29]} {
@@ -225,7 +233,8 @@ func (s *mailSite) killFirstServer() {
 	s.t.Logf("%d deliveries are in doubt", len(inDoubt))
 }
 
-// failOver kills the first server, and lets the boundary activate the second one. New mail arrives meanwhile.
+// failOver kills the first server and waits for the cluster to activate the
+// second, while new mail keeps arriving.
 func (s *mailSite) failOver() {
 	want := s.countDeliveries(s.second)
 	s.checkVerification("b", want)
@@ -240,7 +249,8 @@ func (s *mailSite) failOver() {
 	s.awaitResubmission(want)
 }
 
-// switchBack activates the first server, as an administrator does. The service must bring it all that users have done.
+// switchBack manually activates the first server. The replication service must
+// bring it up to date with all user changes.
 func (s *mailSite) switchBack() {
 	s.checkVerification("a", s.countDeliveries(s.first))
 	s.awaitHealthyCopy("DB2", "a")
@@ -259,7 +269,8 @@ func (s *mailSite) switchBack() {
 	s.awaitEmptyQueue()
 }
 
-// awaitReport waits until the service has reported that a copy has all that the active one has now.
+// awaitReport waits until the replication service reports that a copy has
+// everything currently on the active copy.
 func (b *boundary) awaitReport(database, name string) {
 	b.t.Helper()
 	now := mail.At(time.Now())
@@ -280,10 +291,10 @@ func (b *boundary) readCopy(database, name string) api.DatabaseCopy {
 	return d.Item.Copies[slices.IndexFunc(d.Item.Copies, func(c api.DatabaseCopy) bool { return c.Name == name })]
 }
 
-// deliveryCounts divides the deliveries into those that a server has, and those that it lacks.
+// deliveryCounts counts the deliveries that are present on and missing from a server.
 type deliveryCounts struct{ present, missing int }
 
-// countDeliveries reads the mailboxes of a server before its activation.
+// countDeliveries inspects a server's mailboxes before it's activated.
 func (s *mailSite) countDeliveries(d *shippedDovecot) (counts deliveryCounts) {
 	for _, u := range s.users {
 		mailbox, err := d.readMailbox(u.address, mailuser.ReadOptions{})
@@ -304,10 +315,10 @@ func (s *mailSite) countDeliveries(d *shippedDovecot) (counts deliveryCounts) {
 	return counts
 }
 
-// checkVerification checks that "database verify" finds the same counts as the test.
+// checkVerification checks that the counts from "database verify" match the test's own.
 func (s *mailSite) checkVerification(copy string, want deliveryCounts) {
 	s.t.Helper()
-	if !s.asksByIMAP {
+	if !s.checksByIMAP {
 		return
 	}
 	out, err := s.CLI(s.ctx, "database", "verify", "DB2", "--copy", copy, "-o", "jsonl")
@@ -325,7 +336,8 @@ func (s *mailSite) checkVerification(copy string, want deliveryCounts) {
 	}
 }
 
-// awaitResubmission waits until the active copy has got all mail, and checks the counts of its request.
+// awaitResubmission waits until the active copy has received all mail, and
+// checks the resubmit request's counts.
 func (s *mailSite) awaitResubmission(want deliveryCounts) {
 	s.t.Helper()
 	s.awaitRequests()
@@ -340,7 +352,7 @@ func (s *mailSite) awaitResubmission(want deliveryCounts) {
 	}
 	s.t.Logf("copy %s lacked %d deliveries, and had %d", database.Item.Active, want.missing, want.present)
 	got := deliveryCounts{present: request.Total.Duplicates, missing: request.Total.Delivered - request.Total.Duplicates}
-	if s.asksByIMAP && (got.missing == 0 || got.missing > want.missing) { // it leaves out the mail from before the last report
+	if s.checksByIMAP && (got.missing == 0 || got.missing > want.missing) { // it leaves out the mail from before the last report
 		s.t.Errorf("the request counts %+v, want %+v", got, want)
 	}
 	if all := want.present + want.missing; request.Total.Sent >= all {
@@ -348,7 +360,8 @@ func (s *mailSite) awaitResubmission(want deliveryCounts) {
 	}
 }
 
-// send sends messages to the users in turn, some of them to three users. It waits until they are delivered.
+// send sends messages to the users round-robin, some with three recipients, and
+// waits until they're delivered.
 func (s *mailSite) send(count int) {
 	for i := range count {
 		n := i % len(s.users)
@@ -361,8 +374,10 @@ func (s *mailSite) send(count int) {
 	s.awaitEmptyQueue()
 }
 
-// sendTo sends a message through the members in turn, and records it. A tenth of the messages has no Message-ID,
-// and a tenth shares one. Every seventh pretends in all ways to be the previous message of its first recipient.
+// sendTo sends and records a message, rotating through the members. One message
+// in ten has no Message-ID, and one in ten uses a shared one. Every seventh
+// message forges its sender and headers to impersonate the first recipient's
+// previous message.
 func (s *mailSite) sendTo(users ...*mailUser) {
 	s.lastNumber++
 	number, isList, kindOfID := s.lastNumber, s.random.IntN(10) < 3, s.random.IntN(10)
@@ -409,7 +424,8 @@ func (s *mailSite) newLetter(r rule, isList bool) *letter {
 	return l
 }
 
-// submit sends a message, and returns its queue id. It tries again only if the member has certainly not accepted it.
+// submit sends a message and returns its queue ID. It only retries if the
+// member definitely didn't accept the message.
 func (s *mailSite) submit(addr, sender string, to []string, text string) (id string) {
 	s.eventually("a member accepts the message", func() error {
 		c, err := smtp.Dial(addr)
@@ -448,8 +464,8 @@ func sendData(c *smtp.Client, text string) (id string, err error) {
 	return id, err
 }
 
-// letUsersWork lets each user handle about half of the mail in INBOX, and write a message.
-func (s *mailSite) letUsersWork(d *shippedDovecot, users []*mailUser) {
+// simulateUsers has each user process about half of their INBOX and write a message.
+func (s *mailSite) simulateUsers(d *shippedDovecot, users []*mailUser) {
 	for _, u := range users {
 		s.lastNumber++
 		pick := func(number int) bool { return rand.New(rand.NewPCG(uint64(number), uint64(s.lastNumber))).IntN(2) == 0 }
@@ -459,7 +475,8 @@ func (s *mailSite) letUsersWork(d *shippedDovecot, users []*mailUser) {
 	}
 }
 
-// audit compares the mailboxes on a server, and the mail that the rules have sent, with the record.
+// audit checks a server's mailboxes, and the mail sent by Sieve rules, against
+// the expected state.
 func (s *mailSite) audit(when string, d *shippedDovecot) {
 	s.t.Helper()
 	where := when + " on the second server"
@@ -473,7 +490,7 @@ func (s *mailSite) audit(when string, d *shippedDovecot) {
 		}
 		u.auditReplies(s.outside.messages(), f)
 	}
-	s.t.Logf("%s: %s; as announced: %s", where, f.summarize(mailFaults), f.summarize(announcedDifferences))
+	s.t.Logf("%s: %s; as announced: %s", where, f.summarize(mailFaults), f.summarize(documentedDifferences))
 	for _, v := range mailFaults {
 		if slices.Sort(f[v]); len(f[v]) > 0 {
 			s.t.Errorf("%s: %d %s, such as:\n%s", where, len(f[v]), v, strings.Join(f[v][:min(len(f[v]), 12)], "\n"))

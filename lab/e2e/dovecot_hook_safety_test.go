@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-func TestDovecotRaisesDespiteLocksThatOtherAccountsCanTake(t *testing.T) {
+func TestDovecotBumpsUIDsDespiteLocksThatOtherAccountsCanTake(t *testing.T) {
 	t.Parallel()
-	d := startRaiseSite(t, "maildir", 1)
+	d := startBumpSite(t, "maildir", 1)
 	d.imap()
 	runCommand(t, "chmod", "-R", "a+rX", d.home("ann"))
 	for _, name := range []string{"", "/mailraft-used", "/mailraft-used.lock"} {
@@ -25,13 +25,13 @@ func TestDovecotRaisesDespiteLocksThatOtherAccountsCanTake(t *testing.T) {
 	d.expectBlock("*", 8)
 }
 
-func TestDovecotRaisesAFolderWithoutTheAdminRight(t *testing.T) {
+func TestDovecotBumpsUIDsInAFolderWithoutTheAdminRight(t *testing.T) {
 	t.Parallel()
 	settings := "mail_plugins = acl\n" + byVersion("plugin {\n acl = vfile:DIR/rules\n}\n",
 		"acl_driver = vfile\nnamespace inbox {\n mailbox Kept {\n acl owner {\n rights = lrwstipek\n }\n }\n}\n")
-	d := startForRehearsal(t, "echo 'Kept owner lrwstipek' >rules", settings, "")
+	d := startForSelfTest(t, "echo 'Kept owner lrwstipek' >rules", settings, "")
 	d.mustSetUp()
-	d.startAnew()
+	d.restartFully()
 	d.imap("CREATE Kept", "SELECT Kept")
 
 	d.run(d.hook(), "announce", "4", "0")
@@ -41,7 +41,7 @@ func TestDovecotRaisesAFolderWithoutTheAdminRight(t *testing.T) {
 
 func TestDovecotSetupPrintsTheFixForUnsafePermissions(t *testing.T) {
 	t.Parallel()
-	d := startForRehearsal(t, "mkdir state extra; : >extra/a.conf", "state_dir = DIR/state\n!include extra/*.conf\n", "")
+	d := startForSelfTest(t, "mkdir state extra; : >extra/a.conf", "state_dir = DIR/state\n!include extra/*.conf\n", "")
 	d.mustSetUp()
 
 	for _, mistake := range []string{
@@ -59,9 +59,9 @@ func TestDovecotSetupPrintsTheFixForUnsafePermissions(t *testing.T) {
 	}
 }
 
-func TestDovecotHookFollowsNoPlantedSymlink(t *testing.T) {
+func TestDovecotHookDoesNotFollowPlantedSymlinks(t *testing.T) {
 	t.Parallel()
-	d := startRaiseSite(t, "maildir", 1)
+	d := startBumpSite(t, "maildir", 1)
 	d.runScript("mkdir -m 700 private; install -m 700 /dev/null private/key")
 
 	for _, target := range []string{"private", "private/key"} {
@@ -74,9 +74,9 @@ func TestDovecotHookFollowsNoPlantedSymlink(t *testing.T) {
 	}
 }
 
-func TestDovecotSetupRepairsTheModesOfItsFiles(t *testing.T) {
+func TestDovecotSetupFixesItsFileModes(t *testing.T) {
 	t.Parallel()
-	d := startForRehearsal(t, "", "", "")
+	d := startForSelfTest(t, "", "", "")
 	d.mustSetUp()
 	const listModes = "stat -c '%n %a' mailraft mailraft/*"
 	want := d.runScript(listModes)

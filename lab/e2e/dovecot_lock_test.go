@@ -17,14 +17,15 @@ import (
 	setup "mailraft/mailhost/dovecot"
 )
 
-// lockedSite is a kind of site on which Ann and her colleague Bob attack her folder for deleted mail. In the commands of these
-// tests, "~" stands for the prefix, and "/" for the separator.
+// lockedSite is a site configuration in which Ann and her colleague Bob try to
+// tamper with her Expunged folder. In these tests' commands, "~" stands for the
+// namespace prefix and "/" for the hierarchy separator.
 type lockedSite struct {
 	prefix, separator string
 	format            string
 	hasACLInLMTP      bool
 	isSingle          bool
-	acl               string // the settings that turn ACLs on; such a site also has a shared namespace
+	acl               string // settings that enable ACLs; if set, the site also has a shared namespace
 }
 
 func TestDovecotLocksDeletedMail(t *testing.T) {
@@ -52,7 +53,7 @@ func TestDovecotLocksDeletedMail(t *testing.T) {
 			site.deleteMail(d)
 			site.attack(d)
 			site.expectDeletedMailStaysDeleted(d)
-			site.bringMessageBack(d)
+			site.restoreMessage(d)
 			site.expectExpiry(d)
 
 			log, _ := os.ReadFile(d.dir + "/errors.log")
@@ -60,15 +61,16 @@ func TestDovecotLocksDeletedMail(t *testing.T) {
 			if regexp.MustCompile(`Panic|Fatal|mailraft-hook|(?i)\bacl\b`).Match(log) {
 				t.Error("Dovecot has logged errors")
 			}
-			site.expectWayBack(d)
+			site.expectCleanUninstall(d)
 		})
 	}
 }
 
-// Dovecot looks up each group of a user in the table of shares, and logs an error if an SQL table has no place for groups.
+// Dovecot looks up each of a user's groups in the table of shares, and logs an
+// error if an SQL table has no mapping for groups.
 func TestDovecotLocksWithoutGivingUsersAGroup(t *testing.T) {
 	t.Parallel()
-	d := startForRehearsal(t, "", "mail_debug = yes\ndebug_log_path = DIR/debug\n", "")
+	d := startForSelfTest(t, "", "mail_debug = yes\ndebug_log_path = DIR/debug\n", "")
 	d.setUpAndRestart()
 
 	if err := d.tryToSelect("Expunged"); err == nil {
@@ -81,10 +83,11 @@ func TestDovecotLocksWithoutGivingUsersAGroup(t *testing.T) {
 	}
 }
 
-// startedDuringReload matches the two lines that Dovecot logs if a process starts while the socket for the settings is replaced.
+// startedDuringReload matches the two lines that Dovecot logs when a process
+// starts while the config socket is being replaced.
 var startedDuringReload = regexp.MustCompile(`Fatal: Error reading configuration: .*/run/config.*|error 89 \(Fatal failure\)`)
 
-// A pair relies on the lock. A single server works without it.
+// A pair requires the lock, but a single server can work without it.
 func TestDovecotLocksNothingIfThatWouldBreakTheSite(t *testing.T) {
 	t.Parallel()
 	d := syncPeer{startUnprepared(limitScenario(t), t, dovecotSite{})}
@@ -114,7 +117,7 @@ func TestDovecotLocksNothingIfThatWouldBreakTheSite(t *testing.T) {
 }
 
 // Dovecot 2.3 accepts a global ACL file that does not exist.
-func TestDovecotLocksByAFileThatTheSiteHasOnlyNamed(t *testing.T) {
+func TestDovecotLocksWithAMissingGlobalACLFile(t *testing.T) {
 	t.Parallel()
 	if *dovecot24Tree != "" {
 		t.Skip("Dovecot 2.4 has its ACLs among its settings")
@@ -132,7 +135,7 @@ func TestDovecotLocksByAFileThatTheSiteHasOnlyNamed(t *testing.T) {
 	}
 }
 
-// removeSetup removes the settings as "mailraft host disconnect" does.
+// removeSetup removes our settings the same way as "mailraft host disconnect".
 func (d syncPeer) removeSetup() {
 	d.t.Helper()
 	present, err := setup.NewSetup(d.ctx, doveadm.Server{Config: d.config()})
@@ -154,7 +157,7 @@ func (s lockedSite) expand(text string) string {
 	return strings.NewReplacer("~", s.prefix, "/", s.separator).Replace(text)
 }
 
-// start starts the site as it is before the setup.
+// start starts the site without running setup.
 func (s lockedSite) start(t *testing.T) syncPeer {
 	settings := lockedNamespaces + byVersion(lockedSite23, lockedSite24)
 	if s.acl != "" {
@@ -181,7 +184,7 @@ func (s lockedSite) start(t *testing.T) syncPeer {
 	return d
 }
 
-// siteRules is the site's global ACL file. Its last line has no end.
+// siteRules is the site's global ACL file. It has no trailing newline.
 const siteRules = "Public/News anyone lr\n* user=mailraft lr"
 
 func (s lockedSite) setUp(d syncPeer) {
@@ -198,7 +201,7 @@ func (s lockedSite) setUp(d syncPeer) {
 	d.awaitPort(d.lmtp)
 }
 
-// try runs IMAP commands in one session, and returns the whole reply to each.
+// try runs IMAP commands in one session and returns the full response to each.
 func (s lockedSite) try(d syncPeer, user string, commands ...string) (replies []string) {
 	d.t.Helper()
 	c, err := textproto.Dial("tcp", d.shippedDovecot.imap)
@@ -225,7 +228,8 @@ func isOK(reply string) bool { return strings.Contains(reply, "\nx OK") }
 
 const appendedMessage = " {14+}\r\nSubject: x\r\n\r\n"
 
-// probeAccess returns the namespaces, and which commands succeed for users and for a master user. It uses a new folder of Cyd.
+// probeAccess returns the namespaces, and which commands succeed for regular
+// users and a master user. It creates a folder for Cyd to test with.
 func (s lockedSite) probeAccess(d syncPeer, folder string) (results []string) {
 	namespaces, _, _ := strings.Cut(s.try(d, "cyd", "NAMESPACE")[0], "\nx ")
 	results = append(results, namespaces)
@@ -252,8 +256,9 @@ func (s lockedSite) probeAccess(d syncPeer, folder string) (results []string) {
 	return results
 }
 
-// deleteMail lets Ann delete message 1 by POP3, 2 by IMAP, and 3 with its folder. Message 4 stays. Her very first session tries
-// to take the name of the folder.
+// deleteMail has Ann delete message 1 via POP3, message 2 via IMAP, and message
+// 3 by deleting its folder. Message 4 is kept. In her very first session, she
+// also tries to rename a folder to Expunged.
 func (s lockedSite) deleteMail(d syncPeer) {
 	d.t.Helper()
 	if replies := s.try(d, "ann", "CREATE ~Old", "RENAME ~Old ~Expunged"); !isOK(replies[0]) || isOK(replies[1]) {
@@ -325,7 +330,8 @@ func (s lockedSite) attack(d syncPeer) {
 	}
 }
 
-// expectDeletedMailStaysDeleted checks that both ways of finding a duplicate see through the lock.
+// expectDeletedMailStaysDeleted checks that both duplicate detection methods
+// can read the locked folder.
 func (s lockedSite) expectDeletedMailStaysDeleted(d syncPeer) {
 	d.t.Helper()
 	found := d.listByIMAP()
@@ -345,8 +351,10 @@ func (s lockedSite) expectDeletedMailStaysDeleted(d syncPeer) {
 	}
 }
 
-// bringMessageBack runs the commands of docs/operations/restore-mail.md for message 2, first while the mailbox is full.
-func (s lockedSite) bringMessageBack(d syncPeer) {
+// restoreMessage restores message 2 using the commands in
+// docs/operations/restore-mail.md. The first attempt is made while the mailbox
+// is full.
+func (s lockedSite) restoreMessage(d syncPeer) {
 	d.t.Helper()
 	var passive syncPeer
 	if !s.isSingle {
@@ -382,7 +390,8 @@ func (s lockedSite) bringMessageBack(d syncPeer) {
 	}
 }
 
-// expectExpiry checks that Dovecot still removes old mail from the folder when Ann logs out.
+// expectExpiry checks that Dovecot still expires old mail from the folder when
+// Ann logs out.
 func (s lockedSite) expectExpiry(d syncPeer) {
 	writeText(d.t, d.dir+"/expiry.conf", "namespace inbox {\n mailbox Expunged {\n autoexpunge_max_mails = 1\n }\n}\n", 0o644)
 	d.doveadm("", "reload")
@@ -396,8 +405,10 @@ func (s lockedSite) expectExpiry(d syncPeer) {
 	})
 }
 
-// expectWayBack checks that the site is as before without our settings. Only with Dovecot 2.3, the setup changes an ACL file.
-func (s lockedSite) expectWayBack(d syncPeer) {
+// expectCleanUninstall checks that removing our settings returns the site to
+// its original state. It only applies to Dovecot 2.3, where setup modifies an
+// ACL file.
+func (s lockedSite) expectCleanUninstall(d syncPeer) {
 	d.t.Helper()
 	if *dovecot24Tree != "" {
 		return
@@ -412,7 +423,8 @@ func (s lockedSite) expectWayBack(d syncPeer) {
 	d.await("Ann can open the folder", func() error { return d.tryToSelect(s.expand("~Expunged")) })
 }
 
-// tryToSelect opens a folder of Ann in a new session. It can fail while Dovecot reloads its settings.
+// tryToSelect opens one of Ann's folders in a new session. It may fail while
+// Dovecot is reloading.
 func (d syncPeer) tryToSelect(folder string) error {
 	c, err := d.logIn("ann")
 	if err != nil {
@@ -424,7 +436,8 @@ func (d syncPeer) tryToSelect(folder string) error {
 	return err
 }
 
-// lockedNamespaces has the settings that both versions of Dovecot understand. lockedSite23 and lockedSite24 add the others.
+// lockedNamespaces contains the settings common to both Dovecot versions. The
+// rest are in lockedSite23 and lockedSite24.
 const lockedNamespaces = `
 mail_plugins = quota virtual
 namespace inbox {

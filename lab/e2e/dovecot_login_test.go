@@ -11,9 +11,11 @@ import (
 	"testing"
 )
 
-// The setup adds a script to each login, for the lock on deleted mail. These tests check that logins still work as before.
+// To lock deleted mail, setup adds a script that runs at every login. These
+// tests check that logins still work as before.
 
-// startLoginSite starts a Dovecot as it is before the setup. Its user database has Ann, with further fields.
+// startLoginSite starts Dovecot without running setup. Its userdb contains Ann,
+// with the given extra fields.
 func startLoginSite(t *testing.T, settings, fields string) syncPeer {
 	d := syncPeer{startUnprepared(limitScenario(t), t, dovecotSite{settings: settings})}
 	d.addUsers(map[string]string{"ann": ""})
@@ -21,18 +23,19 @@ func startLoginSite(t *testing.T, settings, fields string) syncPeer {
 	return d
 }
 
-// editFile replaces a text in a file of Dovecot, and restarts Dovecot.
+// editFile replaces text in one of Dovecot's files and restarts Dovecot.
 func (d syncPeer) editFile(name, old, text string) {
 	content, err := os.ReadFile(d.dir + "/" + name)
 	if err != nil {
 		d.t.Fatal(err)
 	}
 	writeText(d.t, d.dir+"/"+name, strings.Replace(string(content), old, text, 1), 0o644)
-	d.startAnew()
+	d.restartFully()
 }
 
-// startAnew restarts Dovecot. Unlike after a reload, the next login is sure to get the present settings.
-func (d syncPeer) startAnew() {
+// restartFully restarts Dovecot. Unlike a reload, this guarantees that the next
+// login uses the current settings.
+func (d syncPeer) restartFully() {
 	d.kill()
 	d.await("the killed processes have closed the port", func() error {
 		c, err := net.Dial("tcp", d.shippedDovecot.imap)
@@ -47,10 +50,11 @@ func (d syncPeer) startAnew() {
 	d.awaitPort(d.shippedDovecot.imap)
 }
 
-// setUpAndRestart sets up a single server, and returns the output. A login could fail while Dovecot only reloads.
+// setUpAndRestart sets up a single server and returns the output. It restarts
+// Dovecot because a login could fail during a reload.
 func (d syncPeer) setUpAndRestart() string {
 	out := d.setUpSingle()
-	d.startAnew()
+	d.restartFully()
 	return out
 }
 
@@ -59,7 +63,7 @@ func makePublicNamespace(name, disabled string) string {
 	return "namespace " + name + " {\ntype = public\nprefix = " + name + ".\ndisabled = " + disabled + "\n" + location + "\n}\n"
 }
 
-func TestDovecotLocksAndKeepsTheFieldsOfTheUserDatabase(t *testing.T) {
+func TestDovecotLocksAndKeepsUserdbFields(t *testing.T) {
 	t.Parallel()
 	d := startLoginSite(t, makePublicNamespace("team", "yes")+makePublicNamespace("board", "no"),
 		"userdb_namespace/team/disabled=no userdb_namespace/board/disabled=yes userdb_a/remark=it's;$(false)")
@@ -100,7 +104,7 @@ func TestDovecotLocksASiteThatReusesProcesses(t *testing.T) {
 	}
 }
 
-func TestDovecotLocksNothingIfTheScriptWouldLackAnOwner(t *testing.T) {
+func TestDovecotLocksNothingIfTheScriptHasNoMailOwner(t *testing.T) {
 	t.Parallel()
 	const user, owner = " {\nuser = nobody\n}\n", " {\nmail_uid = nobody\nmail_gid = nogroup\n}\n"
 	byService := "service imap" + user + "service lmtp" + user
@@ -127,7 +131,8 @@ func TestDovecotLocksNothingIfTheScriptWouldLackAnOwner(t *testing.T) {
 	}
 }
 
-// Dovecot passes the names of fields through a script in lower case. Only in version 2.4, they then name another section.
+// Dovecot lowercases field names when passing them through a script. In version
+// 2.4 only, this makes them refer to a different section.
 func TestDovecotLocksNothingIfAFieldWouldBeLost(t *testing.T) {
 	t.Parallel()
 	d := startLoginSite(t, makePublicNamespace("Board", "no"), "userdb_namespace/Board/disabled=yes")
@@ -144,7 +149,7 @@ func TestDovecotLocksNothingIfAFieldWouldBeLost(t *testing.T) {
 	}
 }
 
-func TestDovecotRunsARenewedHookWithoutAReload(t *testing.T) {
+func TestDovecotRunsAnUpdatedHookWithoutAReload(t *testing.T) {
 	t.Parallel()
 	d := startLoginSite(t, "", "")
 	d.setUpAndRestart()
@@ -160,7 +165,7 @@ func TestDovecotRunsARenewedHookWithoutAReload(t *testing.T) {
 	}
 }
 
-// An administrator who turns sharing on may forget to run the setup again.
+// An administrator who enables sharing may forget to rerun setup.
 func TestDovecotLocksWithoutOpeningALaterSharedNamespace(t *testing.T) {
 	t.Parallel()
 	d := startLoginSite(t, "namespace inbox {\nseparator = /\n}\n", "")
@@ -177,8 +182,9 @@ func TestDovecotLocksWithoutOpeningALaterSharedNamespace(t *testing.T) {
 	}
 }
 
-// The site's script must go on running as its own user, with its own groups, and must still be able to refuse a login.
-func TestDovecotLocksAndKeepsThePostLoginServiceOfTheSite(t *testing.T) {
+// The site's script must still run with its own user and groups, and be able to
+// reject a login.
+func TestDovecotLocksAndKeepsTheSitesPostLoginService(t *testing.T) {
 	t.Parallel()
 	const script = "#!/bin/sh\nid >>DIR/logins\n[ ! -e DIR/closed ] || exit 0\nexec \"$@\"\n"
 	internalUser := byVersion("$default_internal_user", "nobody") // the tree with Dovecot 2.4 lacks that user
@@ -222,7 +228,8 @@ func TestDovecotKeepsAPostLoginScriptThatDropsArguments(t *testing.T) {
 	d.imap("SELECT INBOX")
 }
 
-// A prefix, a quota and a search index each make Dovecot look at our folders. Dovecot 2.3 comes with no index that works.
+// A namespace prefix, a quota and a search index each cause Dovecot to access
+// our folders. Dovecot 2.3 doesn't include a working search index.
 func TestDovecotLogsNoErrorsInOrdinaryUse(t *testing.T) {
 	t.Parallel()
 	const prefix = "namespace inbox {\ninbox = yes\nprefix = INBOX.\nseparator = .\n}\n"
@@ -258,8 +265,9 @@ func TestDovecotLogsNoErrorsInOrdinaryUse(t *testing.T) {
 	}
 }
 
-// Rules that stay in the site's file would also apply to doveadm, and so hide deleted mail from the check for duplicates.
-func TestDovecotLocksNoLongerAfterAPreflightCheckFails(t *testing.T) {
+// Any rules left in the site's ACL file would also apply to doveadm, hiding
+// deleted mail from the duplicate check.
+func TestDovecotLocksAreRemovedAfterAPreflightCheckFails(t *testing.T) {
 	t.Parallel()
 	if *dovecot24Tree != "" {
 		t.Skip("Dovecot 2.4 has its ACLs among its settings")
@@ -275,7 +283,7 @@ func TestDovecotLocksNoLongerAfterAPreflightCheckFails(t *testing.T) {
 	}
 }
 
-func TestDovecotLocksAndKeepsAPublicNamespaceOfOneProtocol(t *testing.T) {
+func TestDovecotLocksAndKeepsAPerProtocolPublicNamespace(t *testing.T) {
 	t.Parallel()
 	d := startLoginSite(t, "protocol imap {\n"+makePublicNamespace("team", "no")+"}\n", "")
 	d.imap("CREATE team.News")

@@ -14,8 +14,9 @@ import (
 	"github.com/emersion/go-imap/v2"
 )
 
-// Deliveries take the UIDs that the merge has planned for the old server's mail. Ann copies each fifth of them within her inbox.
-func TestDovecotSyncDoublesNoMailThatArrivesDuringAMerge(t *testing.T) {
+// New deliveries take the UIDs that the merge planned to use for the old
+// server's mail. Ann also copies every fifth delivery within her inbox.
+func TestDovecotSyncDoesNotDuplicateMailThatArrivesDuringAMerge(t *testing.T) {
 	t.Parallel()
 	for _, format := range []string{"maildir", "mdbox"} {
 		t.Run(format, func(t *testing.T) {
@@ -48,7 +49,8 @@ func TestDovecotSyncDoublesNoMailThatArrivesDuringAMerge(t *testing.T) {
 	}
 }
 
-// copyWithinInbox copies a message of Ann. It returns false if the message has just got another UID.
+// copyWithinInbox copies one of Ann's messages. It returns false if the
+// message's UID has just changed.
 func (d syncPeer) copyWithinInbox(subject string) bool {
 	c, err := d.logIn("ann")
 	if err != nil {
@@ -65,8 +67,8 @@ func (d syncPeer) copyWithinInbox(subject string) bool {
 	return err == nil && len(copied.DestUIDs) > 0
 }
 
-// Carl's old mail is from before the installation, and he has not logged in since.
-func TestDovecotMergesAnUncopiedMailboxAfterItsBadFileIsRepaired(t *testing.T) {
+// Carl's old mail predates the installation, and he hasn't logged in since.
+func TestDovecotMergesAnUnreplicatedMailboxAfterItsBadFileIsRepaired(t *testing.T) {
 	t.Parallel()
 	s := startSwitchSite(t, dovecotSite{})
 	inbox := s.a.home(carlAddress) + "/Maildir/cur"
@@ -90,14 +92,14 @@ func TestDovecotMergesAnUncopiedMailboxAfterItsBadFileIsRepaired(t *testing.T) {
 	s.expectSubjects(s.b, carlAddress, "1", "2", "3", "new")
 }
 
-// The service runs on server a.
-func TestDovecotNamesAUserWhomOnlyOneServerKnows(t *testing.T) {
+// The replication service runs on server a.
+func TestDovecotReportsAUserWhoExistsOnOnlyOneServer(t *testing.T) {
 	t.Parallel()
 	s := startSwitchSite(t, dovecotSite{})
 	s.switchTo("b")
 	expectRefusal := func(user string) {
 		t.Helper()
-		if _, err := s.Ask(s.ctx, s.Members[0], "database", "activate", "DB2", "--copy", "a"); !strings.Contains(fmt.Sprint(err), user) {
+		if _, err := s.CLIOn(s.ctx, s.Members[0], "database", "activate", "DB2", "--copy", "a"); !strings.Contains(fmt.Sprint(err), user) {
 			t.Fatalf("want a refusal that names %s, got %v", user, err)
 		}
 	}
@@ -122,7 +124,8 @@ func TestDovecotNamesAUserWhomOnlyOneServerKnows(t *testing.T) {
 
 const carlAddress = "carl@example.org"
 
-// awaitFailure waits until the report about a copy has a text in the error of a mailbox.
+// awaitFailure waits until a copy's report has an error containing text for the
+// user's mailbox.
 func (s *exceptionSite) awaitFailure(name, user, text string) {
 	s.t.Helper()
 	isExpected := func(f api.FailedMailbox) bool { return f.Mailbox == user && strings.Contains(f.Error, text) }
@@ -134,7 +137,8 @@ func (s *exceptionSite) awaitFailure(name, user, text string) {
 	})
 }
 
-// awaitNoFailure also waits for the exceptions, because a long job does not count as a failure.
+// awaitNoFailure waits until no mailbox is failing. It also waits for the
+// exceptions to clear, because a long-running job doesn't count as a failure.
 func (s *exceptionSite) awaitNoFailure(name string) {
 	s.t.Helper()
 	s.eventually("no mailbox fails", func() error {

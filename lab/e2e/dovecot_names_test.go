@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// Users choose the names of their folders, and doveadm can take a name for an option or a pattern.
-func TestDovecotSyncTakesAnyNameOfAFolder(t *testing.T) {
+// Users can choose folder names that doveadm might mistake for an option or a pattern.
+func TestDovecotSyncHandlesAnyFolderName(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		site   dovecotSite

@@ -15,11 +15,12 @@ import (
 	"mailraft/lab/page"
 )
 
-// These tests let the active server lose mail, and use the commands with which an administrator decides about it.
+// These tests make the active server lose mail, then run the admin commands
+// that recover it or accept the loss.
 
 const quarantineWarning = "quarantining them on the passive server"
 
-func TestDovecotSyncQuarantinesASmallLossAndGoesOn(t *testing.T) {
+func TestDovecotSyncQuarantinesASmallLossAndContinues(t *testing.T) {
 	t.Parallel()
 	for _, format := range []string{"maildir", "mdbox"} {
 		t.Run(format, func(t *testing.T) {
@@ -65,7 +66,8 @@ func TestDovecotSyncQuarantinesASmallLossAndGoesOn(t *testing.T) {
 	}
 }
 
-// Each round loses only a few of 24 messages, but the third loss makes them more than half.
+// Each round loses only a few of the 24 messages, but the third loss brings the
+// total to more than half.
 func TestDovecotSyncSuspendsAtAMassLossOverManyRounds(t *testing.T) {
 	t.Parallel()
 	for _, decision := range []string{"recover", "accept-loss"} {
@@ -121,7 +123,7 @@ func TestDovecotSyncSuspendsAtMoreThanAHundredLostMessages(t *testing.T) {
 	b.expectVisible(all...)
 }
 
-// The loss in the shared folder alone would pass for a colleague's deletion.
+// On its own, the loss in the shared folder would look like a deletion by a colleague.
 func TestDovecotSyncRecoversASharedFolderAfterAMassLoss(t *testing.T) {
 	t.Parallel()
 	a, b := startPairWithSharedFolder(t)
@@ -137,8 +139,10 @@ func TestDovecotSyncRecoversASharedFolderAfterAMassLoss(t *testing.T) {
 	a.expectVisible(append([]string{"1 Team"}, all...)...)
 }
 
-// suspendWithSurvivingIndexes returns a pair whose active server has lost the files of an mdbox, but not its indexes. Dovecot 2.4 then
-// stores mail in the former folders, but does not list them. The lost message is "1 Work", and "2 INBOX" has come since.
+// suspendWithSurvivingIndexes returns a pair whose active server has lost its
+// mdbox files but not the indexes. In that state, Dovecot 2.4 stores mail in
+// the old folders but doesn't list them. The lost message is "1 Work", and "2
+// INBOX" arrived afterwards.
 func suspendWithSurvivingIndexes(t *testing.T) (a, b syncPeer) {
 	t.Helper()
 	a, b = startSyncPair(t, dovecotSite{format: "mdbox", hasOwnIndex: true})
@@ -218,7 +222,8 @@ func TestDovecotSyncRecoversMailBesideAnUnreadableFile(t *testing.T) {
 	}
 }
 
-// More mail is quarantined than the quota allows, and it stays for longer than all other hidden mail.
+// The quarantined mail exceeds the quota, and is kept longer than any other
+// hidden mail.
 func TestDovecotSyncKeepsQuarantinedMailUntilThirtyDaysAfterADecision(t *testing.T) {
 	t.Parallel()
 	a, b := startPairWithQuota(t)
@@ -265,8 +270,10 @@ func TestDovecotSyncRecoversAnAcceptedLoss(t *testing.T) {
 	a.expectQuarantine()
 }
 
-// A reseed renames the Maildir of the passive server, and deletes it after a week. Here that is the home, with the hidden folders.
-func TestDovecotSyncKeepsQuarantinedMailOverAReseedOfTheHome(t *testing.T) {
+// A reseed renames the passive server's Maildir and deletes it a week later.
+// Here the Maildir is the home directory, which also contains the hidden
+// folders.
+func TestDovecotSyncKeepsQuarantinedMailWhenTheHomeIsReseeded(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{settings: byVersion("mail_location = maildir:~/\n", "mail_path = ~/\n")})
 	for n := 1; n <= 3; n++ {
@@ -291,14 +298,15 @@ func TestDovecotSyncKeepsQuarantinedMailOverAReseedOfTheHome(t *testing.T) {
 	b.expectVisible("1 INBOX", "2 INBOX", "3 INBOX")
 }
 
-// The server that has the quarantined mail is the active one when the administrator decides.
+// By the time the administrator recovers the mail, the server that quarantined
+// it has become active.
 func TestDovecotSyncRecoversQuarantinedMailAfterAFailover(t *testing.T) {
 	t.Parallel()
 	p := startRandomPair(t, "maildir", rand.New(rand.NewPCG(1, 1)))
 	a, user := syncPeer{p.servers[0]}, p.users[0]
-	number := len(p.letters)
-	p.letters[number] = &randomLetter{user: user}
-	a.runIMAP(user, "CREATE Filed", fmt.Sprintf("APPEND Filed {%d+}\r\n%s", len(formatLetter(number)), formatLetter(number)))
+	number := len(p.messages)
+	p.messages[number] = &randomMessage{user: user}
+	a.runIMAP(user, "CREATE Filed", fmt.Sprintf("APPEND Filed {%d+}\r\n%s", len(formatRandomMessage(number)), formatRandomMessage(number)))
 	a.runIMAP(user, "SELECT Filed") // Dovecot can miss the loss of a file that no session has seen
 	p.settle()
 
@@ -306,7 +314,7 @@ func TestDovecotSyncRecoversQuarantinedMailAfterAFailover(t *testing.T) {
 	a.runIMAP(user, "SELECT Filed")
 	p.awaitReport("DB2", "b") // a quarantine does not hold the report back
 	p.eventually("the status names the mailbox", func() error {
-		if out, _ := p.Ask(p.ctx, p.Members[0], "status"); !strings.Contains(out, user) { // its exit code depends on the health
+		if out, _ := p.CLIOn(p.ctx, p.Members[0], "status"); !strings.Contains(out, user) { // its exit code depends on the health
 			return fmt.Errorf("%w: %s", errNotYet, out)
 		}
 		return nil
@@ -322,8 +330,10 @@ func TestDovecotSyncRecoversQuarantinedMailAfterAFailover(t *testing.T) {
 	}
 }
 
-// A cron job deletes most of the mailbox. The declaration excuses no other folder.
-func TestDovecotSyncLetsAJobDeleteTheFilesOfADeclaredFolder(t *testing.T) {
+// A cron job deletes most of the mailbox's mail from a folder declared with
+// "mailraft dovecot purged-folders". Losses in other folders must still be
+// detected.
+func TestDovecotSyncLetsAJobDeleteFilesInAPurgedFolder(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
 	a.appendMany(10, 20)
@@ -352,7 +362,8 @@ func TestDovecotSyncLetsAJobDeleteTheFilesOfADeclaredFolder(t *testing.T) {
 	a.expectQuarantine("ann running 1 0")
 }
 
-// appendMany stores messages with rising numbers in INBOX, and returns them as listVisible does.
+// appendMany saves consecutively numbered messages to INBOX, and returns them
+// in listVisible's format.
 func (d syncPeer) appendMany(first, count int) (visible []string) {
 	d.t.Helper()
 	command := "APPEND INBOX"
@@ -365,7 +376,8 @@ func (d syncPeer) appendMany(first, count int) (visible []string) {
 	return visible
 }
 
-// expectSmallLoss runs a round, which must warn of a small loss, and succeed.
+// expectSmallLoss runs a round and checks that it succeeds with a warning about
+// a small loss.
 func (d syncPeer) expectSmallLoss(peer syncPeer) {
 	d.t.Helper()
 	if out, err := d.sync(peer, ""); err != nil || !strings.Contains(out, quarantineWarning) {
@@ -373,7 +385,7 @@ func (d syncPeer) expectSmallLoss(peer syncPeer) {
 	}
 }
 
-// expectSuspension runs a round, which must suspend the mailbox.
+// expectSuspension runs a round and checks that it suspends the mailbox.
 func (d syncPeer) expectSuspension(peer syncPeer) {
 	d.t.Helper()
 	if out, err := d.sync(peer, ""); err == nil || !strings.Contains(out, "mailraft dovecot recover ann") {
@@ -381,7 +393,7 @@ func (d syncPeer) expectSuspension(peer syncPeer) {
 	}
 }
 
-// decide runs a command of "mailraft dovecot" on this server.
+// decide runs a "mailraft dovecot" subcommand on this server.
 func (d syncPeer) decide(command string, args ...string) (string, error) {
 	out, err := d.command(append([]string{exe, "dovecot", command, "--dovecot-config", d.config()}, args...)...).CombinedOutput()
 	return string(out), err
@@ -396,7 +408,8 @@ func (d syncPeer) mustDecide(command string, args ...string) string {
 	return out
 }
 
-// followGuide runs the examples of a command that the guide has for a damaged mailbox, and returns their output.
+// followGuide runs the guide's examples of a command for a damaged mailbox, and
+// returns their output.
 func (d syncPeer) followGuide(command string) (out string) {
 	d.t.Helper()
 	blocks := page.Read(d.t, "operations/restore-mail").Replace("anna@example.org", "ann").Section("Repair a damaged mailbox")
@@ -412,7 +425,8 @@ func (d syncPeer) followGuide(command string) (out string) {
 	return out
 }
 
-// decideWithService runs the service for the time of a command, and then one more round.
+// decideWithService runs a command while the replication service is running,
+// then runs one more round.
 func (d syncPeer) decideWithService(peer syncPeer, command string, args ...string) {
 	d.t.Helper()
 	service := d.startService(d.syncCommand(peer))
@@ -421,7 +435,8 @@ func (d syncPeer) decideWithService(peer syncPeer, command string, args ...strin
 	d.mustSync(peer)
 }
 
-// listQuarantine returns the rows of "mailraft dovecot quarantine", with single spaces.
+// listQuarantine returns the rows printed by "mailraft dovecot quarantine",
+// with whitespace collapsed.
 func (d syncPeer) listQuarantine() (rows []string) {
 	d.t.Helper()
 	_, table, _ := strings.Cut(d.mustDecide("quarantine"), "\n")
@@ -438,8 +453,10 @@ func (d syncPeer) expectQuarantine(want ...string) {
 	}
 }
 
-// syncAfterDays runs the daily work as if the messages of the peer were some days older. A test can change only the commands on
-// the host of the service, so the peer runs that round. A second round counts the remaining messages.
+// syncAfterDays runs the daily maintenance as if the peer's messages were the
+// given number of days older. The peer runs that round, because a test can only
+// intercept commands on the host that runs the replication service. A second
+// round counts the remaining messages.
 func (d syncPeer) syncAfterDays(peer syncPeer, days int) {
 	d.t.Helper()
 	const forgetLastExpiry = `s/"ExpiredAt":"[^"]*"/"ExpiredAt":null/`

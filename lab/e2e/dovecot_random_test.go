@@ -27,13 +27,17 @@ var (
 	pairEpisodes = flag.Int("pair-episodes", 7, "`number` of faults in TestPairUnderRandomFaults; 14 has each kind once")
 )
 
-// Users work on a pair of real Dovecots while the service runs, and faults hit either server. After each fault, the test does
-// only recover the mailboxes that "mailraft dovecot quarantine" lists. Then it checks the promises of docs/operations/failover.md:
+// TestPairUnderRandomFaults injects faults into both servers of a real Dovecot
+// pair while users are active and replication is running. After each fault, its
+// only intervention is to recover the mailboxes listed by "mailraft dovecot
+// quarantine". It then checks the guarantees in docs/operations/failover.md:
 //
-//   - Each message that no user has deleted, and that an undamaged server or the Safety Net had, is in a folder on both servers.
-//   - Damage on the passive server has changed nothing on the active one.
-//   - The passive server has all that a report claims.
-//   - A UID has never named two messages, and HIGHESTMODSEQ has never fallen, unless the active server was damaged.
+//   - Any message that an undamaged server or the Safety Net had is in a folder
+//     on both servers, unless a user deleted it.
+//   - Damage on the passive server never affects the active one.
+//   - The passive server has everything that the reports claim it has.
+//   - UIDs are never reused and HIGHESTMODSEQ never decreases, unless the
+//     active server was damaged.
 func TestPairUnderRandomFaults(t *testing.T) {
 	t.Parallel()
 	for n, format := range []string{"maildir", "mdbox"} {
@@ -56,7 +60,8 @@ func TestPairUnderRandomFaults(t *testing.T) {
 	}
 }
 
-// randomPair is a boundary with a pair of Dovecots, and the record of what its users should have.
+// randomPair is a cluster with a Dovecot pair, and the mail its users are
+// expected to have.
 type randomPair struct {
 	*boundary
 	random  *rand.Rand
@@ -67,34 +72,36 @@ type randomPair struct {
 	service *syncService
 
 	users      []string
-	letters    map[int]*randomLetter // by the number in the subject
+	messages   map[int]*randomMessage // by the number in the subject
 	history    mailuser.History
-	isReplaced map[string]bool // by user: Work was deleted, and no round has followed
+	isReplaced map[string]bool // by user: Work was deleted since the last round
 	isDamaged  [2]bool         // by server, until the test has opened all its messages
 	wasDamaged [2]bool         // by server, at any time
 }
 
-type randomLetter struct {
+type randomMessage struct {
 	user       string
 	isReceived bool
-	// isOptional means that the user has deleted it, or that a fault has destroyed its only copy, and the Safety Net has none.
+	// isOptional means that the user deleted the message, or that a fault
+	// destroyed its only copy and it isn't in the Safety Net.
 	isOptional bool
-	// isJustMoved means that no round may have seen its last move. The loss of its file would then look like a deletion.
+	// isJustMoved means that the last move may not have been seen by a round
+	// yet. Losing the file would then look like a deletion.
 	isJustMoved bool
-	story       []string // what its user and the faults have done with it, for the message of a failure
+	events      []string // user actions and faults that affected it, for failure messages
 }
 
-// tell adds an event to the story of a letter.
-func (p *randomPair) tell(number int, event string) {
-	l := p.letters[number]
-	l.story = append(l.story, fmt.Sprintf("%s %s while %s was active;", time.Now().Format("04:05.000"), event, p.names[p.active]))
+// recordEvent adds an event to a message's history.
+func (p *randomPair) recordEvent(number int, event string) {
+	l := p.messages[number]
+	l.events = append(l.events, fmt.Sprintf("%s %s while %s was active;", time.Now().Format("04:05.000"), event, p.names[p.active]))
 }
 
 func startRandomPair(t *testing.T, format string, random *rand.Rand) *randomPair {
 	params := map[string]string{"failover-after": "2s", "replication-slack": "1s", "retry-schedule": "1s"}
 	p := &randomPair{
 		boundary: startWithOptions(t, loopback.Options{Members: 1, Params: params}), random: random, names: [2]string{"a", "b"},
-		users: []string{"ann@example.org", "bob@example.org"}, letters: map[int]*randomLetter{},
+		users: []string{"ann@example.org", "bob@example.org"}, messages: map[int]*randomMessage{},
 		history: mailuser.History{AllowsNewValidity: true}, isReplaced: map[string]bool{},
 	}
 	for i := range p.servers {
@@ -167,7 +174,7 @@ func (p *randomPair) awaitResubmissions() {
 	})
 }
 
-// stop kills a server, with the service if it runs there.
+// stop kills a server, along with the replication service if it runs there.
 func (p *randomPair) stop(server int) {
 	if server == 0 {
 		p.service.kill()
@@ -182,7 +189,8 @@ func (p *randomPair) start(server int) {
 	}
 }
 
-// failOver kills the active server, and lets users work on the other one. Then the old server returns.
+// failOver kills the active server, lets users work on the other one, then
+// restarts the old server.
 func (p *randomPair) failOver(whileDown func(server int)) {
 	old := p.active
 	p.awaitHealthyCopy("DB2", p.names[1-old])
@@ -223,12 +231,13 @@ func (p *randomPair) damagePassive(damage func(server int)) {
 	}
 }
 
-// damageActive damages the active server while the service runs. The Safety Net must bring what only that server had.
+// damageActive damages the active server while the replication service is
+// running. Mail that only that server had must be restored from the Safety Net.
 func (p *randomPair) damageActive(damage func(server int)) {
 	p.servers[p.active].kill()
 	p.damage(p.active, damage)
 	p.start(p.active)
-	p.history.Forget()
+	p.history.Reset()
 	p.settle()
 	for _, user := range p.users {
 		p.cli("resubmit", "add", "--recipient", user)
@@ -237,10 +246,10 @@ func (p *randomPair) damageActive(damage func(server int)) {
 	p.work()
 }
 
-// damage damages a server that is down, and records which mail cannot be expected any more.
+// damage damages a stopped server, and records which messages may now be missing.
 func (p *randomPair) damage(server int, damage func(server int)) {
 	survivors := p.list(1 - server)
-	for number, l := range p.letters {
+	for number, l := range p.messages {
 		hasCopy := slices.ContainsFunc(survivors, func(m listed) bool { return m.number == number && m.folder != expunged })
 		l.isOptional = l.isOptional || !hasCopy && !l.isReceived
 	}
@@ -250,18 +259,19 @@ func (p *randomPair) damage(server int, damage func(server int)) {
 
 func (p *randomPair) loseFile(server int) {
 	for range 100 {
-		number := p.random.IntN(len(p.letters))
-		l := p.letters[number]
+		number := p.random.IntN(len(p.messages))
+		l := p.messages[number]
 		mayBeLost := !l.isOptional && !l.isJustMoved
 		if mayBeLost && p.servers[server].loseFile(l.user, fmt.Sprintf("letter #%d", number)) > 0 {
-			p.tell(number, "lost on "+p.names[server])
+			p.recordEvent(number, "lost on "+p.names[server])
 			return
 		}
 	}
 	p.t.Fatal("there is no file to lose")
 }
 
-// loseVolume deletes the mail of all users. Half of the time their indexes are on another disk, and stay.
+// loseVolume deletes all users' mail. Half the time the indexes survive, as if
+// they were on another disk.
 func (p *randomPair) loseVolume(server int) {
 	losesIndexes := p.random.IntN(2) == 0
 	for _, user := range p.users {
@@ -272,7 +282,8 @@ func (p *randomPair) loseVolume(server int) {
 	}
 }
 
-// takeSnapshot copies the disks of a server, lets users go on, and returns the function that restores the copy.
+// takeSnapshot snapshots a server's disks, lets users keep working, and returns
+// a function that restores the snapshot.
 func (p *randomPair) takeSnapshot(server int) func(int) {
 	dir := p.servers[server].dir
 	p.settle()
@@ -285,14 +296,14 @@ func (p *randomPair) takeSnapshot(server int) func(int) {
 	return func(int) { runCommand(p.t, "sh", "-ec", `rm -rf "$0/mail"; mv "$0/snapshot" "$0/mail"`, dir) }
 }
 
-// work delivers mail to each user, who then changes some things on the active server.
+// work delivers mail to each user, who then makes a few changes on the active server.
 func (p *randomPair) work() {
 	for _, user := range p.users {
 		for range 2 {
-			number := len(p.letters)
-			p.letters[number] = &randomLetter{user: user, isReceived: true}
+			number := len(p.messages)
+			p.messages[number] = &randomMessage{user: user, isReceived: true}
 			p.eventually("the member accepts mail", func() error {
-				return smtp.SendMail(p.Members[0].SMTP, nil, "s@sender.example", []string{user}, []byte(formatLetter(number)))
+				return smtp.SendMail(p.Members[0].SMTP, nil, "s@sender.example", []string{user}, []byte(formatRandomMessage(number)))
 			})
 		}
 	}
@@ -304,7 +315,7 @@ func (p *randomPair) work() {
 			return err
 		})
 		for range 4 {
-			known := len(p.letters)
+			known := len(p.messages)
 			err := p.act(c, user)
 			if err == nil {
 				continue
@@ -313,7 +324,7 @@ func (p *randomPair) work() {
 			if !p.wasDamaged[p.active] || !errors.Is(err, io.ErrUnexpectedEOF) {
 				p.t.Fatalf("%s works: %v", user, err)
 			}
-			if sent := p.letters[known]; sent != nil {
+			if sent := p.messages[known]; sent != nil {
 				sent.isOptional = true
 			}
 			break
@@ -324,11 +335,11 @@ func (p *randomPair) work() {
 	p.checkUIDs()
 }
 
-func formatLetter(number int) string {
+func formatRandomMessage(number int) string {
 	return fmt.Sprintf("Subject: letter #%d\r\n\r\n%s", number, strings.Repeat("Each message fills a file of mdbox.\r\n", 30))
 }
 
-// act does one thing that a user may do.
+// act performs one random user action.
 func (p *randomPair) act(c *mailuser.Session, user string) error {
 	folders := []string{"INBOX", "Work", "Sent"}
 	source, target := folders[max(p.random.IntN(5)-2, 0)], folders[p.random.IntN(3)]
@@ -336,9 +347,9 @@ func (p *randomPair) act(c *mailuser.Session, user string) error {
 	folder, err := c.ReadFolder(c.EnsureFolder(source), mailuser.ReadOptions{})
 	messages := folder.Messages
 	if err != nil || len(messages) == 0 || action < 3 {
-		p.letters[len(p.letters)] = &randomLetter{user: user}
-		p.tell(len(p.letters)-1, "saved")
-		return c.Save(c.EnsureFolder("Sent"), []byte(formatLetter(len(p.letters)-1)))
+		p.messages[len(p.messages)] = &randomMessage{user: user}
+		p.recordEvent(len(p.messages)-1, "saved")
+		return c.Save(c.EnsureFolder("Sent"), []byte(formatRandomMessage(len(p.messages)-1)))
 	}
 	m := messages[pick%len(messages)]
 	switch {
@@ -347,12 +358,12 @@ func (p *randomPair) act(c *mailuser.Session, user string) error {
 	case action < 5:
 		return c.AddFlag(imap.FlagSeen, m.UID)
 	case action < 8 && source != target:
-		p.letters[m.Number].isJustMoved = true
-		p.tell(m.Number, "moved from "+source+" to "+target)
+		p.messages[m.Number].isJustMoved = true
+		p.recordEvent(m.Number, "moved from "+source+" to "+target)
 		return c.MoveTo(c.EnsureFolder(target), m.UID)
 	case action == 11 && source == "Work":
 		for _, m := range messages {
-			p.letters[m.Number].isOptional = true
+			p.messages[m.Number].isOptional = true
 		}
 		p.isReplaced[user] = true
 		err = errors.Join(c.Unselect().Wait(), c.Delete(source).Wait())
@@ -361,7 +372,7 @@ func (p *randomPair) act(c *mailuser.Session, user string) error {
 		}
 		return err
 	}
-	p.letters[m.Number].isOptional = true
+	p.messages[m.Number].isOptional = true
 	return c.Remove(m.UID)
 }
 
@@ -373,8 +384,8 @@ type listed struct {
 	isRead       bool
 }
 
-// read returns the mailbox of a user. It opens each message, so that Dovecot notices lost files of mdbox, for which the
-// service would need up to a day.
+// read returns a user's mailbox. It opens every message so that Dovecot notices
+// lost mdbox files, which could take the replication service up to a day.
 func (p *randomPair) read(server int, user string) (mailbox mailuser.Mailbox) {
 	p.eventually("the mailbox can be read", func() (err error) {
 		mailbox, err = p.servers[server].readMailbox(user, mailuser.ReadOptions{WithText: true, WithModSeq: true})
@@ -383,7 +394,7 @@ func (p *randomPair) read(server int, user string) (mailbox mailuser.Mailbox) {
 	return mailbox
 }
 
-// list returns the messages of all users of a server.
+// list returns all users' messages on a server.
 func (p *randomPair) list(server int) (all []listed) {
 	for _, user := range p.users {
 		for _, f := range p.read(server, user) {
@@ -392,11 +403,13 @@ func (p *randomPair) list(server int) (all []listed) {
 			}
 		}
 	}
-	return leaveOutTombstones(all)
+	return withoutRedundantTombstones(all)
 }
 
-// leaveOutTombstones leaves out the tombstones that the service may destroy at any time, because the message has another one.
-func leaveOutTombstones(all []listed) []listed {
+// withoutRedundantTombstones filters out tombstones for messages that are in a
+// folder or have a later tombstone. The replication service may remove these at
+// any time.
+func withoutRedundantTombstones(all []listed) []listed {
 	return slices.DeleteFunc(slices.Clone(all), func(m listed) bool {
 		replaces := func(other listed) bool {
 			return other.number == m.number && (other.folder != expunged || other.uid > m.uid)
@@ -405,7 +418,9 @@ func leaveOutTombstones(all []listed) []listed {
 	})
 }
 
-// listWithoutDuplicates lists the active server. If a user has just moved two duplicates into one folder, it lets a round remove one first.
+// listWithoutDuplicates lists the messages on the active server. If a user has
+// just moved two duplicates into the same folder, it first waits for a round to
+// remove one.
 func (p *randomPair) listWithoutDuplicates() []listed {
 	all, isShown := p.list(p.active), map[listed]bool{}
 	for _, m := range all {
@@ -419,7 +434,8 @@ func (p *randomPair) listWithoutDuplicates() []listed {
 	return all
 }
 
-// checkUIDs compares what the active server shows with all that users have seen before, on either server.
+// checkUIDs checks the active server's UIDs against everything users have seen
+// so far on either server.
 func (p *randomPair) checkUIDs() {
 	for _, user := range p.users {
 		for _, folder := range p.read(p.active, user) {
@@ -433,7 +449,8 @@ func (p *randomPair) checkUIDs() {
 	}
 }
 
-// settle waits until the passive server is reported complete, and returns how many mailboxes it had to recover for that.
+// settle waits until the passive server is reported to be in sync, and returns
+// the number of mailboxes it had to recover first.
 func (p *randomPair) settle() (recovered int) {
 	passive, host := 1-p.active, syncPeer{p.servers[0]}
 	for _, server := range []int{0, 1} {
@@ -469,14 +486,15 @@ func (p *randomPair) settle() (recovered int) {
 		}
 		return nil
 	})
-	for _, l := range p.letters {
+	for _, l := range p.messages {
 		l.isJustMoved = false
 	}
 	clear(p.isReplaced)
 	return recovered
 }
 
-// audit checks that both servers have all mail. The last report has claimed this for the passive one.
+// audit checks that both servers have all the mail, as the last report claimed
+// for the passive one.
 func (p *randomPair) audit() {
 	onActive, onPassive := p.list(p.active), p.list(1-p.active)
 	if !slices.Equal(onActive, onPassive) {
@@ -484,16 +502,17 @@ func (p *randomPair) audit() {
 	}
 	for _, user := range p.users {
 		for _, d := range mailuser.Audit(p.read(p.active, user).Without(expunged), p.expectMail(user)) {
-			p.t.Errorf("%s %v: %+v; users have\n%v", user, d, p.letters[d.Number], onActive)
+			p.t.Errorf("%s %v: %+v; users have\n%v", user, d, p.messages[d.Number], onActive)
 		}
 	}
 	p.checkUIDs()
 }
 
-// expectMail returns the record of a user. A fault can undo a move, so the folders are unknown.
+// expectMail returns a user's expected mail. It doesn't specify folders,
+// because a fault can undo a move.
 func (p *randomPair) expectMail(user string) mailuser.Record {
 	record := mailuser.Record{}
-	for number, l := range p.letters {
+	for number, l := range p.messages {
 		switch {
 		case l.user != user:
 		case l.isOptional:

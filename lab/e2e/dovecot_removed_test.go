@@ -16,26 +16,30 @@ import (
 	"mailraft/lab/page"
 )
 
-// formerFiles returns the files and directories of removed users in a home directory.
+// formerFiles returns the files and directories that removed users left in a
+// home directory.
 func (d syncPeer) formerFiles(user string) []string {
 	inHome, _ := filepath.Glob(d.home(user) + "/*.mailraft-former-*")
 	below, _ := filepath.Glob(d.home(user) + "/*/*.mailraft-former-*")
 	return append(inHome, below...)
 }
 
-// removedList returns the path of the file in which the service lists the mailboxes of removed users.
+// removedList returns the path of the replication service's list of removed
+// users' mailboxes.
 func (s *exceptionSite) removedList() string {
 	stateDir := strings.TrimSpace(s.a.run("doveconf", "-c", s.a.config(), "-hx", "state_dir"))
 	return filepath.Join(stateDir, "mailraft", "mailboxes", "removed")
 }
 
-// runOnService runs a subcommand of "mailraft dovecot" on the host of the service.
+// runOnService runs a "mailraft dovecot" subcommand on the host that runs the
+// replication service.
 func (s *exceptionSite) runOnService(subcommand string, args ...string) string {
 	s.t.Helper()
 	return s.a.run(append([]string{exe, "dovecot", subcommand, "--dovecot-config", s.a.config()}, args...)...)
 }
 
-// awaitListed waits until Bob is listed as a removed user, and returns the path of his mailbox.
+// awaitListed waits until Bob is listed as a removed user, and returns the path
+// of his mailbox.
 func (s *exceptionSite) awaitListed() (path string) {
 	s.t.Helper()
 	s.eventually("the mailbox is listed", func() error {
@@ -88,8 +92,8 @@ func TestDovecotRemovedUsersMailDoesNotReachTheNextOwner(t *testing.T) {
 			}
 
 			// A failover sends mail again, but only that of the new owner may be stored.
-			s.a.deliverAgain(bobAddress, "former", time.Now().Add(-time.Hour))
-			s.a.deliverAgain(bobAddress, "present", time.Now())
+			s.a.resubmit(bobAddress, "former", time.Now().Add(-time.Hour))
+			s.a.resubmit(bobAddress, "present", time.Now())
 			s.expectSubjects(s.a, bobAddress, "present", "welcome")
 			s.awaitReplication("the resent message is copied", 0, hasOnlyTheAlias)
 
@@ -103,20 +107,22 @@ func TestDovecotRemovedUsersMailDoesNotReachTheNextOwner(t *testing.T) {
 			if _, err := os.Stat(filepath.Join(s.b.home(bobAddress), "thesis.txt")); err != nil {
 				t.Error(err)
 			}
-			s.b.deliverAgain(bobAddress, "former", time.Now().Add(-time.Hour))
+			s.b.resubmit(bobAddress, "former", time.Now().Add(-time.Hour))
 			s.expectSubjects(s.b, bobAddress, "present", "welcome")
 		})
 	}
 }
 
-// deliverAgain delivers a message as the Safety Net does, which the boundary has accepted at some time.
-func (d syncPeer) deliverAgain(user, subject string, accepted time.Time) {
+// resubmit delivers a message as if the Safety Net were resubmitting it.
+// accepted is when the cluster originally accepted it.
+func (d syncPeer) resubmit(user, subject string, accepted time.Time) {
 	d.t.Helper()
 	stamp := mail.Stamp{ID: mail.NewID(mail.At(accepted), 1, 0), Activation: 1, Repeated: true}
 	deliverTo(d.t, d.lmtp, user, fmt.Sprintf("%sSubject: %s\r\n\r\ntext\r\n", stamp.Field(), subject))
 }
 
-// importFormerMail gives the mail in a directory of copy b to Ann, as the guide says.
+// importFormerMail follows the guide to import the mail from a directory on
+// copy b into Ann's mailbox.
 func (s *exceptionSite) importFormerMail(format, path string) {
 	s.t.Helper()
 	copied := filepath.Join(s.a.dir, "former")
@@ -127,7 +133,8 @@ func (s *exceptionSite) importFormerMail(format, path string) {
 	s.a.run("sh", "-ec", command)
 }
 
-// expireRemoved lets the time of the listed mailboxes pass, and waits until the list is empty.
+// expireRemoved backdates the listed mailboxes' deletion times, and waits until
+// the list is empty.
 func (s *exceptionSite) expireRemoved() {
 	s.t.Helper()
 	s.service.kill()
@@ -141,8 +148,9 @@ func (s *exceptionSite) expireRemoved() {
 	})
 }
 
-// The service creates an empty mailbox if the administrator deletes the files first, or if Dovecot has the user in its cache.
-func TestDovecotNoticesARemovalThatBeganWithTheFiles(t *testing.T) {
+// The replication service creates an empty mailbox if the administrator deletes
+// the files first, or if Dovecot still has the user cached.
+func TestDovecotDetectsARemovedUserWhoseFilesWereDeletedFirst(t *testing.T) {
 	t.Parallel()
 	s := startExceptionSite(t)
 	runCommand(t, "rm", "-r", s.a.home(bobAddress))
@@ -155,7 +163,7 @@ func TestDovecotNoticesARemovalThatBeganWithTheFiles(t *testing.T) {
 	s.awaitReplication("the user is no exception", 0, hasOnlyTheAlias)
 }
 
-func TestDovecotAcceptKeepsOldMailFromAnOwnerWhoCameUnnoticed(t *testing.T) {
+func TestDovecotAcceptLossHidesOldMailFromAnUndetectedNewOwner(t *testing.T) {
 	t.Parallel()
 	s := startExceptionSite(t)
 	s.service.kill()

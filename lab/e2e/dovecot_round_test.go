@@ -10,9 +10,11 @@ import (
 	"testing"
 )
 
-// These tests put a fault into the middle of a round, where TestPairUnderRandomFaults seldom hits.
+// These tests inject faults in the middle of a round, which
+// TestPairUnderRandomFaults rarely manages to do.
 
-// A crash ends a synchronization after the folder that a message has left, and before the one that it has entered.
+// A crash interrupts the sync after a moved message's source folder, but before
+// its destination folder.
 func TestDovecotKeepsAMovedMessageIfItsServerIsLostDuringTheRound(t *testing.T) {
 	t.Parallel()
 	p := startRandomPair(t, "maildir", rand.New(rand.NewPCG(1, 1)))
@@ -28,14 +30,15 @@ func TestDovecotKeepsAMovedMessageIfItsServerIsLostDuringTheRound(t *testing.T) 
 	p.audit()
 }
 
-// The user moves a message after the round has read the counters, and after doveadm has passed the new folder.
+// The user moves a message after the round has read the counters and doveadm
+// has already passed the destination folder.
 func TestDovecotKeepsAMessageThatIsMovedDuringTheLastRoundOfItsServer(t *testing.T) {
 	t.Parallel()
 	p := startRandomPair(t, "maildir", rand.New(rand.NewPCG(1, 1)))
-	user, number := p.users[0], len(p.letters)
-	p.letters[number] = &randomLetter{user: user}
+	user, number := p.users[0], len(p.messages)
+	p.messages[number] = &randomMessage{user: user}
 	a := syncPeer{p.servers[0]}
-	a.runIMAP(user, "CREATE Filed", fmt.Sprintf("APPEND Filed {%d+}\r\n%s", len(formatLetter(number)), formatLetter(number)))
+	a.runIMAP(user, "CREATE Filed", fmt.Sprintf("APPEND Filed {%d+}\r\n%s", len(formatRandomMessage(number)), formatRandomMessage(number)))
 	p.settle()
 	p.service.kill()
 
@@ -51,17 +54,18 @@ func TestDovecotKeepsAMessageThatIsMovedDuringTheLastRoundOfItsServer(t *testing
 	p.audit()
 }
 
-// A crash ends a round after it has copied a message, and before it has recorded that. It also destroys the original.
+// A crash interrupts a round after it has replicated a message, but before it
+// has recorded that. The crash also destroys the original.
 func TestDovecotKeepsAMessageThatTheLastRoundHasCopiedButNotRecorded(t *testing.T) {
 	t.Parallel()
 	p := startRandomPair(t, "maildir", rand.New(rand.NewPCG(1, 1)))
 	p.service.kill()
-	user, number := p.users[0], len(p.letters)
+	user, number := p.users[0], len(p.messages)
 	a := syncPeer{p.servers[0]}
 	a.runIMAP(user, "CREATE Filed") // the random work leaves this folder alone
 	for n := number; n < number+2; n++ {
-		p.letters[n] = &randomLetter{user: user}
-		a.runIMAP(user, fmt.Sprintf("APPEND Filed {%d+}\r\n%s", len(formatLetter(n)), formatLetter(n)))
+		p.messages[n] = &randomMessage{user: user}
+		a.runIMAP(user, fmt.Sprintf("APPEND Filed {%d+}\r\n%s", len(formatRandomMessage(n)), formatRandomMessage(n)))
 	}
 	p.killRoundAfterSync("-f")
 	if !slices.ContainsFunc(p.list(1), func(m listed) bool { return m.number == number }) {
@@ -74,7 +78,8 @@ func TestDovecotKeepsAMessageThatTheLastRoundHasCopiedButNotRecorded(t *testing.
 	p.audit()
 }
 
-// The move of a message has left a tombstone in Expunged. Later the active server loses the file, after a round has looked for damage.
+// Moving a message leaves a tombstone in Expunged. The active server later
+// loses the file, just after a round has checked for damage.
 func TestDovecotKeepsAMovedMessageWhoseFileIsLostDuringTheRound(t *testing.T) {
 	t.Parallel()
 	p := startRandomPair(t, "maildir", rand.New(rand.NewPCG(1, 1)))
@@ -92,14 +97,16 @@ func TestDovecotKeepsAMovedMessageWhoseFileIsLostDuringTheRound(t *testing.T) {
 	p.audit()
 }
 
-// killRoundAfterSync runs a round on the first server, and kills it after one "doveadm sync" with flags in place of its state.
+// killRoundAfterSync runs a round on the first server and kills it after one
+// "doveadm sync", whose state argument is replaced with flags.
 func (p *randomPair) killRoundAfterSync(flags string) { p.runRoundWith(formatSyncAndKill(flags)) }
 
 func formatSyncAndKill(flags string) string {
 	return fmt.Sprintf(`/usr/bin/doveadm $(echo "$*" | sed 's/ -s [^ ]* / %s /'); kill -9 $PPID; exit`, flags)
 }
 
-// runRoundWith runs a round on the first server, in which some commands of the shell come before each "doveadm sync".
+// runRoundWith runs a round on the first server, executing the given shell
+// commands before each "doveadm sync".
 func (p *randomPair) runRoundWith(commands string) {
 	const script = `#!/bin/sh
 case " $* " in *" sync "*) %s;; esac

@@ -18,8 +18,10 @@ import (
 
 var routineActions = flag.Int("routine-actions", 160, "`number` of actions for each format in TestPairInOrdinaryUse")
 
-// Users and the jobs of administrators change mailboxes quickly while the service runs, and nothing fails. The service must
-// never suspend or reseed a mailbox, and may warn once at most. In the end, both servers must have the expected mail.
+// TestPairInOrdinaryUse has users and admin jobs change mailboxes rapidly
+// during replication, without injecting any faults. The replication service
+// must never suspend or reseed a mailbox, and may log at most one warning. Both
+// servers must end up with the expected mail.
 func TestPairInOrdinaryUse(t *testing.T) {
 	t.Parallel()
 	for n, format := range []string{"maildir", "mdbox"} {
@@ -43,7 +45,7 @@ func TestPairInOrdinaryUse(t *testing.T) {
 			for _, u := range users {
 				working.Go(func() {
 					if err := u.work(*routineActions / len(users)); err != nil {
-						t.Errorf("%s works: %v; before:\n%s", u.name, err, u.tellStory(time.Now()))
+						t.Errorf("%s works: %v; before:\n%s", u.name, err, u.eventsBefore(time.Now()))
 					}
 				})
 			}
@@ -57,18 +59,22 @@ func TestPairInOrdinaryUse(t *testing.T) {
 	}
 }
 
-// routineSettings gives both formats the same names of folders, and gives "doveadm quota" something to count.
+// routineSettings makes folder names the same in both formats, and enables a
+// quota for "doveadm quota" to count.
 func routineSettings() string {
 	return "namespace inbox {\n separator = /\n}\nmdbox_rotate_size = 20k\nmail_plugins = quota\n" + byVersion(
 		"plugin {\n quota = count\n quota_vsizes = yes\n quota_rule = *:storage=100M\n}\n", "quota user {\n storage_size = 100M\n}\n")
 }
 
-// hasIntervened reports whether a log of the service shows a suspension or a reseed.
+// hasIntervened reports whether the replication service's log shows a
+// suspension or a reseed.
 func hasIntervened(log string) bool {
 	return strings.Contains(log, "mailbox replication is suspended") || strings.Contains(log, "will be reseeded")
 }
 
-// checkWarnings prints each different warning of the service with the actions before it.
+// checkWarnings logs each distinct warning from the replication service, with
+// the actions that preceded it. It fails the test on a suspension, a reseed or
+// more than one warning.
 func checkWarnings(t *testing.T, service *syncService, users []*routineUser) {
 	t.Helper()
 	log := service.readLog()
@@ -90,7 +96,7 @@ func checkWarnings(t *testing.T, service *syncService, users []*routineUser) {
 		}
 		for _, u := range users {
 			if strings.Contains(warning, "mailbox="+u.name) {
-				t.Logf("before:\n%s", u.tellStory(at))
+				t.Logf("before:\n%s", u.eventsBefore(at))
 			}
 		}
 	}
@@ -103,7 +109,8 @@ func checkWarnings(t *testing.T, service *syncService, users []*routineUser) {
 	}
 }
 
-// audit checks that the active server has the expected mail, and waits until the passive one has the same.
+// audit checks that the active server has the expected mail, and waits until
+// the passive one has the same.
 func (u *routineUser) audit(service *syncService) {
 	t := u.active.t
 	t.Helper()
@@ -149,7 +156,7 @@ func (d syncPeer) listState(user string) (lines []string) {
 	return lines
 }
 
-// readTable runs doveadm, and returns the sorted rows of its table, with a tab between the values.
+// readTable runs doveadm and returns its table as sorted, tab-separated rows.
 func (d syncPeer) readTable(args ...string) []string {
 	d.t.Helper()
 	out := d.doveadm("", append([]string{"-f", "tab"}, args...)...)
@@ -157,8 +164,9 @@ func (d syncPeer) readTable(args ...string) []string {
 	return slices.Sorted(strings.FieldsFuncSeq(rows, func(r rune) bool { return r == '\n' }))
 }
 
-// With mdbox, "doveadm force-resync" discards the log from which a synchronization learns of deletions and of changed flags.
-func TestDovecotSyncCopiesChangesFromBeforeARebuiltIndex(t *testing.T) {
+// With mdbox, "doveadm force-resync" discards the log that a sync uses to
+// detect deletions and flag changes.
+func TestDovecotSyncCopiesChangesMadeBeforeAnIndexRebuild(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{format: "mdbox"})
 	for n := 1; n <= 4; n++ {
@@ -175,8 +183,9 @@ func TestDovecotSyncCopiesChangesFromBeforeARebuiltIndex(t *testing.T) {
 	b.expectVisible("2 Filed", `3 INBOX \Seen`, "4 INBOX")
 }
 
-// doveadm cannot follow each renaming. It then leaves the passive folder under a wrong name, such as Go-temp-1.
-func TestDovecotSyncFollowsAFolderBelowItsFormerName(t *testing.T) {
+// doveadm can't follow every rename. When it fails to, it leaves the passive
+// folder with a wrong name such as Go-temp-1.
+func TestDovecotSyncFollowsAFolderMovedUnderItsOldName(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{format: "mdbox", settings: "namespace inbox {\n separator = /\n}\n"})
 	a.save("Lists", 1, firstDelivery, "\ntext\n")
@@ -189,7 +198,8 @@ func TestDovecotSyncFollowsAFolderBelowItsFormerName(t *testing.T) {
 	b.expectVisible("1 Lists/Go")
 }
 
-// doveadm may also have created the subfolder first. Its parent is then a directory that is in the way, and cannot be deleted.
+// doveadm may also create the subfolder first. Its parent is then a directory
+// that blocks the rename and can't be deleted.
 func TestDovecotSyncRenamesAFolderWhoseSubfolderHasArrivedFirst(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{format: "mdbox", settings: "namespace inbox {\n separator = /\n}\n"})
@@ -206,16 +216,18 @@ func TestDovecotSyncRenamesAFolderWhoseSubfolderHasArrivedFirst(t *testing.T) {
 	b.expectVisible("1 Go", "2 Go/Tools", "3 Go")
 }
 
-// missDeletion returns a script for syncPeer.sync. Just before the first push of everything, it deletes the message 2 of a folder
-// and discards the log of that deletion. doveadm then gives a new UID to the passive server's copy.
+// missDeletion returns a script for syncPeer.sync. Just before the first full
+// push, the script deletes message 2 from a folder and discards the log of that
+// deletion. doveadm then assigns a new UID to the passive server's copy.
 func (d syncPeer) missDeletion(folder string) string {
 	return fmt.Sprintf(`case " $* " in *" -1 -f "*) if mkdir %s/once 2>/dev/null; then
 		/usr/bin/doveadm -c %[2]s expunge -u ann mailbox %[3]s subject 2
 		/usr/bin/doveadm -c %[2]s force-resync -u ann %[3]s; fi;; esac`, d.dir, d.config(), folder)
 }
 
-// startPairBeforeFullPush returns a pair with the messages 1 and 2 in a folder. The active server also has the message 3 there,
-// and has lost a folder, so that the next push compares everything.
+// startPairBeforeFullPush returns a pair with messages 1 and 2 in a folder. The
+// active server also has message 3 there, and has lost a folder, which forces
+// the next push to compare everything.
 func startPairBeforeFullPush(t *testing.T, folder string) (a, b syncPeer) {
 	a, b = startSyncPair(t, dovecotSite{format: "mdbox", settings: "namespace inbox {\n separator = /\n}\n"})
 	a.save(folder, 1, firstDelivery, "\ntext\n")
@@ -253,8 +265,9 @@ func TestDovecotSyncReseedsOnlyTheFolderThatHasUsedTooManyUIDs(t *testing.T) {
 	}
 }
 
-// startPairInFolderReseed returns a pair whose passive server has deleted the folder Work, and has not got it again. By the last report,
-// that server has the message 1, so a failover would not send it again.
+// startPairInFolderReseed returns a pair whose passive server has deleted the
+// Work folder but hasn't received it again yet. According to the last report,
+// that server has message 1, so a failover wouldn't resubmit it.
 func startPairInFolderReseed(t *testing.T) (a, b syncPeer) {
 	a, b = startPairBeforeFullPush(t, "Work")
 	failLaterPushes := fmt.Sprintf(`case " $* " in *" sync "*) [ -d %s/once ] && exit 75;; esac`, a.dir)

@@ -24,8 +24,9 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 )
 
-// The service must notice each kind of change by its files alone, and must leave the mailbox alone otherwise.
-func TestDovecotSyncNoticesEachChange(t *testing.T) {
+// The replication service must detect every kind of change from the files
+// alone, and leave the mailbox untouched when nothing has changed.
+func TestDovecotSyncDetectsEachChange(t *testing.T) {
 	t.Parallel()
 	for name, site := range map[string]dovecotSite{"maildir": {}, "mdbox with its own index": {format: "mdbox", hasOwnIndex: true}} {
 		t.Run(name, func(t *testing.T) {
@@ -63,10 +64,10 @@ func TestDovecotSyncNoticesEachChange(t *testing.T) {
 				{"a passive server without its mail", func() { os.RemoveAll(b.home("ann")) }},
 			} {
 				// For some seconds after a delivery, the service asks Dovecot in any case.
-				a.awaitNotice(func() {
+				a.awaitDetection(func() {
 					_ = os.Chtimes(filepath.Join(a.home("ann"), "mailraft-used"), time.Time{}, time.Now().Add(-time.Hour))
 				})
-				a.awaitNotice(c.change)
+				a.awaitDetection(c.change)
 				a.await("the passive server has "+c.name, func() error {
 					if onA, onB := a.describeMailbox(), b.describeMailbox(); onA != onB {
 						return fmt.Errorf("%w:\n%s\ninstead of\n%s", errNotYet, onB, onA)
@@ -78,7 +79,8 @@ func TestDovecotSyncNoticesEachChange(t *testing.T) {
 	}
 }
 
-// Dovecot counts the arrival of many files as one change, but their copy as many. doveadm needs one number for both servers.
+// Dovecot counts the arrival of many files as one change, but counts
+// replicating them as many. doveadm needs the same modseq on both servers.
 func TestDovecotSyncAlignsTheModSeqs(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
@@ -97,9 +99,10 @@ func TestDovecotSyncAlignsTheModSeqs(t *testing.T) {
 	}
 }
 
-// awaitNotice makes a change, and waits until the service has recorded other fingerprints for ann. It does not ask
-// Dovecot, because that could change the files at which the service looks.
-func (d syncPeer) awaitNotice(change func()) {
+// awaitDetection makes a change and waits until the replication service has
+// recorded new fingerprints for Ann. It avoids querying Dovecot, which could
+// modify the files that the service watches.
+func (d syncPeer) awaitDetection(change func()) {
 	d.t.Helper()
 	before := d.readCheckpoint("ann")
 	change()
@@ -111,7 +114,7 @@ func (d syncPeer) awaitNotice(change func()) {
 	})
 }
 
-// describeMailbox returns the messages, folders, subscriptions and rules of ann.
+// describeMailbox returns Ann's messages, folders, subscriptions and Sieve rules.
 func (d syncPeer) describeMailbox() string {
 	var text strings.Builder
 	for _, command := range []string{"fetch -u ann mailbox,uid,flags all", "mailbox list -u ann", "mailbox list -u ann -s", "sieve list -u ann"} {
@@ -127,7 +130,7 @@ func (d syncPeer) describeMailbox() string {
 	return strings.Join(lines, "\n")
 }
 
-// serviceCheckpoint is a part of what the service remembers about a mailbox.
+// serviceCheckpoint is a subset of the replication service's checkpoint for a mailbox.
 type serviceCheckpoint struct {
 	Through      time.Time
 	Fingerprints [2]uint64
@@ -144,7 +147,8 @@ func (d *shippedDovecot) readCheckpoint(user string) (r serviceCheckpoint) {
 	return r
 }
 
-// isAtRest reports whether the service has looked into the mailbox after some time, and has found nothing left to do.
+// isAtRest reports whether the replication service has checked the mailbox
+// since the given time and found nothing left to do.
 func (r serviceCheckpoint) isAtRest(since time.Time) bool {
 	return r.Through.After(since) && r.Fingerprints[0] != 0 && r.Fingerprints[1] != 0
 }
@@ -164,7 +168,8 @@ func (d *shippedDovecot) deliverByLMTP(user, subject string) {
 	d.deliverText(user, "Subject: "+subject+"\r\n\r\ntext\r\n")
 }
 
-// deliverText delivers a message whose lines end with CRLF, and do not begin with a dot.
+// deliverText delivers a message. Its lines must end with CRLF and must not
+// start with a dot.
 func (d *shippedDovecot) deliverText(user, text string) {
 	d.t.Helper()
 	c, err := textproto.Dial("tcp", d.lmtp)
@@ -189,7 +194,8 @@ func (d *shippedDovecot) deliverText(user, text string) {
 
 var scaleMailboxes = flag.Int("scale", 0, "`number` of mailboxes in TestScale; 0 skips it")
 
-// TestScale prints the figures for "Dovecot replication with many mailboxes" in docs/development/measurements.md.
+// TestScale prints the figures for "Dovecot replication with many mailboxes" in
+// docs/development/measurements.md.
 func TestScale(t *testing.T) {
 	if *scaleMailboxes == 0 {
 		t.Skip("run: make scale")
@@ -203,11 +209,11 @@ func TestScale(t *testing.T) {
 		for range 3 {
 			_ = s.service.cmd.Process.Signal(syscall.SIGSTOP) // the delivery itself does not count
 			s.a.deliverByLMTP(s.users[0], "new")
-			began, before := time.Now(), s.readProcessorTime()
+			began, before := time.Now(), s.readCPUTime()
 			_ = s.service.cmd.Process.Signal(syscall.SIGCONT)
 			time.Sleep(15 * time.Second) // it keeps asking for ten seconds after a delivery
 			s.a.awaitRest(s.users[0], began)
-			costs = append(costs, s.readProcessorTime()-before-time.Duration(idle*float64(time.Since(began))).Round(time.Millisecond))
+			costs = append(costs, s.readCPUTime()-before-time.Duration(idle*float64(time.Since(began))).Round(time.Millisecond))
 		}
 		t.Logf("processor time for a new message: %v", costs)
 	})
@@ -251,7 +257,8 @@ func TestScale(t *testing.T) {
 	})
 }
 
-// largeSite is a pair of Dovecots with the service and one member, with their default settings.
+// largeSite is a Dovecot pair with the replication service and one member, all
+// using default settings.
 type largeSite struct {
 	*boundary
 	a, b    *shippedDovecot
@@ -260,30 +267,31 @@ type largeSite struct {
 	service *syncService
 }
 
-// startLargeSite returns when the first copy is complete. The messages of each mailbox are spread over five folders.
+// startLargeSite starts a site and waits for the initial sync to finish. Each
+// mailbox's messages are spread over five folders.
 func startLargeSite(t *testing.T, mailboxes, messages int) *largeSite {
 	s := &largeSite{boundary: startWithOptions(t, loopback.Options{Members: 1})}
 	s.a, s.b = startShippedDovecot(s.ctx, t, dovecotSite{}), startShippedDovecot(s.ctx, t, dovecotSite{})
 	rules := map[string]string{}
 	for n := range mailboxes {
-		user := nameUser(n)
+		user := numberedUser(n)
 		s.users, rules[user] = append(s.users, user), ""
 		s.a.writeMaildir(user, messages)
 	}
 	s.a.addUsers(rules)
 	s.b.addUsers(rules)
-	began, before := time.Now(), s.readProcessorTime()
+	began, before := time.Now(), s.readCPUTime()
 	s.startSync()
 	for _, user := range s.users {
 		s.a.awaitRest(user, began)
 	}
-	cost := (s.readProcessorTime() - before) / time.Duration(mailboxes)
+	cost := (s.readCPUTime() - before) / time.Duration(mailboxes)
 	t.Logf("first copy: %v, with %v of processor time for a mailbox", time.Since(began).Round(time.Second), cost.Round(time.Millisecond))
 	time.Sleep(10 * time.Second) // the last look into a mailbox may have written to its files
 	return s
 }
 
-// startSync adds the database, and starts the service.
+// startSync adds the database and starts the replication service.
 func (s *largeSite) startSync() {
 	s.cli("database", "add", "DB2", "--copy", "a=lmtp://"+s.a.lmtp, "--copy", "b=lmtp://"+s.b.lmtp)
 	s.cli("database", "suspend-activation", "DB2")
@@ -292,14 +300,15 @@ func (s *largeSite) startSync() {
 	s.service = s.a.startService(s.command)
 }
 
-// cloneMailboxes grows the site by copying the files of its first user, on both servers and in the checkpoints of the service.
-// That is much faster than a first copy.
+// cloneMailboxes grows the site by copying the first user's files on both
+// servers, along with their checkpoint. This is much faster than an initial
+// sync.
 func (s *largeSite) cloneMailboxes(total int) {
 	s.service.kill()
 	first, rules := s.users[0], map[string]string{}
 	checkpoint, err := os.ReadFile(s.a.checkpointPath(first))
 	for n := len(s.users); n < total && err == nil; n++ {
-		user := nameUser(n)
+		user := numberedUser(n)
 		s.users, rules[user] = append(s.users, user), ""
 		writeText(s.t, s.a.checkpointPath(user), strings.ReplaceAll(string(checkpoint), first, user), 0o600)
 		err = errors.Join(os.CopyFS(s.a.home(user), os.DirFS(s.a.home(first))), os.CopyFS(s.b.home(user), os.DirFS(s.b.home(first))))
@@ -318,9 +327,10 @@ func (s *largeSite) cloneMailboxes(total int) {
 	s.awaitReport("DB2", "b")
 }
 
-func nameUser(n int) string { return fmt.Sprintf("user%05d@example.org", n) }
+func numberedUser(n int) string { return fmt.Sprintf("user%05d@example.org", n) }
 
-// writeMaildir creates a mailbox with the mail of a thousand days. Its marker says that it has been used since the last failover.
+// writeMaildir creates a mailbox with 1,000 days of mail, and a marker showing
+// that it has been used since the last failover.
 func (d *shippedDovecot) writeMaildir(user string, messages int) {
 	maildir := filepath.Join(d.home(user), "Maildir")
 	folders := []string{"", ".Sent", ".Drafts", ".Trash", ".Junk"}
@@ -341,7 +351,9 @@ func (d *shippedDovecot) writeMaildir(user string, messages int) {
 	_ = os.Chtimes(filepath.Join(d.home(user), "mailraft-used"), time.Time{}, time.Unix(1, 0))
 }
 
-// measureLag makes changes at a rate per second, each in another mailbox, and watches the files of the passive server.
+// measureLag makes changes at the given rate per second, each in a different
+// mailbox, and measures how long they take to appear in the passive server's
+// files.
 func (s *largeSite) measureLag(rate int, length time.Duration) {
 	changes := []func(user string){
 		func(user string) { s.a.deliverByLMTP(user, "new") },
@@ -350,7 +362,7 @@ func (s *largeSite) measureLag(rate int, length time.Duration) {
 		func(user string) { syncPeer{s.a}.runIMAP(user, "SELECT INBOX", "MOVE 1 Trash") },
 	}
 	lags := make([]time.Duration, min(rate*int(length.Seconds()), len(s.users)))
-	began, before := time.Now(), s.readProcessorTime()
+	began, before := time.Now(), s.readCPUTime()
 	var users sync.WaitGroup
 	for n := range lags {
 		time.Sleep(time.Until(began.Add(time.Duration(n) * time.Second / time.Duration(rate))))
@@ -367,10 +379,11 @@ func (s *largeSite) measureLag(rate int, length time.Duration) {
 	users.Wait()
 	slices.Sort(lags)
 	s.t.Logf("lag of %d changes: median %v, 99 %% %v, at most %v; processors, with the users' sessions: %.2f", len(lags),
-		lags[len(lags)/2], lags[len(lags)*99/100], lags[len(lags)-1], float64(s.readProcessorTime()-before)/float64(time.Since(began)))
+		lags[len(lags)/2], lags[len(lags)*99/100], lags[len(lags)-1], float64(s.readCPUTime()-before)/float64(time.Since(began)))
 }
 
-// listFiles returns the number of messages in the folders that measureLag changes, and that of the flagged ones.
+// listFiles counts the messages in the folders that measureLag changes, and the
+// flagged messages.
 func (d *shippedDovecot) listFiles(user string) (counts [4]int) {
 	for i, folder := range []string{"", ".Sent", ".Trash"} {
 		for _, sub := range []string{"cur", "new"} {
@@ -384,19 +397,21 @@ func (d *shippedDovecot) listFiles(user string) (counts [4]int) {
 	return counts
 }
 
-// measureLoad returns how many processors the service and both Dovecots use.
+// measureLoad returns the number of CPU cores used by the replication service
+// and both Dovecot servers.
 func (s *largeSite) measureLoad(length time.Duration) float64 {
-	before := s.readProcessorTime()
+	before := s.readCPUTime()
 	time.Sleep(length)
-	return float64(s.readProcessorTime()-before) / float64(length)
+	return float64(s.readCPUTime()-before) / float64(length)
 }
 
-// readProcessorTime returns the time that the service and both servers have used, without the members.
-func (s *largeSite) readProcessorTime() time.Duration {
+// readCPUTime returns the CPU time used by the replication service and both
+// servers, excluding the members.
+func (s *largeSite) readCPUTime() time.Duration {
 	return readTreeTime(slices.Concat(s.listProcesses()))
 }
 
-// listProcesses returns the ids of the processes that the test has started on each server.
+// listProcesses returns the PIDs of the processes that the test started on each server.
 func (s *largeSite) listProcesses() (onA, onB []int) {
 	list := func(d *shippedDovecot) []int {
 		if d.host == nil {
@@ -412,7 +427,8 @@ func (s *largeSite) listProcesses() (onA, onB []int) {
 	return onA, onB
 }
 
-// readTreeTime returns the processor time of some processes and all their descendants, also of those that have ended (proc(5)).
+// readTreeTime returns the CPU time used by the given processes and all their
+// descendants, including those that have exited. See proc(5).
 func readTreeTime(roots []int) (sum time.Duration) {
 	const parent, userTime, tick = 1, 11, 10 * time.Millisecond // userTime is the first of four times
 

@@ -20,7 +20,8 @@ func (d syncPeer) saveBulkyMail(folder string) {
 	}
 }
 
-// expectReplica checks that this server has the mail of the active one, and no archived mailbox.
+// expectReplica checks that this server has the same mail as the active one,
+// and hasn't archived a mailbox.
 func (d syncPeer) expectReplica(active syncPeer) {
 	d.t.Helper()
 	list := func(p syncPeer) []string {
@@ -35,8 +36,9 @@ func (d syncPeer) expectReplica(active syncPeer) {
 	}
 }
 
-// The folder has its first message twice, so each interruption leaves a gap in the UIDs.
-func TestDovecotSyncResumesAFirstCopy(t *testing.T) {
+// The folder contains two copies of its first message, so each interruption
+// leaves a gap in the UIDs.
+func TestDovecotSyncResumesAnInitialSync(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"maildir INBOX", "maildir Old", "maildir Large", "mdbox INBOX"} {
 		t.Run(name, func(t *testing.T) {
@@ -70,7 +72,7 @@ func TestDovecotSyncResumesAFirstCopy(t *testing.T) {
 	}
 }
 
-func TestDovecotSyncSendsNoMovedMailAgain(t *testing.T) {
+func TestDovecotSyncDoesNotRetransmitMovedMail(t *testing.T) {
 	t.Parallel()
 	for _, format := range []string{"maildir", "mdbox"} {
 		t.Run(format, func(t *testing.T) {
@@ -91,8 +93,9 @@ func TestDovecotSyncSendsNoMovedMailAgain(t *testing.T) {
 	}
 }
 
-// Follows "Seed large Maildirs with rsync" in docs/install/behind-postfix.md, while a user goes on working.
-func TestDovecotSyncAdoptsTheFilesOfRsync(t *testing.T) {
+// This test follows "Seed large Maildirs with rsync" in
+// docs/install/behind-postfix.md while a user keeps working.
+func TestDovecotSyncAdoptsFilesCopiedByRsync(t *testing.T) {
 	t.Parallel()
 	start := func() syncPeer {
 		d := startUnprepared(limitScenario(t), t, dovecotSite{})
@@ -130,7 +133,7 @@ func TestDovecotSyncAdoptsTheFilesOfRsync(t *testing.T) {
 	b.expectReplica(a)
 }
 
-func TestDovecotSyncTakesItsOwnCopyForNoReplica(t *testing.T) {
+func TestDovecotSyncDoesNotMistakeItsOwnCopyForAPreexistingReplica(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
 	a.imap()

@@ -18,7 +18,8 @@ import (
 	"mailraft/lab/page"
 )
 
-// The check in Sieve must discard a delivery only if it is repeated, and the user has the same message.
+// The Sieve check must only discard a delivery if it's marked as repeated and
+// the user already has the message.
 func TestDovecotDiscardsOnlyWhatTheMailboxHas(t *testing.T) {
 	t.Parallel()
 	d := startWithSettings(t, "namespace inbox {\n inbox = yes\n separator = /\n}\n"+
@@ -71,7 +72,8 @@ func TestDovecotDiscardsOnlyWhatTheMailboxHas(t *testing.T) {
 	check("doveadm fails", stamp(2, true), true)
 }
 
-// A server is busiest just when mail is sent again. By default, Dovecot would end the check after ten seconds, and store the message.
+// Resubmission happens just when a server is busiest. By default, Dovecot would
+// abort the check after ten seconds and store the message.
 func TestDovecotWaitsForASlowCheck(t *testing.T) {
 	t.Parallel()
 	d := startSyncPeer(t, dovecotSite{})
@@ -83,7 +85,8 @@ func TestDovecotWaitsForASlowCheck(t *testing.T) {
 	d.expectVisible("1 INBOX")
 }
 
-// doveadm searches one folder after the other. Here the user deletes the message just between two of them.
+// doveadm searches folders one at a time. Here the user deletes the message
+// between two of those searches.
 func TestDovecotFindsAMessageThatMovesDuringTheCheck(t *testing.T) {
 	t.Parallel()
 	d := startSyncPeer(t, dovecotSite{})
@@ -102,7 +105,7 @@ func TestDovecotFindsAMessageThatMovesDuringTheCheck(t *testing.T) {
 	d.expectVisible()
 }
 
-// ownSettings are those of an administrator who uses everything that the setup needs.
+// ownSettings is a site configuration that already uses every feature that setup needs.
 const ownSettings = `
 doveadm_password = their-own-long-secret
 mail_plugins = quota
@@ -202,7 +205,7 @@ func TestDovecotSetupRefusesToDoHarm(t *testing.T) {
 	}
 }
 
-// Runs the command under "Convert mbox" in docs/standalone/dovecot.md.
+// This test runs the command under "Convert mbox" in docs/standalone/dovecot.md.
 func TestDovecotSetupAcceptsConvertedMbox(t *testing.T) {
 	t.Parallel()
 	const namespace = "namespace inbox {\n inbox = yes\n separator = /\n}\n"
@@ -289,7 +292,7 @@ func (d unpreparedDovecot) setUp(input string, flags ...string) (string, error) 
 	return string(out), err
 }
 
-// mustSetUp returns when Dovecot uses the new settings.
+// mustSetUp runs setup and waits until Dovecot is using the new settings.
 func (d unpreparedDovecot) mustSetUp(flags ...string) string {
 	d.t.Helper()
 	countReloads := func() int {
@@ -315,7 +318,7 @@ func (d unpreparedDovecot) deliver(user, message string) {
 	deliverTo(d.t, d.addr, user, message)
 }
 
-// deliverTo delivers a message by LMTP.
+// deliverTo delivers a message over LMTP.
 func deliverTo(t *testing.T, addr, user, message string) {
 	t.Helper()
 	c, err := textproto.Dial("tcp", addr)

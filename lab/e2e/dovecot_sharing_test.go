@@ -15,20 +15,22 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A message that was sent to Ann and to a colleague has one stamp in both mailboxes. These tests show Ann the colleague's copy in
-// each way that Dovecot has. It must never pass for her own.
+// A message sent to both Ann and a colleague has the same stamp in both
+// mailboxes. These tests expose the colleague's copy to Ann in every way that
+// Dovecot supports. It must never be mistaken for her own.
 
-// foreignFolders has the folders in which Ann sees mail of others, and the number of the message in each.
+// foreignFolders lists the folders in which Ann can see other users' mail,
+// keyed by the number of the message in each.
 var foreignFolders = map[int]struct{ owner, folder, seenAs string }{
 	1: {owner: "bob", folder: "INBOX", seenAs: "Shared/bob"},
 	2: {owner: "bob", folder: "OWNTeam", seenAs: "Shared/bob/Team"},
 	3: {owner: "bob", folder: "Public/News", seenAs: "Public/News"},
 }
 
-// sharingSite says how a site names its folders.
+// sharingSite describes how a site names its folders.
 type sharingSite struct {
 	prefix   string // of the namespace with INBOX
-	isHidden bool   // the other namespaces are listed, but NAMESPACE no longer names them
+	isHidden bool   // the other namespaces appear in LIST, but not in NAMESPACE
 	format   string
 }
 
@@ -38,7 +40,7 @@ var sharingSites = map[string]sharingSite{
 	"hidden namespaces": {isHidden: true},
 }
 
-func TestDovecotTakesNoSharedMessageForTheUsers(t *testing.T) {
+func TestDovecotDoesNotMistakeASharedMessageForADuplicate(t *testing.T) {
 	t.Parallel()
 	for name, site := range sharingSites {
 		t.Run(name, func(t *testing.T) {
@@ -76,8 +78,9 @@ func TestDovecotTakesNoSharedMessageForTheUsers(t *testing.T) {
 	}
 }
 
-// A personal namespace that is added after the setup is not copied, so its mailbox must not count as complete.
-func TestDovecotSyncNamesAMailboxWithAFurtherNamespace(t *testing.T) {
+// A personal namespace added after setup isn't replicated, so the mailbox must
+// not be reported as in sync.
+func TestDovecotSyncReportsAMailboxWithAnExtraNamespace(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
 	location := byVersion("location = maildir:~/old", "mail_driver = maildir\n mail_path = ~/old")
@@ -121,7 +124,8 @@ func (s sharingSite) share(d syncPeer) {
 	s.shareOn(d)
 }
 
-// shareOn lets Ann see the foreignFolders on a server, directly and through a virtual folder.
+// shareOn lets Ann see the foreignFolders on a server, directly and through a
+// virtual folder.
 func (s sharingSite) shareOn(d syncPeer) {
 	d.t.Helper()
 	if d.command("doveadm", "-c", d.config(), "mailbox", "create", "-u", "bob", "Public/News").Run() == nil { // no service copies it
@@ -140,7 +144,7 @@ func (s sharingSite) shareOn(d syncPeer) {
 	}
 }
 
-// expectOwn compares the subjects and the folders of a user's own messages.
+// expectOwn checks the subjects and folders of a user's own messages.
 func (s sharingSite) expectOwn(d syncPeer, user string, want ...string) {
 	d.t.Helper()
 	var got []string
@@ -160,7 +164,8 @@ var sharedTime = mail.At(time.Now())
 
 func sharedID(n int) mail.ID { return mail.NewID(sharedTime, uint64(n), 0) }
 
-// sharedMessage returns a delivery of message n, which is also its subject. It is a repeated one unless activation is 1.
+// sharedMessage returns a delivery of message n, with n as its subject. It's
+// marked as repeated unless activation is 1.
 func sharedMessage(n int, activation uint64) string {
 	stamp := mail.Stamp{ID: sharedID(n), Activation: activation, Repeated: activation > 1}
 	return fmt.Sprintf("%sSubject: %d\r\n\r\ntext\r\n", stamp.Field(), n)
@@ -171,7 +176,7 @@ func (d syncPeer) deliverStamped(user string, n int, activation uint64) {
 	deliverTo(d.t, d.lmtp, user, sharedMessage(n, activation))
 }
 
-// listByIMAP returns the queue ids that a member finds in Ann's mailbox.
+// listByIMAP returns the queue IDs that a member finds in Ann's mailbox.
 func (d syncPeer) listByIMAP() []mail.ID {
 	d.t.Helper()
 	login := func(string, string) (inventory.Login, error) {

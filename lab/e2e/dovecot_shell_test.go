@@ -15,8 +15,10 @@ import (
 	"testing"
 )
 
-// A user with a shell can attach to her processes, and take all that they have. She can also let our hook wait, by a lock on her home.
-func TestDovecotRunsNothingThatAShellUserCanRob(t *testing.T) {
+// A user with shell access can attach to her own processes and take their
+// secrets, open files and groups. She can also stall our hook by holding a lock
+// in her home directory.
+func TestDovecotRunsNothingThatLeaksToAShellUser(t *testing.T) {
 	t.Parallel()
 	const groups = "mail_access_groups = 777\nmail_privileged_group = 778\n"
 	const postLogin = "service imap {\nexecutable = imap theirs\n}\n" +
@@ -30,7 +32,7 @@ func TestDovecotRunsNothingThatAShellUserCanRob(t *testing.T) {
 			runCommand(t, "chown", "-R", owner, d.home("ann"))
 			d.editFile("users", "65534:65534", owner)
 			d.mustSetUp()
-			d.startAnew()
+			d.restartFully()
 			d.run(d.hook(), "announce", "2", "0")
 
 			for name, use := range map[string]func(){
@@ -39,7 +41,7 @@ func TestDovecotRunsNothingThatAShellUserCanRob(t *testing.T) {
 				"the service": func() { d.run("bash", "-c", `REMARK=hunter2 "$0" claim ann 3<"$1" 30<"$1"`, d.hook(), d.config()) },
 			} {
 				d.run(d.hook(), "release", "ann")
-				if loot := d.robDuring(use, uid); len(loot) > 0 {
+				if loot := d.stealDuring(use, uid); len(loot) > 0 {
 					t.Errorf("during %s, Ann can take %q", name, loot)
 				}
 			}
@@ -47,8 +49,9 @@ func TestDovecotRunsNothingThatAShellUserCanRob(t *testing.T) {
 	}
 }
 
-// The user of the service imap reaches the socket of our hook, and can send any fields, which become variables such as LD_PRELOAD.
-func TestDovecotRunsNothingAsRootForTheUserOfAService(t *testing.T) {
+// The account that runs the imap service can reach our hook's socket and send
+// arbitrary fields, which become environment variables such as LD_PRELOAD.
+func TestDovecotRunsNothingAsRootForAServiceAccount(t *testing.T) {
 	t.Parallel()
 	const postLogin = "executable = imap theirs\n}\n" +
 		"service theirs {\nexecutable = script-login /usr/bin/env\nunix_listener theirs {\nuser = nobody\n}\n"
@@ -80,8 +83,9 @@ func TestDovecotRunsNothingAsRootForTheUserOfAService(t *testing.T) {
 	}
 }
 
-// robDuring stalls our hook in a use of Ann's mailbox, and returns what she can then take from the processes of her uid.
-func (d syncPeer) robDuring(use func(), uid int) (loot []string) {
+// stealDuring calls use to access Ann's mailbox and stalls our hook. It returns
+// whatever she could then steal from the processes running under her UID.
+func (d syncPeer) stealDuring(use func(), uid int) (loot []string) {
 	var running sync.WaitGroup
 	defer running.Wait()
 
@@ -117,10 +121,11 @@ func (d syncPeer) robDuring(use func(), uid int) (loot []string) {
 	return loot
 }
 
-// process is a directory in /proc.
+// process is the path of a process's directory in /proc.
 type process string
 
-// listAttachable returns the processes to which a user can attach. The files of her other processes belong to root: see proc(5).
+// listAttachable returns the processes that uid can attach to. The /proc files
+// of the user's other processes are owned by root; see proc(5).
 func listAttachable(uid int) (found []process) {
 	paths, _ := filepath.Glob("/proc/[0-9]*/mem")
 	for _, path := range paths {

@@ -26,13 +26,15 @@ import (
 
 var dovecot24Tree = flag.String("dovecot24", "", "`directory` with a Debian 13 whose Dovecot 2.4 replaces the Dovecot of this host")
 
-// All users of a shippedDovecot have the same password. So has its master user, who can log in for each of them.
+// All users of a shippedDovecot share one password, including the master user,
+// who can log in as any of them.
 const (
 	dovecotMaster   = "mailraft"
 	dovecotPassword = "secret"
 )
 
-// shippedDovecot is a private Dovecot that "mailraft dovecot setup" has prepared for a failover.
+// shippedDovecot is a private Dovecot instance configured for failover by
+// "mailraft dovecot setup".
 type shippedDovecot struct {
 	hostEnv []string // extra environment for "host serve"
 
@@ -44,19 +46,20 @@ type shippedDovecot struct {
 	pop3    string
 	doveadm string
 	cmd     *exec.Cmd
-	host    *exec.Cmd // "mailraft host serve"; nil before the setup of a pair
+	host    *exec.Cmd // "mailraft host serve"; nil until set up as part of a pair
 }
 
-// dovecotSite has the choices of an administrator.
+// dovecotSite holds the configuration choices an administrator would make.
 type dovecotSite struct {
-	relay       string // gets vacation replies and redirects
-	format      string // empty: maildir
-	hasOwnIndex bool   // the indexes are on another disk
-	userdb      string // empty: the file "users"
-	settings    string // further lines of dovecot.conf
+	relay       string // receives vacation replies and redirects
+	format      string // defaults to maildir
+	hasOwnIndex bool   // indexes are on a separate disk
+	userdb      string // defaults to the "users" file
+	settings    string // extra lines for dovecot.conf
 }
 
-// freePortPair returns the address of a doveadm port. The next port is reserved for the link.
+// freePortPair returns a free address for doveadm, and reserves the following
+// port for the SSH link.
 func freePortPair(t *testing.T) string {
 	t.Helper()
 	addr, err := fixedport.AddrOfRange(2)
@@ -66,7 +69,7 @@ func freePortPair(t *testing.T) string {
 	return addr
 }
 
-// byVersion returns the settings for the Dovecot that the test runs.
+// byVersion picks the settings for the Dovecot version under test.
 func byVersion(for23, for24 string) string {
 	if *dovecot24Tree != "" {
 		return for24
@@ -74,7 +77,7 @@ func byVersion(for23, for24 string) string {
 	return for23
 }
 
-// startShippedDovecot starts a Dovecot without users, and sets it up.
+// startShippedDovecot starts a Dovecot with no users and runs the setup.
 func startShippedDovecot(ctx context.Context, t *testing.T, site dovecotSite) *shippedDovecot {
 	t.Helper()
 	d := startUnprepared(ctx, t, site)
@@ -86,7 +89,7 @@ func startShippedDovecot(ctx context.Context, t *testing.T, site dovecotSite) *s
 	return d
 }
 
-// startUnprepared starts a Dovecot without users, as a site runs it before the setup.
+// startUnprepared starts a Dovecot with no users, without running the setup.
 func startUnprepared(ctx context.Context, t *testing.T, site dovecotSite) *shippedDovecot {
 	t.Helper()
 	if os.Getuid() != 0 {
@@ -118,10 +121,10 @@ func startUnprepared(ctx context.Context, t *testing.T, site dovecotSite) *shipp
 	return d
 }
 
-// setUp runs the setup for a server of a pair, and returns its output.
-func (d *shippedDovecot) setUp() (string, error) { return d.setUpWithConsent("public") }
+// setUp configures the server as part of a pair and returns the command's output.
+func (d *shippedDovecot) setUp() (string, error) { return d.setUpWithConfirm("public") }
 
-func (d *shippedDovecot) setUpWithConsent(consent string) (string, error) {
+func (d *shippedDovecot) setUpWithConfirm(consent string) (string, error) {
 	out, err := d.command(exe, "dovecot", "setup", "--dovecot-config", d.config(), "--confirm", consent,
 		"--lmtp-port", portOfAddress(d.lmtp), "--doveadm-port", portOfAddress(d.doveadm)).CombinedOutput()
 	if err == nil && d.host == nil {
@@ -130,7 +133,7 @@ func (d *shippedDovecot) setUpWithConsent(consent string) (string, error) {
 	return string(out), err
 }
 
-// mustSetUp returns when Dovecot has opened the ports of a pair.
+// mustSetUp runs the setup and waits for Dovecot to listen on the pair's ports.
 func (d *shippedDovecot) mustSetUp() {
 	d.t.Helper()
 	if out, err := d.setUp(); err != nil {
@@ -144,7 +147,7 @@ func (d *shippedDovecot) config() string { return filepath.Join(d.dir, "dovecot.
 
 func (d *shippedDovecot) home(user string) string { return filepath.Join(d.dir, "mail", user) }
 
-// addSettings adds lines to the administrator's settings, and restarts Dovecot.
+// addSettings appends lines to the administrator's settings and restarts Dovecot.
 func (d *shippedDovecot) addSettings(lines string) {
 	d.t.Helper()
 	text, err := os.ReadFile(d.config())
@@ -156,12 +159,14 @@ func (d *shippedDovecot) addSettings(lines string) {
 	d.restart()
 }
 
-// indexDir returns the directory of a user's indexes if the site has them on another disk.
+// indexDir returns a user's index directory on sites that keep indexes on a
+// separate disk.
 func (d *shippedDovecot) indexDir(user string) string {
 	return filepath.Join(d.dir, "mail", ".index", user)
 }
 
-// loseFile deletes the files of a user's folders that have a subject, as a damaged disk may. It returns their number.
+// loseFile simulates data loss by deleting the user's message files with the
+// given subject, except in Expunged. It returns the number deleted.
 func (d *shippedDovecot) loseFile(user, subject string) (count int) {
 	_ = filepath.WalkDir(filepath.Join(d.home(user), "Maildir"), func(path string, e fs.DirEntry, _ error) error {
 		text, _ := os.ReadFile(path)
@@ -174,7 +179,8 @@ func (d *shippedDovecot) loseFile(user, subject string) (count int) {
 	return count
 }
 
-// addUsers creates users with their Sieve rules, which may be empty. It creates no mailboxes.
+// addUsers creates users with the given Sieve scripts, which may be empty. It
+// doesn't create their mailboxes.
 func (d *shippedDovecot) addUsers(rules map[string]string) {
 	d.t.Helper()
 	file := filepath.Join(d.dir, "users")
@@ -205,8 +211,9 @@ func (d *shippedDovecot) addUsers(rules map[string]string) {
 	d.await("Dovecot knows "+last, func() error { return d.command("doveadm", "-c", d.config(), "user", last).Run() })
 }
 
-// command returns a command that runs on the host of this Dovecot. With Dovecot 2.4 that is a tree of its own,
-// which shares the temporary directory. Its mounts end with the command.
+// command returns a command that runs on this Dovecot's host. For Dovecot 2.4,
+// that's a separate file system tree that shares the temporary directory. Its
+// mounts last only as long as the command.
 func (d *shippedDovecot) command(words ...string) *exec.Cmd {
 	if *dovecot24Tree != "" {
 		const enter = `for dir in /dev /proc "$1"; do mkdir -p "$0$dir"; mount --rbind "$dir" "$0$dir"; done; shift; exec chroot "$0" "$@"`
@@ -218,7 +225,7 @@ func (d *shippedDovecot) command(words ...string) *exec.Cmd {
 	return cmd
 }
 
-// run runs a command on the host of this Dovecot, and returns its output.
+// run runs a command on this Dovecot's host and returns its output.
 func (d *shippedDovecot) run(words ...string) string {
 	d.t.Helper()
 	out, err := d.command(words...).CombinedOutput()
@@ -244,7 +251,8 @@ func (d *shippedDovecot) launch() {
 	}
 }
 
-// serveHost starts the service of this server. It joins the process group of Dovecot, so that both die together, as on a host.
+// serveHost starts the host service in Dovecot's process group, so that they
+// die together as they would if the host crashed.
 func (d *shippedDovecot) serveHost() {
 	d.t.Helper()
 	d.host = d.command(exe, "host", "serve", "--dovecot-config", d.config())
@@ -258,7 +266,7 @@ func (d *shippedDovecot) serveHost() {
 	d.awaitPort(netip.AddrPortFrom(addr.Addr(), addr.Port()+1).String())
 }
 
-// kill kills Dovecot, the service of its host, and their child processes.
+// kill kills Dovecot, the host service and their children.
 func (d *shippedDovecot) kill() {
 	_ = d.cmd.Cancel() // fails if it has ended
 	_ = d.cmd.Wait()
@@ -267,8 +275,10 @@ func (d *shippedDovecot) kill() {
 	}
 }
 
-// restart starts Dovecot after kill. Dovecot ignores a lock file that names a dead process. If the process died before
-// it wrote its id, Dovecot waits until the file is two minutes old. restart removes such files to save this time.
+// restart starts Dovecot again after kill. Dovecot ignores lock files owned by
+// dead processes, but if a process died before writing its PID, Dovecot waits
+// until the file is two minutes old. restart removes those files to avoid the
+// wait.
 func (d *shippedDovecot) restart() {
 	d.t.Helper()
 	runCommand(d.t, "find", filepath.Join(d.dir, "mail"), "-ignore_readdir_race", "-name", "dovecot-uidlist.lock", "-empty", "-delete")
@@ -277,8 +287,9 @@ func (d *shippedDovecot) restart() {
 	d.awaitPort(d.lmtp)
 }
 
-// awaitClosedPort waits for at most ten seconds until the children of a killed Dovecot have ended. Until then their port accepts
-// connections and resets them, which would pass for the start of the next Dovecot.
+// awaitClosedPort waits up to ten seconds for a killed Dovecot's children to
+// exit. Until they do, the port accepts and resets connections, which could be
+// mistaken for the next Dovecot having started.
 func (d *shippedDovecot) awaitClosedPort(addr string) {
 	for range 100 {
 		c, err := net.Dial("tcp", addr)
@@ -301,7 +312,7 @@ func (d *shippedDovecot) awaitPort(addr string) {
 	})
 }
 
-// await retries f until it returns nil. It fails when the time of the test is over.
+// await retries f until it returns nil, and fails the test if it times out first.
 func (d *shippedDovecot) await(what string, f func() error) {
 	d.t.Helper()
 	for err := f(); err != nil; err = f() {
@@ -313,7 +324,8 @@ func (d *shippedDovecot) await(what string, f func() error) {
 	}
 }
 
-// cleanUp ends Dovecot and removes its files. After a failure it keeps them, and prints Dovecot's last errors.
+// cleanUp stops Dovecot and removes its files. If the test failed, it keeps the
+// files and prints Dovecot's latest errors.
 func (d *shippedDovecot) cleanUp() {
 	if d.cmd != nil && d.cmd.ProcessState == nil {
 		d.kill()
@@ -332,7 +344,8 @@ type syncService struct {
 	log string
 }
 
-// startService runs the command of the service until the test ends. Unless the command says otherwise, a round begins each second.
+// startService runs the replication service until the test ends. A round starts
+// every second unless command overrides the interval.
 func (d *shippedDovecot) startService(command []string) *syncService {
 	d.t.Helper()
 	s := &syncService{log: filepath.Join(d.t.TempDir(), "log")}
@@ -360,7 +373,7 @@ func (d *shippedDovecot) startService(command []string) *syncService {
 
 func lastOf(lines []string, count int) []string { return lines[max(0, len(lines)-count):] }
 
-// kill kills the service and its commands on this host.
+// kill kills the service and the commands it started on this host.
 func (s *syncService) kill() {
 	if s.cmd.ProcessState == nil {
 		_ = s.cmd.Cancel()
@@ -380,7 +393,8 @@ func portOfAddress(addr string) string {
 	return port
 }
 
-// siteSettings are the settings of an administrator who has never heard of mailraft, except for the master user.
+// siteSettings is an ordinary site's configuration. Only the master user is
+// specific to mailraft.
 const siteSettings = `
 listen = 127.0.0.1
 base_dir = DIR/run

@@ -10,11 +10,13 @@ import (
 	"testing"
 )
 
-// Sites have Sieve scripts and programs of their own. These tests run with both versions of Dovecot, and judge by what
-// a user finds in the mailbox.
+// These tests cover sites that have their own Sieve scripts and programs. They
+// run against both Dovecot versions and check what ends up in the user's
+// mailbox.
 
-// The site's first script marks each message, and its second one files it, which ends the sequence.
-func TestDovecotRunsOurScriptBeforeThoseOfTheSite(t *testing.T) {
+// The site's first script flags every message. Its second script files the
+// message, which stops any later scripts from running.
+func TestDovecotRunsOurScriptBeforeSiteScripts(t *testing.T) {
 	t.Parallel()
 	site := dovecotSite{settings: byVersion(
 		"plugin {\n sieve_before = DIR/mark.sieve\n sieve_before2 = DIR/file.sieve\n sieve_before4 = DIR/unused.sieve\n}\n",
@@ -54,7 +56,7 @@ func TestDovecotRunsOurScriptBeforeThoseOfTheSite(t *testing.T) {
 	}
 }
 
-func TestDovecotRunsTheScriptForDiscardedMailOnlyForTheRulesOfUsers(t *testing.T) {
+func TestDovecotRunsDiscardScriptOnlyForUserRules(t *testing.T) {
 	t.Parallel()
 	d := startSyncPeer(t, dovecotSite{settings: byVersion(
 		"plugin {\n sieve_discard = DIR/trash.sieve\n}\n", "sieve_script trash {\n type = discard\n path = DIR/trash.sieve\n}\n")})
@@ -67,7 +69,7 @@ func TestDovecotRunsTheScriptForDiscardedMailOnlyForTheRulesOfUsers(t *testing.T
 	d.expectVisible("1 INBOX", "2 Trash")
 }
 
-func TestDovecotReachesTheHookWithTheSettingsOfTheSite(t *testing.T) {
+func TestDovecotReachesTheHookWithSiteSettings(t *testing.T) {
 	t.Parallel()
 	for name, settings := range map[string]string{
 		"groups for LMTP":                 "service lmtp {\n extra_groups = root\n}\n",
@@ -76,7 +78,7 @@ func TestDovecotReachesTheHookWithTheSettingsOfTheSite(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			d := startSyncPeer(t, dovecotSite{settings: settings})
-			d.startAnew()
+			d.restartFully()
 
 			d.deliverStamped("ann", 1, 1)
 			d.deliverStamped("ann", 1, 2)
@@ -85,21 +87,23 @@ func TestDovecotReachesTheHookWithTheSettingsOfTheSite(t *testing.T) {
 	}
 }
 
-func TestDovecotStartsAfterABootHasRemovedTheDirectoryForSockets(t *testing.T) {
+func TestDovecotStartsAfterRebootRemovesSocketDirectory(t *testing.T) {
 	t.Parallel()
 	d := startLoginSite(t, inPluginSection("sieve_execute_socket_dir = sieve-execute\n"), "")
 	d.runScript("mkdir run/sieve-execute")
 	d.mustSetUp()
 
 	d.runScript("rm -r run/sieve-execute")
-	d.startAnew()
+	d.restartFully()
 	d.deliverStamped("ann", 1, 1)
 	d.deliverStamped("ann", 1, 2)
 	d.expectVisible("1 INBOX")
 }
 
-// The recipient can attach to sendmail. With Dovecot 2.3, a socket of LMTP would give it the secret, and so root on both servers.
-func TestDovecotRunsSendmailWithoutAWayToTheSecret(t *testing.T) {
+// The recipient can attach to the sendmail process. On Dovecot 2.3, a socket
+// inherited from LMTP would expose the secret, which grants root on both
+// servers.
+func TestDovecotRunsSendmailWithoutAccessToTheSecret(t *testing.T) {
 	t.Parallel()
 	d := startSyncPeer(t, dovecotSite{settings: "submission_host =\nsendmail_path = DIR/sendmail --own\n"})
 	writeText(t, d.dir+"/sendmail", "#!/bin/sh\n{ echo \"$*\"; cat; ls -l /proc/$$/fd; } >"+d.dir+"/mail/sent\n", 0o755)
@@ -115,7 +119,8 @@ func TestDovecotRunsSendmailWithoutAWayToTheSecret(t *testing.T) {
 	}
 }
 
-// dovecot-lda lacks the extension that our script needs, and a script that fails would disable the rules of the user.
+// dovecot-lda doesn't have the extension our script needs, and a failing script
+// would disable the user's own rules.
 func TestDovecotLeavesTheRulesOfLocalDeliveriesAlone(t *testing.T) {
 	t.Parallel()
 	d := startSyncPeer(t, dovecotSite{settings: "protocol lda {\n mail_plugins = sieve\n}\n"})
@@ -179,7 +184,8 @@ func TestDovecotGivesRulesTheProgramsThatTheyHadBefore(t *testing.T) {
 	}
 }
 
-// tryAllPrograms returns a rule that calls the site's program and our hook, with arguments for a shell and for raising the UIDs.
+// tryAllPrograms returns a Sieve script that calls both the site's program and
+// our hook, with arguments that try to start a shell and to bump the UIDs.
 func tryAllPrograms(extension, results string) string {
 	rule := fmt.Sprintf(`require ["copy", "vnd.dovecot.%s"];`, extension)
 	arguments := []string{`"/bin/sh", "-c", ": >` + results + `/forbidden"`, `"deliver", "50"`, `"", "deliver", "50"`}

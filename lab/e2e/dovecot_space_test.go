@@ -9,8 +9,9 @@ import (
 	"testing"
 )
 
-// A user archives mail, puts it into the trash, and deletes it. Each step leaves copies, which the active server shares
-// between its folders, but which reach the passive one as mail of their own.
+// A user archives mail, moves it to the trash and deletes it, leaving copies at
+// each step. The active server shares their storage between folders, but they
+// reach the passive server as separate messages.
 func TestDovecotSyncNeedsAboutAsMuchDiskOnThePassiveServer(t *testing.T) {
 	t.Parallel()
 	const remove = `STORE 1:* +FLAGS.SILENT \Deleted`
@@ -57,7 +58,8 @@ func TestDovecotSyncNeedsAboutAsMuchDiskOnThePassiveServer(t *testing.T) {
 	}
 }
 
-// measureHome returns the kilobytes in the user's home. A file with several names counts once.
+// measureHome returns the size of the user's home directory in kilobytes,
+// counting hard-linked files once.
 func (d syncPeer) measureHome() (size int) {
 	d.t.Helper()
 	if _, err := fmt.Sscan(d.run("du", "-sk", d.home("ann")), &size); err != nil {

@@ -43,7 +43,7 @@ func TestDovecotReturningServerLearnsItsUIDRangeWithoutTheDriver(t *testing.T) {
 	s.a.kill()
 
 	s.b.hostEnv = []string{"MAILRAFT_SOCKET=" + s.Members[0].Socket}
-	s.b.startAnew()
+	s.b.restartFully()
 	s.eventually("b has the block of activation 4", func() error {
 		return errorUnless(s.b.runScript("cat run/mailraft/role") == "9 0\n")
 	})

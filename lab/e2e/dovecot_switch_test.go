@@ -21,7 +21,7 @@ func startSwitchSite(t *testing.T, site dovecotSite) *exceptionSite {
 	return s
 }
 
-// switchTo activates a copy, and returns the number of deliveries that were sent again.
+// switchTo activates a copy and returns the number of deliveries resubmitted.
 func (s *exceptionSite) switchTo(name string) int {
 	var activation api.Activation
 	if err := s.readJSON(&activation, "database", "activate", "DB2", "--copy", name); err != nil {
@@ -36,7 +36,7 @@ func (s *exceptionSite) switchTo(name string) int {
 	return request.Total.Sent
 }
 
-func TestDovecotSwitchSendsNoComparedMailAgain(t *testing.T) {
+func TestDovecotSwitchDoesNotResubmitComparedMail(t *testing.T) {
 	t.Parallel()
 	s := startSwitchSite(t, dovecotSite{})
 	s.send("new", annAddress, "BOB+x@example.org")
@@ -54,7 +54,7 @@ func TestDovecotSwitchSendsNoComparedMailAgain(t *testing.T) {
 	s.expectSubjects(s.b, bobAddress, "new", "old")
 }
 
-func TestDovecotSwitchRaisesNoUIDsOfAnEqualMailbox(t *testing.T) {
+func TestDovecotSwitchSkipsUIDBumpForIdenticalMailbox(t *testing.T) {
 	t.Parallel()
 	s := startSwitchSite(t, dovecotSite{})
 	s.send("new", annAddress, bobAddress)
@@ -100,7 +100,8 @@ func (d syncPeer) readUIDNext(user string) (next int) {
 	return next
 }
 
-// A delivery to a locked Maildir writes no index. If it is also slow, the fingerprints do not show it.
+// A delivery to a locked Maildir doesn't update the index. If the delivery is
+// also slow, it doesn't show up in the fingerprints.
 func TestDovecotSwitchKeepsADeliveryToALockedMaildir(t *testing.T) {
 	maildirField := byVersion("default_fields = mail=maildir:~/Maildir", "fields {\n mail_driver = maildir\n}")
 	maildirUsers := strings.Replace(byVersion(userdb23, userdb24), "}", maildirField+"\n}", 1)
@@ -143,8 +144,9 @@ func TestDovecotSwitchKeepsADeliveryToALockedMaildir(t *testing.T) {
 	}
 }
 
-// Dovecot reports no error when it gives up on a lock, so only the boundary can bring that message.
-func TestDovecotSwitchSendsADeliveryAgainIfItsMaildirStaysLocked(t *testing.T) {
+// Dovecot doesn't report an error when it times out on a lock, so only a
+// resubmission from the cluster can recover the message.
+func TestDovecotSwitchResubmitsIfMaildirStaysLocked(t *testing.T) {
 	t.Parallel()
 	s := startSwitchSite(t, dovecotSite{settings: "mail_max_lock_timeout = 2s\n"})
 	folder := s.fileIntoWork()
@@ -158,7 +160,8 @@ func TestDovecotSwitchSendsADeliveryAgainIfItsMaildirStaysLocked(t *testing.T) {
 	s.expectSubjects(s.b, annAddress, "locked", "old", "old")
 }
 
-// fileIntoWork lets a rule put Ann's mail into a new folder, and returns its directory on copy a.
+// fileIntoWork adds a rule that files Ann's mail into a new folder, and returns
+// the folder's directory on copy a.
 func (s *exceptionSite) fileIntoWork() string {
 	s.a.runIMAP(annAddress, "CREATE Work", "SELECT INBOX", "COPY 1 Work", "SELECT Work")
 	writeText(s.t, s.a.home(annAddress)+"/.dovecot.sieve", `require "fileinto"; fileinto "Work";`, 0o644)
@@ -170,7 +173,7 @@ func (s *exceptionSite) fileIntoWork() string {
 	return folder
 }
 
-// lockMaildir takes the lock that Dovecot needs to give a message its UID.
+// lockMaildir takes the lock that Dovecot needs to assign UIDs.
 func lockMaildir(t *testing.T, folder string) (unlock func()) {
 	host, _ := os.Hostname()
 	lock := folder + "/dovecot-uidlist.lock"

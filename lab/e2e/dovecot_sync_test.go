@@ -15,7 +15,8 @@ import (
 	"time"
 )
 
-// The older deliveries are on server a, and the newer ones on b. Both have created their folders independently.
+// Server a has the older deliveries and b the newer ones. Each created its
+// folders independently.
 func TestDovecotSyncRemovesDuplicates(t *testing.T) {
 	t.Parallel()
 	for _, place := range []string{"the old server is active", "the new server is active"} {
@@ -59,7 +60,8 @@ func TestDovecotSyncRemovesDuplicates(t *testing.T) {
 	}
 }
 
-// Each fault hits a mailbox with filed mail, which has a tombstone in Expunged. Server a is active.
+// In each case, server a is active and the mailbox contains a filed message,
+// which has left a tombstone in Expunged.
 func TestDovecotSyncNeverSpreadsDamage(t *testing.T) {
 	t.Parallel()
 	all := []string{"1 Old", "2 INBOX", "3 INBOX"}
@@ -163,7 +165,8 @@ func TestDovecotSyncNeverSpreadsDamage(t *testing.T) {
 	}
 }
 
-// The active server loses a file after the service has looked, so the synchronization removes it from the passive one.
+// The active server loses a file after the service has inspected the mailbox,
+// so the sync removes the message from the passive server.
 func TestDovecotSyncKeepsWhatItRemoves(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
@@ -179,14 +182,15 @@ func TestDovecotSyncKeepsWhatItRemoves(t *testing.T) {
 	a.expectVisible("1 INBOX", "2 INBOX")
 }
 
-// startPairWithQuota starts two servers on which a user has 100 kB.
+// startPairWithQuota starts two servers with a 100 kB quota per user.
 func startPairWithQuota(t *testing.T) (a, b syncPeer) {
 	quota := byVersion("mail_plugins = quota\nplugin {\n quota = maildir\n quota_rule = *:storage=100k\n}\n",
 		"mail_plugins = quota\nquota user {\n storage_size = 100k\n}\n")
 	return startSyncPair(t, dovecotSite{settings: quota})
 }
 
-// The old mail fits into the quota neither twice, nor together with the mail that has arrived since the loss.
+// The quota is too small to hold the old mail twice, or to hold it along with
+// the mail received since the loss.
 func TestDovecotSyncRecoversMailBeyondTheQuota(t *testing.T) {
 	t.Parallel()
 	a, b := startPairWithQuota(t)
@@ -238,7 +242,7 @@ func TestDovecotSyncLimitsDeletedMail(t *testing.T) {
 	}
 }
 
-// Sites differ in how they name folders, and in what their user database knows.
+// Sites vary in how they name folders and in which fields their user database provides.
 func TestDovecotSyncWithOtherSettings(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{settings: "namespace inbox {\n prefix = INBOX.\n separator = .\n}\n" +
@@ -264,8 +268,9 @@ func TestDovecotSyncWithOtherSettings(t *testing.T) {
 	}
 }
 
-// A mail program logs in to the passive server during a merge. The next use there must raise the UIDs again.
-func TestDovecotRaisesAgainAfterAMerge(t *testing.T) {
+// A mail client logs in to the passive server during a merge. The next access
+// on that server must bump the UIDs again.
+func TestDovecotBumpsUIDsAgainAfterAMerge(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
 	a.save("INBOX", 1, firstDelivery, "\ntext\n")
@@ -281,7 +286,8 @@ func TestDovecotRaisesAgainAfterAMerge(t *testing.T) {
 	}
 }
 
-// startPairWithSharedFolder starts two servers that have message 1 in the folder Team, which Ann shares with Bob.
+// startPairWithSharedFolder starts two servers with message 1 in the Team
+// folder, which Ann shares with Bob.
 func startPairWithSharedFolder(t *testing.T) (a, b syncPeer) {
 	shared := byVersion("mail_plugins = acl\nplugin {\n acl = vfile\n}\n", "mail_plugins = acl\nacl_driver = vfile\n") +
 		"namespace others {\n type = shared\n list = children\n separator = .\n" + byVersion(" prefix = Users.%%u.\n location = maildir:%%h/Maildir\n}\n",
@@ -295,7 +301,8 @@ func startPairWithSharedFolder(t *testing.T) (a, b syncPeer) {
 	return a, b
 }
 
-// Another user's deletion in a shared folder leaves no copy, but is no damage.
+// When another user deletes a message from a shared folder, no copy is kept.
+// That must not be treated as data loss.
 func TestDovecotSyncAllowsSharedFolders(t *testing.T) {
 	t.Parallel()
 	a, b := startPairWithSharedFolder(t)
@@ -305,8 +312,9 @@ func TestDovecotSyncAllowsSharedFolders(t *testing.T) {
 	b.expectVisible()
 }
 
-// Dovecot goes on listing a deleted folder that has a subfolder. It also takes a Sieve script in the Maildir for a folder.
-func TestDovecotSyncSkipsNamesThatAreNoFolders(t *testing.T) {
+// Dovecot still lists a deleted folder if it has a subfolder. It also mistakes
+// a Sieve script in the Maildir for a folder.
+func TestDovecotSyncSkipsNonFolders(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
 	a.save("Work", 1, "", "\ntext\n")
@@ -338,12 +346,13 @@ func TestDovecotSyncKeepsTheMailOfALostParentFolder(t *testing.T) {
 	b.expectVisible("1 Work", "2 Work.Sub")
 }
 
-// Raising the UIDs fails. The user must be able to work, and the service must name the mailbox until it has succeeded.
-func TestDovecotNamesAMailboxWhoseUIDsWereNotRaised(t *testing.T) {
+// If the UID bump fails, the user must still be able to work, and the service
+// must report the mailbox until the bump succeeds.
+func TestDovecotReportsFailedUIDBump(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
 	a.mustSync(b)
-	repair := a.raiseSlowly("exit 75")
+	repair := a.bumpSlowly("exit 75")
 	a.save("INBOX", 1, firstDelivery, "\ntext\n")
 	a.imap("SELECT INBOX")
 	if out, err := a.sync(b, ""); err == nil || !strings.Contains(out, "has not bumped its UIDs") {
@@ -355,7 +364,8 @@ func TestDovecotNamesAMailboxWhoseUIDsWereNotRaised(t *testing.T) {
 	a.mustSync(b)
 }
 
-// The service is killed before its first, second, … command that changes a mailbox, and is started again.
+// The service is killed and restarted before each command that modifies a
+// mailbox: the first, then the second, and so on.
 func TestDovecotSyncSurvivesKillAtEachStep(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
@@ -385,8 +395,9 @@ func TestDovecotSyncSurvivesKillAtEachStep(t *testing.T) {
 	t.Error("the service never ends")
 }
 
-// Mail that was sent again without a check lies next to its duplicate. The folder for deleted mail has a prefix here.
-func TestDovecotSyncRemovesDuplicatesOfOneServer(t *testing.T) {
+// Mail resubmitted without a duplicate check ends up on the same server as the
+// original. In this test, the Expunged folder also has a namespace prefix.
+func TestDovecotSyncRemovesDuplicatesOnTheSameServer(t *testing.T) {
 	t.Parallel()
 	d, passive := startSyncPair(t, dovecotSite{settings: "namespace inbox {\n prefix = INBOX.\n}\n"})
 	d.save("INBOX", 1, firstDelivery, "\ntext\n")
@@ -408,8 +419,9 @@ func TestDovecotSyncRemovesDuplicatesOfOneServer(t *testing.T) {
 	d.expectVisible("1 INBOX", "2 INBOX $MailraftDuplicate", "3 INBOX")
 }
 
-// The UIDs of a folder that was deleted and created again begin at 1, so it must not get its old UIDVALIDITY back.
-func TestDovecotSyncKeepsAReplacedFolderNew(t *testing.T) {
+// When a folder is deleted and recreated, its UIDs restart at 1, so it must not
+// get its old UIDVALIDITY back.
+func TestDovecotSyncKeepsNewUIDValidityOfRecreatedFolder(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{format: "mdbox"})
 	readValidity := func(d syncPeer) string { return d.doveadm("", "mailbox", "status", "-u", "ann", "uidvalidity", "Work") }
@@ -456,7 +468,7 @@ func TestDovecotSyncLimitsTheReseedsThatAUserCauses(t *testing.T) {
 	b.expectVisible(want...)
 }
 
-func TestDovecotSyncReportsOnlySuccessThatItHasSeen(t *testing.T) {
+func TestDovecotSyncReportsOnlyVerifiedSuccess(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
 	expectFailure := func(script, text string) {
@@ -480,7 +492,8 @@ func TestDovecotSyncReportsOnlySuccessThatItHasSeen(t *testing.T) {
 
 const firstDelivery, secondDelivery = "activation=1", "activation=2; repeated"
 
-// syncPeer is a server of a pair without a boundary. The server that runs a round is the active one. Its methods work on the mail of ann.
+// syncPeer is one server of a pair, running without a cluster. Whichever server
+// runs a sync round is the active one. The methods operate on ann's mailbox.
 type syncPeer struct{ *shippedDovecot }
 
 func publicNamespace() string {
@@ -488,7 +501,8 @@ func publicNamespace() string {
 	return "namespace public {\n type = public\n prefix = Public.\n " + location + "\n}\n"
 }
 
-// limitScenario returns a context that ends with the test, or after scenarioTime.
+// limitScenario returns a context that is canceled when the test ends or after
+// scenarioTime.
 func limitScenario(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), scenarioTime)
 	t.Cleanup(cancel)
@@ -523,7 +537,8 @@ func (d syncPeer) imap(commands ...string) {
 	d.runIMAP("ann", commands...)
 }
 
-// runIMAP runs IMAP commands in one session, which must all succeed.
+// runIMAP runs IMAP commands in a single session and fails the test if any of
+// them fails.
 func (d syncPeer) runIMAP(user string, commands ...string) {
 	d.t.Helper()
 	c, err := textproto.Dial("tcp", d.shippedDovecot.imap)
@@ -542,7 +557,8 @@ func (d syncPeer) runIMAP(user string, commands ...string) {
 	}
 }
 
-// markUsed leaves the marker of a login, but no raised UIDs, so that the UIDs of both servers collide.
+// markUsed writes the marker that a login would, but skips the UID bump so that
+// the two servers' UIDs collide.
 func (d syncPeer) markUsed() {
 	writeText(d.t, filepath.Join(d.home("ann"), "mailraft-used"), "0 begun\n", 0o644)
 }
@@ -551,7 +567,8 @@ func (d syncPeer) syncCommand(peer syncPeer) []string {
 	return []string{exe, "dovecot", "sync", "--peer", peer.shippedDovecot.doveadm, "--dovecot-config", d.config()}
 }
 
-// save stores a delivery of message n, which is also its subject. Without a stamp, it is mail that the user has written.
+// save stores a delivery of message n, using n as the subject. An empty stamp
+// simulates a message written by the user.
 func (d syncPeer) save(folder string, n int, stamp, rest string) {
 	d.t.Helper()
 	if folder != "INBOX" {
@@ -568,14 +585,16 @@ func (d syncPeer) createFolder(name string) {
 	_ = d.command("doveadm", "-c", d.config(), "mailbox", "create", "-u", "ann", name).Run() // it may exist
 }
 
-// restoreAfter copies the disks of this server, calls change, and restores the copy.
+// restoreAfter takes a snapshot of the server's mail, calls change, and rolls
+// back to the snapshot.
 func (d syncPeer) restoreAfter(change func()) {
 	runCommand(d.t, "cp", "-a", d.dir+"/mail", d.dir+"/snapshot")
 	change()
 	runCommand(d.t, "sh", "-ec", `rm -rf "$0/mail"; mv "$0/snapshot" "$0/mail"`, d.dir)
 }
 
-// sync runs one round on this server. The shell script runs before each call of doveadm.
+// sync runs one round on this server. script is a shell script to run before
+// each doveadm call.
 func (d syncPeer) sync(peer syncPeer, script string, flags ...string) (string, error) {
 	d.t.Helper()
 	cmd := d.command(slices.Concat(d.syncCommand(peer), flags, []string{"--once"})...)
@@ -595,7 +614,7 @@ func (d syncPeer) mustSync(peer syncPeer) {
 	}
 }
 
-// listVisible returns the subject, the folder and the flags of each message outside of Expunged.
+// listVisible returns the subject, folder and flags of every message outside Expunged.
 func (d syncPeer) listVisible() (list []string) {
 	d.t.Helper()
 	var rows []map[string]string

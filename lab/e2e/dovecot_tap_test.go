@@ -15,15 +15,17 @@ import (
 	"mailraft/lab/mailuser"
 )
 
-// lmtpTap forwards LMTP to a mailbox server. It can withhold the replies to messages, so that deliveries are certain
-// to be in flight when a test kills the server, and so that the test knows which ones are in doubt.
+// lmtpTap is an LMTP proxy for a mailbox server that can withhold the replies
+// to messages. This guarantees that deliveries are in flight when a test kills
+// the server, and tells the test which ones are in doubt.
 type lmtpTap struct {
 	addr          string
 	server        string
 	isWithholding atomic.Bool
 
 	mu sync.Mutex
-	// inDoubt has the numbers of the messages whose replies were withheld, and whether the server has stored them.
+	// inDoubt maps the number of each message whose reply was withheld to
+	// whether the server stored it.
 	inDoubt map[int]bool
 }
 
@@ -47,7 +49,7 @@ func startLMTPTap(t *testing.T, server string) *lmtpTap {
 	return tap
 }
 
-// forward serves one connection until either side closes it.
+// forward proxies one connection until either side closes it.
 func (tap *lmtpTap) forward(member net.Conn) {
 	defer member.Close()
 	server, err := net.Dial("tcp", tap.server)
@@ -87,7 +89,8 @@ func (tap *lmtpTap) deliveriesInDoubt() map[int]bool {
 	return maps.Clone(tap.inDoubt)
 }
 
-// copyLines copies the lines for which passes returns true, until an error occurs.
+// copyLines copies lines until an error occurs, dropping those for which passes
+// returns false.
 func copyLines(to io.Writer, from io.Reader, passes func(line string) bool) {
 	for in := bufio.NewReader(from); ; {
 		line, err := in.ReadString('\n')

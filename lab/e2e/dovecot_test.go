@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// Mail for a Dovecot server must be kept while it is down, and delivered afterwards.
+// Mail must be queued while Dovecot is down and delivered once it's back.
 func TestDovecot(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, nil)
@@ -32,7 +32,7 @@ func TestDovecot(t *testing.T) {
 	b.auditIn(s.Ledger, d.mailDir())
 }
 
-// The LMTP of Dovecot 2.3 offers no SMTPUTF8.
+// Dovecot 2.3's LMTP server doesn't support SMTPUTF8.
 func TestDovecotGetsMailFromAnInternationalSender(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, nil)
@@ -49,8 +49,9 @@ func TestDovecotGetsMailFromAnInternationalSender(t *testing.T) {
 	})
 }
 
-// While Dovecot has lost its users, it refuses all of them. Their mail must wait. Mail for a recipient that does
-// not exist is returned as soon as Dovecot knows its users again.
+// When Dovecot loses its user database, it rejects every recipient, and their
+// mail must stay queued. Mail for a recipient that really doesn't exist bounces
+// as soon as the users are back.
 func TestDovecotLosesItsUsers(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, slowTakeover)
@@ -85,30 +86,31 @@ func TestDovecotLosesItsUsers(t *testing.T) {
 	}
 }
 
-// deliverToDovecot makes a Dovecot the mailbox server of the domain dovecot.test.
+// deliverToDovecot makes d the mailbox server for dovecot.test.
 func (b *boundary) deliverToDovecot(d *dovecot) {
 	b.cli("database", "add", "DB2", "--copy", "a=lmtp://"+d.addr)
 	b.cli("directory", "domain", "add", "dovecot.test", "--any-mailbox", "--database", "DB2")
 }
 
-// sendHello gives a short message to the first member.
+// sendHello sends a short message to the first member.
 func (b *boundary) sendHello(from, to string) error {
 	return smtp.SendMail(b.Members[0].SMTP, nil, from, []string{to}, []byte("Subject: hello\r\n\r\nbody\r\n"))
 }
 
-// pageUsers are the users of a Dovecot, unless a test names others.
+// pageUsers is the default list of Dovecot users.
 var pageUsers = []string{"ann", "bob", "cyd"}
 
-// dovecot is a private Dovecot with LMTP and IMAP. A test can add settings in etc/local.conf below its directory.
+// dovecot is a private Dovecot instance serving LMTP and IMAP. Tests can add
+// settings to etc/local.conf under dir.
 type dovecot struct {
 	t    *testing.T
 	dir  string
-	addr string // of LMTP
+	addr string // LMTP address
 	imap string
-	sync string // of doveadm, for the synchronization with another server
+	sync string // doveadm address, for replication with another server
 	cmd  *exec.Cmd
 
-	users []string // nil: every name is a user
+	users []string // if nil, any username is valid
 }
 
 func newDovecot(t *testing.T) *dovecot {
@@ -180,8 +182,8 @@ func (d *dovecot) stop() {
 	_ = d.cmd.Wait()
 }
 
-// kill kills Dovecot and its child processes. It removes empty lock files, because
-// Dovecot would wait two minutes for them.
+// kill kills Dovecot and its children. It also removes empty lock files, which
+// would otherwise block Dovecot for two minutes.
 func (d *dovecot) kill() {
 	d.t.Helper()
 	if err := syscall.Kill(-d.cmd.Process.Pid, syscall.SIGKILL); err != nil {
@@ -191,7 +193,8 @@ func (d *dovecot) kill() {
 	runCommand(d.t, "find", d.mailDir(), "-name", "dovecot-uidlist.lock", "-empty", "-delete")
 }
 
-// writePrograms writes programs that use the configuration of this Dovecot instead of the one in /etc.
+// writePrograms writes wrappers that use this instance's configuration instead
+// of the one in /etc.
 func (d *dovecot) writePrograms() {
 	d.t.Helper()
 	bin := filepath.Join(d.dir, "bin")
@@ -207,7 +210,7 @@ func (d *dovecot) writePrograms() {
 	}
 }
 
-// anyUser makes every name a user.
+// anyUser is a userdb that accepts any username.
 const anyUser = `
 userdb {
   driver = static

@@ -14,7 +14,7 @@ import (
 	"mailraft/lab/mailuser"
 )
 
-// rule is the Sieve script of a user.
+// rule is a user's Sieve script.
 type rule string
 
 const (
@@ -26,33 +26,35 @@ const (
 	discardsList rule = `if header :contains "Subject" "list" { discard; }`
 )
 
-// expunged is the folder in which Dovecot keeps deleted mail. Only doveadm and the master user can read it.
+// expunged is the folder where Dovecot keeps deleted mail. Only doveadm and the
+// master user can read it.
 const expunged = "Expunged"
 
-// mailUser is a user, and the record of what the user should have.
+// mailUser is a simulated user, with a record of what their mailbox should contain.
 type mailUser struct {
 	address  string
 	rule     rule
-	letters  map[int]*letter // by the number in the subject
-	programs *mailPrograms   // nil unless the user also reads mail with mbsync and mpop
-	lastID   string          // queue id of the latest message to this user
+	letters  map[int]*letter // keyed by the number in the subject
+	programs *mailClients    // nil unless the user also reads mail with mbsync and mpop
+	lastID   string          // queue ID of the latest message to this user
 }
 
-// letter is one message of one user.
+// letter tracks one message in one user's mailbox.
 type letter struct {
-	arrived []mailuser.Place // where the user's rule puts it
-	habit   habit            // what the user does with it sooner or later
-	// handledOn has the servers on which the user has handled it, or which have learned of this by a synchronization.
+	arrived []mailuser.Place // where the user's rule files it
+	habit   habit            // what the user eventually does with it
+	// handledOn is the set of servers where the user has handled the message,
+	// or to which that change has been replicated.
 	handledOn map[*shippedDovecot]bool
 
-	sharesMessageID bool // Dovecot redirects only the first message with a Message-ID
-	isInDoubt       bool // a server died before it could confirm the delivery
-	isHalfMoved     bool // a synchronization was cut short after it had removed the message from INBOX
-	isOwn           bool // the user has written it
+	sharesMessageID bool // Dovecot only redirects the first message with a given Message-ID
+	isInDoubt       bool // a server died before confirming the delivery
+	isHalfMoved     bool // a sync was interrupted after removing the message from INBOX
+	isOwn           bool // written by the user
 }
 
-// habit is something that a user does with a message in INBOX. A user who meets the same message
-// again after a failover does the same again.
+// habit is what a user does with a message in INBOX. If the message reappears
+// after a failover, the user does the same thing again.
 type habit int
 
 const (
@@ -64,7 +66,7 @@ const (
 	deletes
 )
 
-// handled returns where the message is after the user has handled it.
+// handled returns where the message should be once the user has handled it.
 func (l *letter) handled() []mailuser.Place {
 	if l.isOwn {
 		return mailuser.In("Sent")
@@ -75,7 +77,8 @@ func (l *letter) handled() []mailuser.Place {
 	}[l.habit]
 }
 
-// work lets the user handle the messages in INBOX that pick selects, and save a message of its own with the given number.
+// work simulates a session in which the user handles the INBOX messages
+// selected by pick, and saves a sent message numbered ownNumber.
 func (u *mailUser) work(d *shippedDovecot, ownNumber int, pick func(number int) bool) error {
 	c, err := d.logIn(u.address)
 	if err != nil {
@@ -106,7 +109,7 @@ func (u *mailUser) work(d *shippedDovecot, ownNumber int, pick func(number int) 
 	return c.Logout().Wait()
 }
 
-// apply handles messages of the selected folder.
+// apply performs the action on messages in the selected folder.
 func (h habit) apply(c *mailuser.Session, uids []imap.UID) error {
 	switch h {
 	case reads:
@@ -128,8 +131,8 @@ func (d *shippedDovecot) logIn(name string) (*mailuser.Session, error) {
 	return mailuser.Server{Addr: d.imap, Password: dovecotPassword}.LogIn(name)
 }
 
-// readMailbox returns all folders of a user, including expunged. It logs in as the master user, which does not count as a use
-// of the mailbox.
+// readMailbox returns all of a user's folders, including Expunged. It logs in
+// as the master user, which doesn't mark the mailbox as used.
 func (d *shippedDovecot) readMailbox(user string, options mailuser.ReadOptions) (mailuser.Mailbox, error) {
 	c, err := d.logIn(user + "*" + dovecotMaster)
 	if err != nil {
@@ -145,18 +148,18 @@ func (d *shippedDovecot) readMailbox(user string, options mailuser.ReadOptions) 
 	return mailbox, c.Logout().Wait()
 }
 
-// verdict says how a message differs from the record.
+// verdict describes how a message differs from the record.
 type verdict = mailuser.Fault
 
-// Faults of the rules.
+// Failures involving Sieve replies and redirects.
 const (
 	replyRepeated   verdict = "replies and redirects repeated"
 	replySuppressed verdict = "replies and redirects never sent"
 )
 
-var mailFaults = []verdict{mailuser.Missing, mailuser.Twice, mailuser.CameBack, mailuser.Misfiled, replyRepeated, replySuppressed}
+var mailFaults = []verdict{mailuser.Missing, mailuser.Duplicated, mailuser.Reappeared, mailuser.Misfiled, replyRepeated, replySuppressed}
 
-// Differences that the documents announce.
+// Differences that are documented as expected.
 const (
 	changePending   verdict = "changes that only the other server knows"
 	movePending     verdict = "in no folder because a move was half synchronized"
@@ -164,9 +167,10 @@ const (
 	notForwarded    verdict = "stored instead of forwarded again"
 )
 
-var announcedDifferences = []verdict{changePending, movePending, repeatedInDoubt, notForwarded}
+var documentedDifferences = []verdict{changePending, movePending, repeatedInDoubt, notForwarded}
 
-// findings has a description of each difference between the mailboxes and the record.
+// findings describes each difference between the mailboxes and the record,
+// grouped by verdict.
 type findings map[verdict][]string
 
 func (f findings) summarize(verdicts []verdict) string {
@@ -177,8 +181,8 @@ func (f findings) summarize(verdicts []verdict) string {
 	return strings.Join(parts, ", ")
 }
 
-// auditMailbox compares the mailbox on a server with the record. A change that the server cannot know must be
-// missing, and nothing else: the message is where it was before the change.
+// auditMailbox compares the mailbox on d with the record. If a change can't
+// have reached d yet, the message must still be where it was before the change.
 func (u *mailUser) auditMailbox(d *shippedDovecot, f findings) error {
 	mailbox, err := d.readMailbox(u.address, mailuser.ReadOptions{})
 	if err != nil {
@@ -217,7 +221,7 @@ func (u *mailUser) auditMailbox(d *shippedDovecot, f findings) error {
 	return nil
 }
 
-// auditReplies compares the mail that the user's rule has sent with the record.
+// auditReplies compares the mail sent by the user's rule with the record.
 func (u *mailUser) auditReplies(outgoing []string, f findings) {
 	if u.rule != onVacation && u.rule != forwardsCopy && u.rule != onlyForwards {
 		return

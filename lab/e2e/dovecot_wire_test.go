@@ -19,7 +19,8 @@ import (
 // pairSecret is the doveadm_password in siteSettings.
 const pairSecret = "between-the-servers"
 
-// Mail goes to the peer and comes back from it, through a tap that is the only way between the servers.
+// Mail is replicated in both directions through a tap, which is the only path
+// between the servers.
 func TestDovecotWireShowsNeitherMailNorSecret(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})
@@ -42,7 +43,7 @@ func TestDovecotWireShowsNeitherMailNorSecret(t *testing.T) {
 	tap.expectUnreadable(t, "confidential", "X-Mailraft-Id", "mailbox status")
 }
 
-func TestDovecotWireRefusesAServerWithAnotherSecret(t *testing.T) {
+func TestDovecotWireRejectsAServerWithTheWrongSecret(t *testing.T) {
 	t.Parallel()
 	a, impostor := startSyncPeer(t, dovecotSite{}), startSyncPeer(t, dovecotSite{settings: "doveadm_password = guessed-but-wrong\n"})
 	tap := startWireTap(t, impostor)
@@ -54,7 +55,8 @@ func TestDovecotWireRefusesAServerWithAnotherSecret(t *testing.T) {
 	tap.expectUnreadable(t, "confidential")
 }
 
-// Dovecot reads a value that begins with "<" from a file. The name of that file is easy to guess.
+// Dovecot treats a value starting with "<" as a file to read. The file's name
+// is easy to guess, so it must not be used as the secret.
 func TestDovecotWireTakesTheSecretFromItsFile(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "secret")
@@ -66,13 +68,14 @@ func TestDovecotWireTakesTheSecretFromItsFile(t *testing.T) {
 	b.expectVisible("1 INBOX")
 }
 
-// wireTap forwards the port of a link, and records both directions. It does not forward the doveadm port.
+// wireTap proxies the SSH link's port and records the traffic in both
+// directions. It doesn't proxy the doveadm port.
 type wireTap struct {
 	peer string // the value for --peer
 
 	mu       sync.Mutex
 	recorded []byte
-	limit    int // the link breaks when the recording has reached this size
+	limit    int // the link breaks once this many bytes have been recorded
 }
 
 func startWireTap(t *testing.T, server syncPeer) *wireTap {
@@ -105,7 +108,7 @@ func startWireTap(t *testing.T, server syncPeer) *wireTap {
 	return tap
 }
 
-// syncCommand returns the command for one round on a server.
+// syncCommand returns the command that runs one round on d through the tap.
 func (tap *wireTap) syncCommand(d syncPeer) []string {
 	return []string{exe, "dovecot", "sync", "--once", "--peer", tap.peer, "--dovecot-config", d.config()}
 }
@@ -121,7 +124,7 @@ func (tap *wireTap) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-// breakAfter lets only so many further bytes pass.
+// breakAfter breaks the link after the given number of additional bytes.
 func (tap *wireTap) breakAfter(bytes int) {
 	tap.mu.Lock()
 	defer tap.mu.Unlock()
@@ -134,7 +137,8 @@ func (tap *wireTap) read() []byte {
 	return tap.recorded
 }
 
-// expectUnreadable checks that the recording has none of the texts, and neither the secret, its hash, nor doveadm's login.
+// expectUnreadable checks that the recorded traffic doesn't contain any of
+// texts, the secret, its hash or doveadm's login.
 func (tap *wireTap) expectUnreadable(t *testing.T, texts ...string) {
 	t.Helper()
 	hash := sha256.Sum256([]byte(pairSecret))
@@ -146,7 +150,8 @@ func (tap *wireTap) expectUnreadable(t *testing.T, texts ...string) {
 	}
 }
 
-// The service of the other host goes on while an administrator restores the files of its stopped Dovecot.
+// The peer's host service keeps running while an administrator stops its
+// Dovecot to restore files.
 func TestDovecotSyncLeavesAStoppedPeerAlone(t *testing.T) {
 	t.Parallel()
 	a, b := startSyncPair(t, dovecotSite{})

@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// A sender must get exactly the delivery reports that it requested. Python's email library
-// must be able to read them.
+// A sender must receive exactly the DSNs it requested, and Python's email
+// library must be able to parse them.
 func TestDeliveryReports(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, slowTakeover)
@@ -49,7 +49,7 @@ func TestDeliveryReports(t *testing.T) {
 	}
 }
 
-// reports returns the reports in a mailbox, as read by Python's email library.
+// reports returns the DSNs in a mailbox, as parsed by Python's email library.
 func (b *boundary) reports(mailbox string) (lines []string) {
 	b.t.Helper()
 	files, err := filepath.Glob(filepath.Join(b.mailDir(), "DB1", "a", mailbox, "new", "*"))

@@ -14,18 +14,18 @@ import (
 	"time"
 )
 
-// exim is a private Exim. It delivers mail for exim.test to Maildirs, and sends all mail that
-// arrives on its relay port to a smart host.
+// exim is a private Exim instance. It delivers mail for exim.test to Maildirs,
+// and forwards everything received on its relay port to a smarthost.
 type exim struct {
 	t     *testing.T
 	dir   string
 	addr  string // delivers mail for exim.test
-	relay string // sends mail to the smart host
+	relay string // forwards mail to the smarthost
 }
 
-// startExim unpacks Debian's package of Exim into a directory of its own, because the package
-// cannot be installed beside Postfix. Exim runs in a mount namespace in which the user
-// Debian-exim exists, because it refuses to start without.
+// startExim unpacks Debian's Exim package into a private directory, since it
+// can't be installed alongside Postfix. Exim won't start without the
+// Debian-exim user, so it runs in a mount namespace where that user exists.
 func startExim(t *testing.T, smartHost string, mailboxes ...string) *exim {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "exim-")
@@ -75,7 +75,7 @@ func startExim(t *testing.T, smartHost string, mailboxes ...string) *exim {
 	return nil
 }
 
-// log returns the output of Exim and the last lines of its logs.
+// log returns Exim's output and the tail of its logs.
 func (e *exim) log() string {
 	out, _ := exec.Command("sh", "-c", fmt.Sprintf("cat %[1]s/output; tail -n 30 %[1]s/log/*", e.dir)).CombinedOutput()
 	return string(out)

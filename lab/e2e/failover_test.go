@@ -26,7 +26,7 @@ func (b *boundary) readJSON(into any, args ...string) error {
 	return err
 }
 
-// awaitActiveCopy waits until the given copy is the active one of a database.
+// awaitActiveCopy waits until the named copy of a database is active.
 func (b *boundary) awaitActiveCopy(database, to string) {
 	b.t.Helper()
 	began := time.Now()
@@ -41,7 +41,7 @@ func (b *boundary) awaitActiveCopy(database, to string) {
 	b.t.Logf("%s is moved to copy %s after %s", database, to, time.Since(began).Round(time.Millisecond))
 }
 
-// awaitHealthyCopy waits until the boundary reports a copy as healthy.
+// awaitHealthyCopy waits until the cluster reports a copy as healthy.
 func (b *boundary) awaitHealthyCopy(database, name string) {
 	b.t.Helper()
 	b.eventually(fmt.Sprintf("copy %s of %s is healthy", name, database), func() error {
@@ -58,15 +58,15 @@ func (b *boundary) awaitHealthyCopy(database, name string) {
 	})
 }
 
-// resubmitRequests returns all resubmit requests, including those that have ended.
+// resubmitRequests returns all resubmit requests, including finished ones.
 func (b *boundary) resubmitRequests() ([]api.Request, error) {
 	var l api.List[api.Request]
 	err := b.readJSON(&l, "resubmit", "list", "--all")
 	return l.Items, err
 }
 
-// awaitRequests waits until all resubmit requests have ended, and returns them. They may be
-// cancelled only if a later activation has taken them over.
+// awaitRequests waits for all resubmit requests to finish and returns them. A
+// request may only be canceled if a later activation superseded it.
 func (b *boundary) awaitRequests() []api.Request {
 	b.t.Helper()
 	var all []api.Request
@@ -94,7 +94,6 @@ func (b *boundary) awaitRequests() []api.Request {
 	return all
 }
 
-// awaitEmptyQueue waits until the queue is empty.
 func (b *boundary) awaitEmptyQueue() {
 	b.t.Helper()
 	b.eventually("nothing is queued", func() error {
@@ -107,13 +106,14 @@ func (b *boundary) awaitEmptyQueue() {
 	})
 }
 
-// mailboxes is the number of mailboxes that a sender uses. For each mailbox, at most one
-// message is delivered but not yet recorded. If the delivering process dies then, this
-// message is delivered again.
+// mailboxes is the number of mailboxes a sender uses. At most one message per
+// mailbox can be delivered but not yet recorded. If the delivering process dies
+// at that point, the message is delivered twice.
 const mailboxes = 7
 
-// While a resubmit request runs, the leader is killed, a member loses its disk, and the
-// next leader is isolated. The request must still resubmit each message exactly once.
+// During a resubmit request, the leader is killed, a member loses its disk, and
+// the next leader is partitioned. Each message must still be resubmitted
+// exactly once.
 func TestResubmitDuringFailures(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
@@ -193,7 +193,7 @@ func TestResubmitDuringFailures(t *testing.T) {
 	b.checkSameState()
 }
 
-// isolateLeader isolates the leader until another member leads.
+// isolateLeader partitions the leader until another member is elected.
 func (b *boundary) isolateLeader(h *hosts) {
 	b.t.Helper()
 	lead := b.leader()
@@ -221,8 +221,8 @@ func (b *boundary) isolateLeader(h *hosts) {
 	each(h.heal)
 }
 
-// A database fails over to its other copy and back under load. The first copy must finally
-// have all mail, including the mail that arrived while it was unavailable.
+// A database fails over and back under load. The first copy must end up with
+// all the mail, including what arrived while it was unavailable.
 func TestFailoverAndBack(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, map[string]string{"failover-after": "10s", "replication-slack": "1s"})
@@ -264,7 +264,8 @@ func TestFailoverAndBack(t *testing.T) {
 	b.checkLostDatabases(first, second)
 }
 
-// checkLostDatabases checks the advice if no copy of DB1 can be used, and if the only server of DB2 hangs.
+// checkLostDatabases checks the advice given when none of DB1's copies is
+// usable, and when DB2's only server hangs.
 func (b *boundary) checkLostDatabases(copies ...string) {
 	b.t.Helper()
 	for _, dir := range copies {
@@ -288,6 +289,6 @@ func (b *boundary) checkLostDatabases(copies ...string) {
 	b.t.Cleanup(func() { l.Close() })
 	b.cli("database", "add", "DB2", "--copy", "a=lmtp://"+l.Addr().String())
 	b.awaitAdvice(m, "DB2 is not receiving mail because its only server, 127.0.0.1, is not responding.", "systemctl restart dovecot")
-	go answerConnections(l, "250 2.1.5 ok")
+	go serveConnections(l, "250 2.1.5 ok")
 	b.awaitAdvice(m, "Mail is flowing.", "")
 }

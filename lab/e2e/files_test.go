@@ -22,7 +22,7 @@ import (
 
 var allFiles = flag.Bool("all-files", false, "damage each file in each way, instead of a few")
 
-// dataFiles has a pattern for each file of a data directory.
+// dataFiles lists glob patterns covering every file in a data directory.
 var dataFiles = []string{
 	"LOCK", "crash", "in-flight", "short-runs", "mailraft.toml.valid",
 	"identity/member.json", "identity/key.pem", "identity/cert.pem", "identity/ca.pem", "identity/boundary.secret", "identity/addresses.json",
@@ -32,8 +32,9 @@ var dataFiles = []string{
 	"tracking/*",
 }
 
-// The damages apply to the bytes before the zeros at the end, because some files are larger than their data.
-var damages = map[string]func(path string, data []byte, used int) error{
+// corruptions lists the ways to corrupt a file. They ignore trailing zeros,
+// because some files are larger than the data they hold.
+var corruptions = map[string]func(path string, data []byte, used int) error{
 	"delete": func(path string, _ []byte, _ int) error { return os.Remove(path) },
 	"cut":    func(path string, _ []byte, used int) error { return os.Truncate(path, int64(used/2)) },
 	"flip": func(path string, data []byte, used int) error {
@@ -45,28 +46,29 @@ var damages = map[string]func(path string, data []byte, used int) error{
 	},
 }
 
-// fewDamages are the cases of the short form.
-var fewDamages = []string{"delete content/*.seg", "cut state/MANIFEST-*", "flip state/*.sst", "flip identity/member.json"}
+// defaultCorruptions lists the cases that run without -all-files.
+var defaultCorruptions = []string{"delete content/*.seg", "cut state/MANIFEST-*", "flip state/*.sst", "flip identity/member.json"}
 
-// One file of a member of a pair is damaged. Either the member repairs itself, so that no mail is lost with the disk
-// of its partner. Or "mailraft check" or the end of the process names the remedy.
-func TestDamagedFiles(t *testing.T) {
+// A file is corrupted on one member of a pair. The member must either repair
+// itself, so that no mail is lost if its partner's disk fails too, or explain
+// the fix in "mailraft check" or when it exits.
+func TestCorruptFiles(t *testing.T) {
 	t.Parallel()
 	for _, pattern := range dataFiles {
-		for kind := range damages {
-			if name := kind + " " + pattern; *allFiles || slices.Contains(fewDamages, name) {
+		for kind := range corruptions {
+			if name := kind + " " + pattern; *allFiles || slices.Contains(defaultCorruptions, name) {
 				t.Run(strings.ReplaceAll(name, "/", " "), func(t *testing.T) {
 					t.Parallel()
-					damageFile(t, pattern, kind)
+					testCorruptFile(t, pattern, kind)
 				})
 			}
 		}
 	}
 }
 
-func damageFile(t *testing.T, pattern, kind string) {
+func testCorruptFile(t *testing.T, pattern, kind string) {
 	scrubSoon := func(_ int, text string) string { return "content.scrub-every = \"2s\"\n" + text }
-	b := startWithOptions(t, loopback.Options{Members: 2, Witness: true, Edit: scrubSoon})
+	b := startWithOptions(t, loopback.Options{Members: 2, Witness: true, EditConfig: scrubSoon})
 	m1, m2 := b.Members[0], b.Members[1]
 	b.cli("queue", "suspend", "DB1")
 	s := b.newSender(10, 1, 0)
@@ -87,7 +89,7 @@ func damageFile(t *testing.T, pattern, kind string) {
 	}
 	for _, path := range paths {
 		data, err := os.ReadFile(path)
-		if err := errors.Join(err, damages[kind](path, data, len(bytes.TrimRight(data, "\x00")))); err != nil {
+		if err := errors.Join(err, corruptions[kind](path, data, len(bytes.TrimRight(data, "\x00")))); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -103,13 +105,13 @@ func damageFile(t *testing.T, pattern, kind string) {
 	if err := os.RemoveAll(filepath.Join(m2.Dir, "content")); err != nil {
 		t.Fatal(err)
 	}
-	b.eventually("m1 resumes the queue", func() error { _, err := b.Ask(b.ctx, m1, "queue", "resume", "DB1"); return err })
+	b.eventually("m1 resumes the queue", func() error { _, err := b.CLIOn(b.ctx, m1, "queue", "resume", "DB1"); return err })
 	if a := b.audit(s.Ledger); a.Accepted != 20 {
 		t.Errorf("%d messages were accepted", a.Accepted)
 	}
 }
 
-// checkFilesAreKnown fails if dataFiles lacks a file of a member.
+// checkFilesAreKnown fails the test if m has a file that dataFiles doesn't cover.
 func (b *boundary) checkFilesAreKnown(m *loopback.Member) {
 	_ = fs.WalkDir(os.DirFS(m.Dir), ".", func(path string, e fs.DirEntry, err error) error {
 		matches := func(pattern string) bool { ok, _ := filepath.Match(pattern, path); return ok }
@@ -121,18 +123,19 @@ func (b *boundary) checkFilesAreKnown(m *loopback.Member) {
 	})
 }
 
-// awaitRepair starts a member as often as it ends, as systemd does. It returns "" when the member has read its whole
-// disk, and "mailraft check" reports nothing but a repair and the suspended queue.
-// It returns the advice if the member must be replaced.
+// awaitRepair restarts m whenever it exits, as systemd would. It returns ""
+// once m has scrubbed its whole disk and "mailraft check" reports only the
+// repair and the suspended queue. If m has to be replaced, it returns the
+// suggested fix.
 func (b *boundary) awaitRepair(m *loopback.Member) (remedy string) {
-	const startsMax = 5
+	const maxStarts = 5
 	began, starts := mail.At(time.Now()), 0
 	replace := "mailraft boundary token --replace " + m.Name
 	isHarmless := func(reason string) bool {
 		return regexp.MustCompile("repaired its corrupt|corrupt message content found|^queues are suspended").MatchString(reason)
 	}
 	b.eventually("the member is repaired, or names the remedy", func() error {
-		if !m.Running() && starts == startsMax {
+		if !m.Running() && starts == maxStarts {
 			log, _ := os.ReadFile(filepath.Join(m.Dir, "mailraft.log"))
 			if remedy = string(log[max(0, len(log)-1000):]); !strings.Contains(remedy, replace) {
 				b.t.Errorf("the member ends without a remedy: %s", remedy)
@@ -143,7 +146,7 @@ func (b *boundary) awaitRepair(m *loopback.Member) (remedy string) {
 			starts++
 			b.startMember(m)
 		}
-		line, _ := b.Ask(b.ctx, m, "check")
+		line, _ := b.CLIOn(b.ctx, m, "check")
 		if strings.Contains(line, "this member's identity is corrupt") && strings.Contains(line, replace) {
 			remedy = line
 			return nil

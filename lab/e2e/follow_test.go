@@ -20,8 +20,10 @@ import (
 	"mailraft/lab/page"
 )
 
-// HAProxy runs with the configuration in docs/standalone/dovecot.md, in front of two Dovecots. Whatever happens to the
-// members, no IMAP session ends, and no user reaches the passive copy. Users follow each activation.
+// HAProxy runs in front of two Dovecots, configured as in
+// docs/standalone/dovecot.md. Whatever happens to the members, IMAP sessions
+// must stay open and users must never reach the passive copy. After each
+// activation, users must be routed to the new active copy.
 func TestUsersFollowOnlyTheActiveCopy(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
@@ -54,7 +56,7 @@ func TestUsersFollowOnlyTheActiveCopy(t *testing.T) {
 		h.cut(other, 0)
 	}
 	b.eventually("the other members activate copy a", func() error {
-		_, err := b.Ask(b.ctx, m2, "database", "activate", "DB2", "--copy", "a")
+		_, err := b.CLIOn(b.ctx, m2, "database", "activate", "DB2", "--copy", "a")
 		return err
 	})
 	checkActiveCopyIsUnknown(t, m1)
@@ -83,10 +85,11 @@ func TestUsersFollowOnlyTheActiveCopy(t *testing.T) {
 	p.awaitMove(second)
 }
 
-// observationTime is longer than HAProxy needs to mark a server as down.
+// observationTime is longer than HAProxy takes to mark a server as down.
 const observationTime = 5 * time.Second
 
-// startReachableDovecot starts a Dovecot that members in other network namespaces can reach.
+// startReachableDovecot starts a Dovecot that members in other network
+// namespaces can reach.
 func startReachableDovecot(t *testing.T) *dovecot {
 	t.Helper()
 	d := newDovecot(t)
@@ -107,7 +110,8 @@ func checkActiveCopyIsUnknown(t *testing.T, m *loopback.Member) {
 	}
 }
 
-// imapProxy is HAProxy with the configuration in docs/standalone/dovecot.md, and a user who keeps a session open.
+// imapProxy is an HAProxy configured as in docs/standalone/dovecot.md, along
+// with a user who keeps a session open through it.
 type imapProxy struct {
 	b       *boundary
 	config  string // path
@@ -116,10 +120,12 @@ type imapProxy struct {
 	session *textproto.Conn
 }
 
-// imapProxyAddr has the port of the page, which is free in the namespace of the test.
+// imapProxyAddr uses the documented port, which is free in the test's network
+// namespace.
 const imapProxyAddr = "127.0.0.1:143"
 
-// debianDefaults stands for the configuration file of Debian's package, which the page extends.
+// debianDefaults stands in for the configuration file in Debian's package,
+// which the guide adds to.
 const debianDefaults = `
 defaults
 	mode http
@@ -160,8 +166,9 @@ func (p *imapProxy) reload() {
 	}
 }
 
-// checkDuring causes an event while users connect all the time. No user may reach the passive copy, the open
-// session must survive, and new users must reach the active copy afterwards.
+// checkDuring triggers event while users are continuously connecting. None may
+// reach the passive copy, the open session must survive, and new connections
+// must reach the active copy afterwards.
 func (p *imapProxy) checkDuring(what string, event func()) {
 	t := p.b.t
 	t.Helper()
@@ -198,7 +205,8 @@ func (p *imapProxy) awaitActiveCopy(what string) {
 	})
 }
 
-// awaitMove waits until users reach another server, and the session on the old server has ended. It opens a new session.
+// awaitMove waits until users are routed to the given server and the session on
+// the old one has closed, then opens a new session.
 func (p *imapProxy) awaitMove(to *dovecot) {
 	p.b.t.Helper()
 	p.active = to
@@ -217,7 +225,7 @@ func (p *imapProxy) openSession() {
 	p.session = logInByIMAP(p.b.t, imapProxyAddr, "ann", "none")
 }
 
-// logInByIMAP opens a session, which ends with the test at the latest.
+// logInByIMAP opens a session that is closed when the test ends.
 func logInByIMAP(t *testing.T, addr, user, password string) *textproto.Conn {
 	t.Helper()
 	c, err := textproto.Dial("tcp", addr)
@@ -231,7 +239,7 @@ func logInByIMAP(t *testing.T, addr, user, password string) *textproto.Conn {
 	return c
 }
 
-// runIMAP sends a command, and returns the lines before its status.
+// runIMAP sends a command and returns the lines preceding the tagged response.
 func runIMAP(c *textproto.Conn, command string) (string, error) {
 	if err := c.PrintfLine("tag %s", command); err != nil {
 		return "", err

@@ -22,8 +22,9 @@ import (
 	"mailraft/lab/postfix"
 )
 
-// Three kinds of clients use only the front end, while each member in turn is killed,
-// frozen or drained. Every message that got a 250 must be delivered, and no client may get a 5xx.
+// Three kinds of clients send through the frontend while each member in turn is
+// killed, frozen or drained. Every message acknowledged with a 250 must be
+// delivered, and clients must never see a 5xx.
 func TestFrontEnd(t *testing.T) {
 	t.Parallel()
 	b := startWithOptions(t, loopback.Options{FrontEnd: true})
@@ -39,7 +40,7 @@ func TestFrontEnd(t *testing.T) {
 		stop()
 	}
 	for _, l := range []*ledger.Ledger{own.Ledger, postfix.Ledger} {
-		if refusals := l.Refusals(); len(refusals) > 0 {
+		if refusals := l.Rejections(); len(refusals) > 0 {
 			t.Errorf("a client got a permanent error: %q", refusals[0])
 		}
 		b.audit(l)
@@ -51,7 +52,8 @@ func TestFrontEnd(t *testing.T) {
 	b.checkSameState()
 }
 
-// disturbMembers kills the first member, freezes the second for a while, and drains the third.
+// disturbMembers kills the first member, freezes the second for a while, and
+// drains the third.
 func (b *boundary) disturbMembers() {
 	b.t.Helper()
 	killed, frozen, drained := b.Members[0], b.Members[1], b.Members[2]
@@ -76,13 +78,13 @@ func (b *boundary) disturbMembers() {
 	b.awaitReady()
 }
 
-// source runs Postfix's smtp-source repeatedly. smtp-source does not retry rejected
-// messages, and prints the replies.
+// source runs Postfix's smtp-source in a loop. smtp-source prints the replies
+// and doesn't retry rejected messages.
 type source struct {
 	b      *boundary
 	cancel context.CancelFunc
 	done   chan struct{}
-	output bytes.Buffer // complete when done is closed
+	output bytes.Buffer // complete once done is closed
 }
 
 func newSource(b *boundary, to string) *source {
@@ -108,7 +110,8 @@ var (
 	permanent  = regexp.MustCompile(`<<< 5\d\d.*`)
 )
 
-// audit waits until the mailbox has a message for every 250 that smtp-source got.
+// audit waits until the mailbox contains a message for every 250 that
+// smtp-source received.
 func (s *source) audit() {
 	s.b.t.Helper()
 	if refusal := permanent.Find(s.output.Bytes()); refusal != nil {
@@ -175,9 +178,10 @@ func startRelay(t *testing.T, b *boundary, to string) *postfix.Postfix {
 	return p
 }
 
-// retryingMain makes Postfix retry after a few seconds. The backoff must be longer than
-// the interval of queue runs. Otherwise Postfix can pick up a message in the second in
-// which it was deferred, find it locked, and keep it until Postfix restarts.
+// retryingMain makes Postfix retry after a few seconds. The backoff must be
+// longer than the queue run interval. Otherwise Postfix can pick up a message
+// in the same second it was deferred, find it locked, and leave it stuck until
+// the next restart.
 const retryingMain = `mydestination =
 mynetworks = 127.0.0.0/8
 smtpd_recipient_restrictions = permit_mynetworks, reject

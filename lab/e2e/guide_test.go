@@ -20,16 +20,16 @@ import (
 	"mailraft/lab/page"
 )
 
-// guide runs the commands in the documents as they are printed, on simulated hosts. It replaces
-// only names, addresses and paths, and plays the program systemctl.
+// guide runs the commands from the documentation on simulated hosts. It changes
+// only names, addresses and paths, and emulates systemctl.
 type guide struct {
 	*page.Page
 	t       *testing.T
-	token   string // the last one that a command has printed
+	token   string // the latest token printed by a command
 	hosts   []*guideHost
-	at      *guideHost            // runs commands that can run on any member
-	roles   map[string]*guideHost // hosts that the guide names by their role
-	subject string                // name of the member that is called m2 in the guide
+	at      *guideHost            // default host for commands that can run on any member
+	roles   map[string]*guideHost // hosts that the guide refers to by role
+	subject string                // the member that stands in for the guide's m2
 }
 
 func readGuide(t *testing.T, mailboxServer string) *guide {
@@ -44,7 +44,7 @@ func readGuide(t *testing.T, mailboxServer string) *guide {
 	return g
 }
 
-// play runs all commands of a section. See run for results.
+// play runs all the commands in a section. See run for the meaning of results.
 func (g *guide) play(heading string, results map[string]string) string {
 	g.t.Helper()
 	began := time.Now()
@@ -53,14 +53,14 @@ func (g *guide) play(heading string, results map[string]string) string {
 	return out
 }
 
-// guideHost is one of the hosts, with its own directories.
+// guideHost is a simulated host with its own directories.
 type guideHost struct {
 	*guide
-	i            int
-	dir          string
-	service      *exec.Cmd
-	image        string // copy of the data directory from when the service was stopped last
-	mayBeRefused bool   // the service may end because the other members refuse its data
+	i             int
+	dir           string
+	service       *exec.Cmd
+	image         string // copy of the data directory, taken when the service last stopped
+	mayBeRejected bool   // the service may exit because other members reject its data
 }
 
 func (g *guide) newHost(i int) *guideHost {
@@ -94,7 +94,7 @@ func (h *guideHost) writeConfig(text string) {
 	}
 }
 
-// editConfig replaces texts in the configuration.
+// editConfig applies old, new replacement pairs to the configuration file.
 func (h *guideHost) editConfig(oldnew ...string) {
 	h.t.Helper()
 	text, err := os.ReadFile(h.configFile())
@@ -104,7 +104,7 @@ func (h *guideHost) editConfig(oldnew ...string) {
 	h.writeConfig(strings.NewReplacer(oldnew...).Replace(string(text)))
 }
 
-// replacePaths replaces the paths in the guide with those of this host.
+// replacePaths replaces the guide's paths with this host's.
 func (h *guideHost) replacePaths(text string) string {
 	return strings.NewReplacer("/etc/mailraft", h.dir+"/etc", "/var/lib/mailraft", h.dir+"/lib").Replace(text)
 }
@@ -114,7 +114,7 @@ var (
 	printedToken = regexp.MustCompile(`(?m)^(mailraft1\.\S+)$`)
 )
 
-// selectHosts returns the hosts that a comment in the guide names, or this one.
+// selectHosts returns the hosts named by a comment in the guide, defaulting to h.
 func (h *guideHost) selectHosts(comment string) []*guideHost {
 	for role, at := range h.roles {
 		if strings.Contains(comment, role) {
@@ -134,9 +134,10 @@ func (h *guideHost) selectHosts(comment string) []*guideHost {
 	return []*guideHost{h}
 }
 
-// run executes a code block of the guide, line by line. A comment can name the hosts for its
-// line, or for all lines below it. results has patterns by comment: the command before the
-// comment is repeated until its output matches.
+// run executes a code block line by line. A trailing comment can name the hosts
+// for its line, and a comment on its own line applies to the lines below.
+// results maps comments to patterns: a command with that comment is retried
+// until its output matches.
 func (h *guideHost) run(block string, results map[string]string) (out string) {
 	h.t.Helper()
 	used := 0
@@ -162,7 +163,7 @@ func (h *guideHost) run(block string, results map[string]string) (out string) {
 	return out
 }
 
-// runLine executes one command, and repeats it until its output matches want.
+// runLine runs a command, retrying until its output matches want.
 func (h *guideHost) runLine(command, want string) (out string) {
 	h.t.Helper()
 	switch command {
@@ -199,7 +200,8 @@ func (h *guideHost) runLine(command, want string) (out string) {
 
 var advice = regexp.MustCompile(`mailraft (boundary|config|database|message|queue|resubmit) [^;\n"]+`)
 
-// followAdvice runs every command that a status suggests. Changes are dry runs.
+// followAdvice runs every command suggested in the status output, using
+// --dry-run where supported.
 func (h *guideHost) followAdvice(status string) {
 	h.t.Helper()
 	for _, command := range slices.Compact(slices.Sorted(slices.Values(advice.FindAllString(status, -1)))) {
@@ -210,9 +212,9 @@ func (h *guideHost) followAdvice(status string) {
 	}
 }
 
-// played are the programs that the guide uses, and that the test must not run. The exit codes 1
-// and 2 of status and check are results, and not errors.
-const played = `set -e
+// shellPrelude runs before the guide's commands. It wraps mailraft so that exit
+// codes 1 and 2 from status and check count as results rather than errors.
+const shellPrelude = `set -e
 mailraft() {
 	"$EXE" "$@" && return
 	code=$?
@@ -232,14 +234,14 @@ func (h *guideHost) sh(commands string) string {
 
 func (h *guideHost) try(commands string) (string, error) {
 	commands = strings.NewReplacer("HOST:PORT", h.at.clusterAddr(), "--confirm NAME", "--confirm mailraft").Replace(commands)
-	cmd := h.command("bash", "-c", played+h.replacePaths(commands))
+	cmd := h.command("bash", "-c", shellPrelude+h.replacePaths(commands))
 	cmd.Env = append(os.Environ(), "EXE="+exe, "MAILRAFT_SOCKET="+h.dir+"/lib/mailraft.sock", "MAILRAFT_CONFIG="+h.configFile())
 	cmd.Stdin = strings.NewReader(h.token + "\n") // read by "boundary join"
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
 
-// clusterAddr returns the address for other members from the configuration.
+// clusterAddr returns the cluster listen address from the configuration file.
 func (h *guideHost) clusterAddr() string {
 	text, err := os.ReadFile(h.configFile())
 	if err != nil {
@@ -253,7 +255,7 @@ func (h *guideHost) command(args ...string) *exec.Cmd {
 	return exec.CommandContext(h.t.Context(), "ip", append([]string{"netns", "exec", fmt.Sprintf("h%d", h.i)}, args...)...)
 }
 
-// startService starts the service, and waits until it reports that it is ready.
+// startService starts the service and waits for its readiness notification.
 func (h *guideHost) startService() {
 	h.t.Helper()
 	socket := filepath.Join(h.dir, "notify")
@@ -271,7 +273,8 @@ func (h *guideHost) startService() {
 	}
 }
 
-// launch starts the service with the command in its unit file. It stops when the test ends.
+// launch starts the service using the command in its unit file, and stops it
+// when the test ends.
 func (h *guideHost) launch(env ...string) {
 	h.t.Helper()
 	unit, err := os.ReadFile("../../cmd/mailraft/packaging/mailraft.service")
@@ -292,14 +295,14 @@ func (h *guideHost) launch(env ...string) {
 	h.t.Cleanup(func() {
 		_ = service.Wait()
 		code := service.ProcessState.ExitCode()
-		if isExpected := code == 0 || code == exitUnusable && h.mayBeRefused; !isExpected || h.t.Failed() {
+		if isExpected := code == 0 || code == exitUnusable && h.mayBeRejected; !isExpected || h.t.Failed() {
 			lines := strings.Split(log.String(), "\n")
 			h.t.Errorf("host %d: the service ended with %d:\n%s", h.i, code, strings.Join(lines[max(0, len(lines)-40):], "\n"))
 		}
 	})
 }
 
-// stopService stops the service unless it has ended, and keeps an image of its disk.
+// stopService stops the service if it's still running, and saves an image of its disk.
 func (h *guideHost) stopService() {
 	h.t.Helper()
 	_ = h.service.Process.Signal(syscall.SIGTERM)
@@ -310,10 +313,11 @@ func (h *guideHost) stopService() {
 // exitUnusable is the exit code of a member whose data must not be used.
 const exitUnusable = 78
 
-// awaitRefusal waits until the service has ended because the other members refuse its data.
-func (h *guideHost) awaitRefusal() {
+// awaitRejection waits for the service to exit because the other members
+// rejected its data.
+func (h *guideHost) awaitRejection() {
 	h.t.Helper()
-	h.mayBeRefused = true
+	h.mayBeRejected = true
 	limit := time.AfterFunc(time.Minute, func() { _ = h.service.Process.Signal(syscall.SIGTERM) })
 	defer limit.Stop()
 	_ = h.service.Wait()
@@ -330,7 +334,8 @@ func (h *guideHost) copyDisk() string {
 	return image
 }
 
-// copyRunningDisk copies the data directory at one moment while the service runs.
+// copyRunningDisk takes a point-in-time copy of the data directory while the
+// service is running.
 func (h *guideHost) copyRunningDisk() string {
 	h.t.Helper()
 	if err := h.service.Process.Signal(syscall.SIGSTOP); err != nil {
@@ -357,14 +362,15 @@ func (h *guideHost) replaceDisk(image string) {
 	runCommand(h.t, "cp", "-a", image, h.dir+"/lib")
 }
 
-// addAddress gives this host another address, and writes it to the configuration.
+// addAddress adds an IP address to this host and makes it the configured
+// cluster address.
 func (h *guideHost) addAddress(network *hosts, addr string) {
 	h.t.Helper()
 	network.ip("-n h%d addr add %s/32 dev eth0", h.i, addr)
 	h.editConfig(h.clusterAddr(), net.JoinHostPort(addr, "8025"))
 }
 
-// retry retries f for one minute.
+// retry calls f until it succeeds, and fails the test after one minute.
 func retry(t *testing.T, f func() error) {
 	t.Helper()
 	err := f()
@@ -376,7 +382,7 @@ func retry(t *testing.T, f func() error) {
 	}
 }
 
-// TestGuideIsComplete checks that a test executes every cluster runbook.
+// TestGuideIsComplete checks that every cluster runbook is exercised by a test.
 func TestGuideIsComplete(t *testing.T) {
 	var text []byte
 	for _, name := range []string{"cluster", "disaster-recovery", "upgrades"} {

@@ -21,8 +21,9 @@ import (
 	"mailraft/lab/page"
 )
 
-// A front end and HAProxy, as docs/standalone/frontend.md configures it, do the same job: members know the address of the
-// client, and a drained member gets no more connections.
+// The frontend and HAProxy, configured as in docs/standalone/frontend.md, must
+// behave the same: members see the client's address, and a drained member gets
+// no new connections.
 func TestHAProxy(t *testing.T) {
 	t.Parallel()
 	b := startWithOptions(t, loopback.Options{FrontEnd: true})
@@ -30,7 +31,7 @@ func TestHAProxy(t *testing.T) {
 	replacements := []string{"192.0.2.25:25", balancer}
 	for i, m := range b.Members[:2] {
 		_, health, _ := net.SplitHostPort(m.HTTP)
-		replacements = append(replacements, fmt.Sprintf("10.0.0.1%d:25 port 8125", i+1), m.Proxied+" port "+health)
+		replacements = append(replacements, fmt.Sprintf("10.0.0.1%d:25 port 8125", i+1), m.ProxiedSMTP+" port "+health)
 	}
 	startHAProxy(t, t.TempDir(), page.Read(t, "standalone/frontend").Replace(replacements...).Block("httpchk"))
 	out := startSink(t)
@@ -58,8 +59,10 @@ func TestHAProxy(t *testing.T) {
 	}
 }
 
-// A stranger could fill HAProxy with connections that the server has ended. A slow client looks the same for a while.
-func TestHAProxyDropsEndedConnectionsButNoData(t *testing.T) {
+// An untrusted client could exhaust HAProxy by holding on to connections that
+// the server has closed. For a while, though, a slow client looks exactly the
+// same.
+func TestHAProxyDropsHalfClosedConnectionsWithoutLosingData(t *testing.T) {
 	t.Parallel()
 	installed, err := os.ReadFile("../../mailhost/install/files/haproxy.cfg")
 	if err != nil {
@@ -102,7 +105,8 @@ func TestHAProxyDropsEndedConnectionsButNoData(t *testing.T) {
 	}
 }
 
-// connectThroughHAProxy starts an HAProxy with some timeouts, and returns both ends of a connection through it.
+// connectThroughHAProxy starts HAProxy with the given timeouts and returns both
+// ends of a connection through it.
 func connectThroughHAProxy(t *testing.T, timeouts string) (client, server net.Conn) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -130,7 +134,7 @@ func connectThroughHAProxy(t *testing.T, timeouts string) (client, server net.Co
 	return client, server
 }
 
-// readBanner returns the greeting of an SMTP server, or "" if it does not answer.
+// readBanner returns an SMTP server's greeting, or "" if it doesn't respond.
 func readBanner(addr string) string { return readBannerWithin(addr, 10*time.Second) }
 
 func readBannerWithin(addr string, timeout time.Duration) string {

@@ -26,8 +26,10 @@ import (
 	"github.com/chromedp/chromedp/kb"
 )
 
-// A helpdesk logs in at nginx with a phone, finds a message, and sends it again. The commands and the configuration are
-// those of docs/operations/console.md. This test plays systemd, and lab/hosts runs the same commands with the real one.
+// A helpdesk user logs in through nginx from a phone, finds a message and
+// resubmits it. The commands and configuration come from
+// docs/operations/console.md. This test emulates systemd; lab/hosts runs the
+// same commands with the real thing.
 func TestHelpdesk(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("nginx needs root to run as www-data")
@@ -73,7 +75,7 @@ func TestHelpdesk(t *testing.T) {
 	v.checkProblems()
 }
 
-// openMessage searches for the mail of a recipient, and opens the first message.
+// openMessage searches for a recipient's mail and opens the first message.
 func (v *visitor) openMessage(recipient string) {
 	v.t.Helper()
 	v.eventually("the message is found", func() error { // results of a search are not live
@@ -85,7 +87,7 @@ func (v *visitor) openMessage(recipient string) {
 	v.checkWidth("messages/ID", 390)
 }
 
-// resendMessage finds a message for two users, and sends it again to one of them.
+// resendMessage finds a message addressed to two users and resubmits it to one of them.
 func (v *visitor) resendMessage() {
 	v.t.Helper()
 	v.openMessage("cy@example.test")
@@ -97,7 +99,7 @@ func (v *visitor) resendMessage() {
 	v.awaitMailbox("cy", 1)
 }
 
-// restoreMailbox sends a user's mail again, and watches the progress through the proxy.
+// restoreMailbox resubmits a user's mail and watches the progress through the proxy.
 func (v *visitor) restoreMailbox() {
 	v.t.Helper()
 	v.open("requests", 390)
@@ -137,8 +139,8 @@ func (b *boundary) deleteMail(name string) {
 	}
 }
 
-// playedByHelpdeskTest replaces the commands that would change this machine.
-const playedByHelpdeskTest = `set -e
+// helpdeskStubs overrides the commands that would modify this machine.
+const helpdeskStubs = `set -e
 mailraft() { case $2 in token) "$EXE" "$@" -o id >token ;; *) "$EXE" "$@" <token ;; esac; }
 runuser() { shift 3; "$@"; }
 systemctl() { :; }
@@ -146,7 +148,8 @@ usermod() { :; }
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=helpdesk -keyout helpdesk.key -out helpdesk.crt
 `
 
-// startHelpdesk starts the service of the console and nginx, and returns the address for browsers.
+// startHelpdesk starts the console service and nginx, and returns the address
+// to browse to.
 func (b *boundary) startHelpdesk() string {
 	b.t.Helper()
 	dir, err := os.MkdirTemp("", "helpdesk") // nginx cannot enter the directory of the test
@@ -158,7 +161,7 @@ func (b *boundary) startHelpdesk() string {
 	paths := []string{"/etc/mailraft", dir, "/etc/nginx", dir, "/run/mailraft-console", dir, "/var/lib", dir}
 	p := page.Read(b.t, "operations/console").Replace(paths...).Replace("listen 443", "listen "+address, "passwd -6", "passwd -6 secret",
 		"192.0.2.11:8025", b.clusterAddr(b.Members[0]), "192.0.2.12:8025", b.clusterAddr(b.Members[1]))
-	setup := exec.Command("bash", "-c", playedByHelpdeskTest+p.Block("--role helpdesk"))
+	setup := exec.Command("bash", "-c", helpdeskStubs+p.Block("--role helpdesk"))
 	setup.Dir = dir
 	setup.Env = append(os.Environ(), "EXE="+b.Exe, "MAILRAFT_SOCKET="+b.Members[0].Socket)
 	if out, err := setup.CombinedOutput(); err != nil {
@@ -193,7 +196,8 @@ func (b *boundary) startDaemon(cmd *exec.Cmd) {
 	b.t.Cleanup(func() { _ = cmd.Wait() })
 }
 
-// checkLogin checks that only the password decides who the user is, and only the certificate what the user may do.
+// checkLogin checks that the user's identity depends only on the password, and
+// their permissions only on the certificate.
 func (v *visitor) checkLogin() {
 	v.t.Helper()
 	client := http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}}

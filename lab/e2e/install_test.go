@@ -9,8 +9,9 @@ import (
 	"testing"
 )
 
-// The commands in docs/standalone/bootstrap.md must create a boundary that delivers mail, and those in
-// docs/operations/disaster-recovery.md must replace a member with a lost disk.
+// The commands in docs/standalone/bootstrap.md must create a cluster that
+// delivers mail, and those in docs/operations/disaster-recovery.md must replace
+// a member that has lost its disk.
 func TestInstallGuide(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
@@ -29,7 +30,8 @@ func TestInstallGuide(t *testing.T) {
 	retry(t, g.checkHealthy)
 }
 
-// install creates a boundary on the first n hosts, with the commands of docs/standalone/bootstrap.md.
+// install creates a cluster on the first n hosts by following
+// docs/standalone/bootstrap.md.
 func (g *guide) install(n int) {
 	g.t.Helper()
 	g.hosts[0].run(g.Block("mailraft boundary init"), nil)
@@ -40,7 +42,7 @@ func (g *guide) install(n int) {
 	retry(g.t, g.checkHealthy)
 }
 
-// checkHealthy returns nil if all three members are up, and nothing else is wrong.
+// checkHealthy returns nil if all three members are up and no problems are reported.
 func (g *guide) checkHealthy() error {
 	for _, h := range g.hosts[:3] {
 		if status := h.sh("mailraft status"); !strings.Contains(status, "Cluster mailraft is healthy: 3 of 3 voters up") {

@@ -60,8 +60,8 @@ func TestKillAllAtOnce(t *testing.T) {
 	b.checkSameState()
 }
 
-// A follower and then the leader are frozen for 20 s. A frozen member must not continue to
-// deliver messages that others have taken over.
+// A follower and then the leader are frozen for 20 s. Once thawed, a member
+// must not deliver messages that others have taken over.
 func TestFrozenMember(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, nil)
@@ -88,9 +88,9 @@ func TestFrozenMember(t *testing.T) {
 	b.checkSameState()
 }
 
-// Twenty leaders are killed one after another under load. The test prints how long it takes
-// until mail is accepted again. Compare this with docs/reference/guarantees.md, but note that other
-// scenarios run at the same time.
+// Twenty leaders in a row are killed under load, and the test logs how long it
+// takes for mail to be accepted again. When comparing this with
+// docs/reference/guarantees.md, bear in mind that other tests run concurrently.
 func TestTwentyLeadersKilled(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, nil)
@@ -122,8 +122,8 @@ func TestTwentyLeadersKilled(t *testing.T) {
 	b.checkSameState()
 }
 
-// All members are restarted in turn under load, as for an upgrade. No client may get a
-// permanent error.
+// The members are restarted one at a time under load, as in an upgrade. Clients
+// must never see a permanent error.
 func TestRollingRestart(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, nil)

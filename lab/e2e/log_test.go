@@ -12,7 +12,7 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 )
 
-// The log of a member is a full pipe that is never read.
+// A member logs to a full pipe that nobody reads.
 func TestMailFlowsWhileTheLogIsNotRead(t *testing.T) {
 	t.Parallel()
 	b := startWithOptions(t, loopback.Options{})

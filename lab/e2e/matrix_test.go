@@ -17,9 +17,10 @@ import (
 	"mailraft/lab/postfix"
 )
 
-// Five mail programs send the same 200 messages to mailraft, which delivers each of them to
-// Postfix, Exim, Dovecot and a Maildir. Every message must arrive once in each mailbox and show
-// the same subject, text and attachments, and its signature must be valid.
+// Five mail clients send the same 200 messages to mailraft, which delivers each
+// one to Postfix, Exim, Dovecot and a Maildir. Every message must arrive
+// exactly once in each mailbox, with its subject, text and attachments intact
+// and a valid signature.
 func TestMatrix(t *testing.T) {
 	b := startWithOptions(t, loopback.Options{Params: slowTakeover})
 	m := newMatrix(t, b)
@@ -39,13 +40,13 @@ func TestMatrix(t *testing.T) {
 	m.check()
 }
 
-// matrix runs the servers of TestMatrix.
+// matrix runs the servers for TestMatrix.
 type matrix struct {
 	b        *boundary
 	clients  []string // each has its own mailboxes
-	dir      string   // has the messages
+	dir      string   // contains the messages
 	postfix  *postfix.Postfix
-	relay    string // port of Postfix that sends all mail to mailraft
+	relay    string // Postfix port that relays all mail to mailraft
 	exim     *exim
 	dovecot  *dovecot
 	public   string   // DKIM public key
@@ -77,8 +78,8 @@ func newMatrix(t *testing.T, b *boundary) *matrix {
 	return m
 }
 
-// startPostfix runs a Postfix that delivers mail for postfix.test to Maildirs. On a second port,
-// it accepts mail from the test and sends it to mailraft.
+// startPostfix runs a Postfix that delivers mail for postfix.test to Maildirs.
+// Mail received on a second port is relayed to mailraft.
 func (m *matrix) startPostfix() {
 	t := m.b.t
 	t.Helper()
@@ -113,7 +114,7 @@ func (m *matrix) startPostfix() {
 	})
 }
 
-// send sends all messages to the recipients with a mail program.
+// send sends all the messages to the recipients using the named mail client.
 func (m *matrix) send(client string, to ...string) error {
 	members := m.b.Members
 	switch client {
@@ -132,7 +133,8 @@ func (m *matrix) send(client string, to ...string) error {
 	return runClient(debianPython, append([]string{"testdata/matrix/send.py", addr, m.dir}, to...), "")
 }
 
-// runClient runs a program with a file as its standard input, or without input if stdin is "".
+// runClient runs a program with its standard input read from the file stdin, or
+// with no input if stdin is "".
 func runClient(name string, args []string, stdin string) error {
 	cmd := exec.Command(name, args...)
 	if stdin != "" {
@@ -168,8 +170,8 @@ func (m *matrix) countMessages() error {
 	return nil
 }
 
-// check compares the messages in all mailboxes with those that were sent. It reads those of
-// Dovecot over IMAP.
+// check compares the messages in every mailbox with the originals. Dovecot's
+// mailboxes are read over IMAP.
 func (m *matrix) check() {
 	m.b.t.Helper()
 	args := []string{"testdata/matrix/check.py", m.dir, m.public}
@@ -184,7 +186,8 @@ func (m *matrix) check() {
 	}
 }
 
-// matrixMain needs the directory, the user ID, the group ID, and the mailboxes.
+// matrixMain is a main.cf template that takes the directory, user ID, group ID
+// and mailboxes.
 const matrixMain = `mynetworks = 127.0.0.0/8
 mydestination =
 local_recipient_maps =

@@ -13,20 +13,20 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 )
 
-// addMember adds a new member to a shard, which counts from 1, and starts the member.
+// addMember adds a new member to a shard and starts it. Shards are numbered from 1.
 func (b *boundary) addMember(shard int) (*loopback.Member, error) {
 	number := len(b.Members) + 1
 	if b.Witness {
 		number--
 	}
-	if err := b.CreateMember(loopback.Place{Name: fmt.Sprint("m", number), Shard: shard}); err != nil {
+	if err := b.CreateMember(loopback.Placement{Name: fmt.Sprint("m", number), Shard: shard}); err != nil {
 		return nil, err
 	}
 	m := b.Members[len(b.Members)-1]
 	return m, b.Join(b.ctx, m, "--shard", fmt.Sprint(shard))
 }
 
-// members returns the list of members as the first running member reports it.
+// members returns the member list as reported by the first running member.
 func (b *boundary) members() []api.MemberInfo {
 	b.t.Helper()
 	for _, m := range b.Members {
@@ -43,7 +43,7 @@ func (b *boundary) members() []api.MemberInfo {
 	return nil
 }
 
-// awaitVoters waits until the boundary has exactly these members, all up and voting.
+// awaitVoters waits until the cluster has exactly these members, all up and voting.
 func (b *boundary) awaitVoters(names ...string) {
 	b.t.Helper()
 	b.eventually("the voters are "+strings.Join(names, ", "), func() error {
@@ -64,7 +64,7 @@ func (b *boundary) awaitVoters(names ...string) {
 	})
 }
 
-// dropMember stops a member and removes it from the list that the test uses.
+// dropMember stops a member and removes it from the test's member list.
 func (b *boundary) dropMember(m *loopback.Member) {
 	m.Stop()
 	var rest []*loopback.Member
@@ -76,8 +76,8 @@ func (b *boundary) dropMember(m *loopback.Member) {
 	b.Members = rest
 }
 
-// A member loses its disk under load and joins again under its name. The others must deliver
-// its messages.
+// A member loses its disk under load and rejoins with the same name. The others
+// must deliver its messages.
 func TestLostDisk(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, nil)
@@ -168,8 +168,8 @@ func TestGrowAndShrink(t *testing.T) {
 	b.checkSameState()
 }
 
-// A leader is drained under load: it hands over the leadership and its messages, and accepts
-// mail again afterwards.
+// The leader is drained under load. It must hand over leadership and its
+// messages, and accept mail again afterwards.
 func TestDrain(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, nil)

@@ -26,15 +26,16 @@ import (
 	"mailraft/internal/fixedport"
 )
 
-// OpenDKIM signs mail, and a filter with Python's libmilter binding changes or rejects it.
-// Every recipient must get the changed header, and the signature must stay valid below the
-// trace fields of mailraft and Dovecot.
+// OpenDKIM signs mail, and a filter using Python's libmilter binding modifies
+// or rejects it. Every recipient must see the modified headers, and the
+// signature must remain valid after mailraft and Dovecot add their trace
+// headers.
 func TestMilters(t *testing.T) {
 	t.Parallel()
 	f := newFilters(t)
 	f.start(f.opendkim())
 	policy := f.start(f.policyFilter())
-	b := startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: func(_ int, text string) string { return text + f.toml() }})
+	b := startWithOptions(t, loopback.Options{Params: slowTakeover, EditConfig: func(_ int, text string) string { return text + f.toml() }})
 	d := newDovecot(t)
 	d.start()
 	b.deliverToDovecot(d)
@@ -88,8 +89,9 @@ func TestMilters(t *testing.T) {
 	b.checkSameState()
 }
 
-// checkTakeover quarantines a message, kills its primary server, and releases the message. The
-// shadow server must deliver it with the header from the filters.
+// checkTakeover quarantines a message, kills its primary server and releases
+// the message. The shadow server must deliver it with the filters' header
+// changes.
 func (f *filters) checkTakeover(b *boundary) {
 	f.t.Helper()
 	primary := b.Members[1]
@@ -114,7 +116,8 @@ func (f *filters) checkTakeover(b *boundary) {
 	b.awaitReady()
 }
 
-// checkWithoutFilter stops a filter. Clients must get a temporary error, and status must name the filter.
+// checkWithoutFilter stops a filter. Clients must get a temporary error, and
+// status must identify the filter.
 func (f *filters) checkWithoutFilter(b *boundary, policy *exec.Cmd) {
 	f.t.Helper()
 	f.stop(policy)
@@ -135,14 +138,14 @@ func (f *filters) checkWithoutFilter(b *boundary, policy *exec.Cmd) {
 	f.checkMessage(b.awaitMessage("back"))
 }
 
-// debianPython is the Python for which Debian packages install modules.
+// debianPython is the interpreter that Debian packages install their modules for.
 const debianPython = "/usr/bin/python3"
 
-// filters runs the filter programs of a test.
+// filters runs a test's mail filters.
 type filters struct {
 	t      *testing.T
 	dir    string
-	addr   string // of the policy filter
+	addr   string // policy filter address
 	public string // DKIM public key
 }
 
@@ -192,10 +195,12 @@ func (f *filters) policyFilter() (*exec.Cmd, string, string) {
 	return exec.Command(debianPython, "testdata/filter.py", port), "tcp", f.addr
 }
 
-// startTime limits the start of a program. Rspamd needs seconds even on an idle machine.
-const startTime = 3 * time.Minute
+// startupTimeout limits how long a program may take to start. Rspamd takes
+// several seconds even on an idle machine.
+const startupTimeout = 3 * time.Minute
 
-// start runs a filter until the test ends, and waits until it accepts connections.
+// start launches a filter and waits for it to accept connections. It runs until
+// the test ends.
 func (f *filters) start(cmd *exec.Cmd, network, address string) *exec.Cmd {
 	f.t.Helper()
 	var out bytes.Buffer
@@ -209,7 +214,7 @@ func (f *filters) start(cmd *exec.Cmd, network, address string) *exec.Cmd {
 			f.t.Logf("%s:\n%s", cmd, &out)
 		}
 	})
-	for end := time.Now().Add(startTime); ; time.Sleep(50 * time.Millisecond) {
+	for end := time.Now().Add(startupTimeout); ; time.Sleep(50 * time.Millisecond) {
 		c, err := net.Dial(network, address)
 		if err == nil {
 			c.Close()
@@ -228,7 +233,8 @@ func (f *filters) stop(cmd *exec.Cmd) {
 	}
 }
 
-// text returns a message that OpenDKIM signs. The policy filter reacts to its subject.
+// text returns a message that OpenDKIM will sign. The subject determines what
+// the policy filter does.
 func (f *filters) text(subject, more string) string {
 	return "From: Ann <ann@sender.example>\r\nTo: somebody@example.test\r\nSubject: " + subject + "\r\nMessage-ID: <" + subject + "@sender.example>\r\n" + more +
 		"Date: Thu, 1 Jan 2026 10:00:00 +0000\r\nMIME-Version: 1.0\r\n\r\nHello,\r\n.\r\n  there  \r\n\r\n"
@@ -236,7 +242,8 @@ func (f *filters) text(subject, more string) string {
 
 var checked = regexp.MustCompile(`(?m)^X-Checked: <ann@sender\.example> from 127\.0\.0\.1,\r?\n\tid [0-9a-f]{16}\.\d+, \d+ bytes\r?$`)
 
-// checkMessage checks that both filters have changed the message, and that its signature is valid.
+// checkMessage checks that both filters modified the message and that its
+// signature is valid.
 func (f *filters) checkMessage(text string) {
 	f.t.Helper()
 	if !checked.MatchString(text) || strings.Contains(text, "X-Old") || !strings.Contains(text, "\nDKIM-Signature: ") {

@@ -14,8 +14,9 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 )
 
-// Mail is delivered directly to the MX hosts of a domain. If a domain does not exist, has a
-// null MX, or points back to the boundary, the sender must get a report.
+// Mail is delivered directly to a domain's MX hosts. If the domain doesn't
+// exist, has a null MX or points back to the cluster, the sender must get a
+// bounce.
 func TestDirectDelivery(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
@@ -32,7 +33,7 @@ func TestDirectDelivery(t *testing.T) {
 	b := startWithOptions(t, loopback.Options{
 		Host: hostAddr,
 		Wrap: func(i int) []string { return []string{"ip", "netns", "exec", fmt.Sprintf("h%d", i)} },
-		Edit: func(i int, text string) string {
+		EditConfig: func(i int, text string) string {
 			return text + fmt.Sprintf("\n[[smtp.listener]]\nlisten = %q\nrole = \"internal\"\nrelay-networks = [\"10.77.0.0/16\"]\n\n[deliver]\nresolvers = [%q]\n",
 				net.JoinHostPort(hostAddr(i), port), mailboxHost)
 		},
@@ -65,7 +66,7 @@ func TestDirectDelivery(t *testing.T) {
 	}
 }
 
-// startNameServer runs a dnsmasq that answers only with the given records.
+// startNameServer runs a dnsmasq that serves only the given records.
 func startNameServer(t *testing.T, records ...string) {
 	t.Helper()
 	cmd := exec.Command("dnsmasq", append([]string{"--keep-in-foreground", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--user=root", "--pid-file=",

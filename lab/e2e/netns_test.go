@@ -17,12 +17,13 @@ import (
 	"mailraft/internal/ledger"
 )
 
-// hosts provides a network namespace for each member, so that the test can cut links. The
-// namespace of the test is the router between them.
+// hosts gives each member its own network namespace so that tests can cut
+// links. The test's namespace routes between them.
 type hosts struct{ t *testing.T }
 
-// runInNamespace repeats the test in its own network and mount namespace. It returns true in
-// the repeated run, and false in the original one, which must then return.
+// runInNamespace reruns the test in its own network and mount namespaces. It
+// returns true in the rerun, and false in the original test, which must then
+// return.
 func runInNamespace(t *testing.T) bool {
 	t.Helper()
 	const mark = "MAILRAFT_E2E_NAMESPACE"
@@ -65,7 +66,7 @@ func newHosts(t *testing.T, n int) *hosts {
 	return h
 }
 
-// mailboxHost is the address of the mailbox servers. All members can always reach it.
+// mailboxHost is the mailbox servers' address. It's always reachable from every member.
 const mailboxHost = "10.77.99.1"
 
 func hostAddr(i int) string { return fmt.Sprintf("10.77.%d.2", i) }
@@ -75,7 +76,7 @@ func (h *hosts) ip(format string, a ...any) {
 	runCommand(h.t, "ip", strings.Fields(fmt.Sprintf(format, a...))...)
 }
 
-// cut silently drops the packets from host i to host k. heal ends this.
+// cut silently drops packets from host i to host k until heal is called.
 func (h *hosts) cut(i, k int)  { h.rule("add", i, k) }
 func (h *hosts) heal(i, k int) { h.rule("del", i, k) }
 
@@ -84,8 +85,9 @@ func (h *hosts) rule(verb string, i, k int) {
 	h.ip("rule %s from 10.77.%d.0/24 to 10.77.%d.0/24 blackhole", verb, i, k)
 }
 
-// A primary server loses its connection to the other members, but not to the mailbox server.
-// It must stop delivering before its shadow servers start.
+// A primary server is partitioned from the other members but can still reach
+// the mailbox server. It must stop delivering before its shadow servers take
+// over.
 func TestIsolatedPrimary(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
@@ -133,8 +135,8 @@ func startOnHosts(t *testing.T, h *hosts) *boundary {
 	})
 }
 
-// mailboxServer is an LMTP server that takes half a second for each message, and records
-// the deliveries.
+// mailboxServer is an LMTP server that records deliveries and takes half a
+// second per message.
 type mailboxServer struct {
 	addr string
 
@@ -216,7 +218,7 @@ func (s *mailboxServer) checkReceived(from string, n int) error {
 	return nil
 }
 
-// checkTotal returns nil if at least n different messages were delivered.
+// checkTotal returns nil if at least n distinct messages were delivered.
 func (s *mailboxServer) checkTotal(n int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -230,8 +232,8 @@ func (s *mailboxServer) checkTotal(n int) error {
 	return nil
 }
 
-// handover returns the time of the last delivery by the old owner, the time of the first
-// delivery by another member, and the number of messages that both delivered.
+// handover returns the times of the old owner's last delivery and of the first
+// delivery by another member, and the number of messages delivered by both.
 func (s *mailboxServer) handover(old string) (last, first time.Time, twice int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

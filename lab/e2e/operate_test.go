@@ -18,7 +18,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// startGuide creates a boundary on three of n hosts. Members are taken over after a few seconds.
+// startGuide creates a cluster on three of n hosts, configured to take over a
+// failed member's messages within a few seconds.
 func startGuide(t *testing.T, n int) (*guide, *hosts) {
 	t.Helper()
 	net := newHosts(t, n)
@@ -28,7 +29,9 @@ func startGuide(t *testing.T, n int) (*guide, *hosts) {
 	return g, net
 }
 
-// The sections of docs/operations/cluster.md and docs/operations/disaster-recovery.md about members that are drained, disconnected, moved and rolled back.
+// This test runs the procedures in docs/operations/cluster.md and
+// docs/operations/disaster-recovery.md for drained, partitioned, moved and
+// rolled-back members.
 func TestOperateMembers(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
@@ -86,12 +89,13 @@ func TestOperateMembers(t *testing.T) {
 	g.newHost(3)
 	g.hosts[3].copyMember(m2)
 	g.hosts[3].launch()
-	g.hosts[3].awaitRefusal()
+	g.hosts[3].awaitRejection()
 	g.play("Stop a clone of a member", map[string]string{"shows the clone's address": `a clone of this member at 10\.77\.3\.2 was rejected`})
 }
 
-// copyDisksInTurn returns an image of each running member. It repeats each copy until its state shows that
-// the members before it had more log entries than their images. Only then can they notice that they were rolled back.
+// copyDisksInTurn returns a disk image of each running member. It retakes each
+// image until its state shows that the members copied earlier have advanced
+// past their own images. Otherwise they couldn't detect the rollback.
 func (g *guide) copyDisksInTurn() (images []string) {
 	g.at.t.Helper()
 	ends := map[mail.MemberID]uint64{} // the last log index in the image of each member
@@ -113,7 +117,8 @@ func (g *guide) copyDisksInTurn() (images []string) {
 	return images
 }
 
-// openImage opens a copy of an image of this host, so that the image stays as it is.
+// openImage opens a copy of one of this host's disk images, leaving the
+// original unchanged.
 func (h *guideHost) openImage(image string) *datadir.Offline {
 	h.t.Helper()
 	c, err := config.Load(h.configFile())
@@ -129,7 +134,7 @@ func (h *guideHost) openImage(image string) *datadir.Offline {
 	return dir
 }
 
-// copyMember starts to use the configuration and the disk of another member.
+// copyMember turns h into a clone of m by copying its configuration and disk.
 func (h *guideHost) copyMember(m *guideHost) {
 	h.t.Helper()
 	text, err := os.ReadFile(m.configFile())
@@ -141,7 +146,8 @@ func (h *guideHost) copyMember(m *guideHost) {
 	h.replaceDisk(m.copyRunningDisk())
 }
 
-// playFullDisk lets a member refuse mail for want of disk space.
+// playFullDisk runs the procedure for a member that defers mail because it's
+// out of disk space.
 func playFullDisk(h *guideHost) {
 	h.t.Helper()
 	h.editConfig("[cluster]\n", "[disk]\nspace-min = \"1000000GiB\"\nspace-medium = \"1000000GiB\"\n[cluster]\n")
@@ -152,7 +158,8 @@ func playFullDisk(h *guideHost) {
 	h.runLine("systemctl restart mailraft", "")
 }
 
-// playWrongCertificate names a certificate in the configuration that does not exist.
+// playWrongCertificate runs the procedure for a configuration that refers to a
+// missing certificate.
 func playWrongCertificate(h *guideHost) {
 	h.t.Helper()
 	const heading, wrong = "Fix an invalid configuration or certificate", "tls-cert = \"/missing.pem\"\ntls-key = \"/missing.key\"\n"
@@ -165,7 +172,8 @@ func playWrongCertificate(h *guideHost) {
 	h.run(strings.Join(h.Section(heading), ""), nil)
 }
 
-// The sections of docs/operations/cluster.md and docs/operations/disaster-recovery.md about members that are removed, lost and recovered.
+// This test runs the procedures in docs/operations/cluster.md and
+// docs/operations/disaster-recovery.md for removed, lost and recovered members.
 func TestOperateLostMembers(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
@@ -201,14 +209,14 @@ func TestOperateLostMembers(t *testing.T) {
 	m2.run(undo[1], nil)
 	m1.runLine("mailraft status", "accepted +Yes") // without a quorum, m3 would make them wait again
 	m3.launch()                                    // it may be refused before it is ready
-	m3.awaitRefusal()
+	m3.awaitRejection()
 	m1.runLine("mailraft status", "m3: rejected")
 	g.subject = "m3"
 	g.play("Replace a failed member", nil)
 	retry(t, g.checkHealthy)
 	m3.run(strings.Join(g.Section("Salvage mail from an old data directory"), ""), nil)
 
-	m2.mayBeRefused = true
+	m2.mayBeRejected = true
 	m1.run(g.Section("Remove a member")[0], nil)
 	retry(t, func() error {
 		if out := m1.sh("mailraft boundary members -o id | wc -l"); strings.TrimSpace(out) != "2" {
@@ -218,9 +226,11 @@ func TestOperateLostMembers(t *testing.T) {
 	})
 }
 
-// awaitRecordedProgress waits until the state knows that this member has more entries than its last disk image.
-// Only then can the other members notice that the image is old. The leader records the progress of
-// the members with the entry that it writes each second, so a few more entries are enough.
+// awaitRecordedProgress waits until the replicated state shows that this member
+// has advanced past its latest disk image. Until then, the other members can't
+// tell that the image is stale. The leader records each member's progress in
+// the entry it writes every second, so waiting for a few more entries is
+// enough.
 func (h *guideHost) awaitRecordedProgress() {
 	h.t.Helper()
 	readCommitIndex := func() uint64 {

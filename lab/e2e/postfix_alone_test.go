@@ -22,8 +22,9 @@ import (
 	hostpostfix "mailraft/mailhost/postfix"
 )
 
-// comparedWays are ways in which a Postfix stores mail. LMTP and DIR stand for the address and the directory of Dovecot.
-var comparedWays = []struct {
+// comparedTransports lists the Postfix delivery configurations to compare. LMTP
+// and DIR are placeholders for Dovecot's address and directory.
+var comparedTransports = []struct {
 	name, main, service string
 	isSorted            bool // the rule for X-Original-To works
 }{
@@ -39,7 +40,8 @@ const (
 	lda    = " user=nobody argv=/usr/lib/dovecot/dovecot-lda -c DIR/dovecot.conf -f ${sender} -a ${recipient} -d ${user}"
 )
 
-// comparedMail is sent on each way. Dovecot's process dies when it looks up the user broken.
+// comparedMail is sent through each transport. Looking up the user "broken"
+// kills the Dovecot process.
 var comparedMail = []struct {
 	subject, to, body string
 	stored            int
@@ -78,8 +80,9 @@ local_header_rewrite_clients =
 in_flow_delay = 0
 `
 
-// The same mail passes a Postfix before and after it is connected to mailraft. The users must have the same messages in the
-// same folders, apart from the trace fields.
+// The same mail is sent through Postfix before and after connecting it to
+// mailraft. Users must end up with the same messages in the same folders, apart
+// from trace headers.
 func TestUsersGetTheSameAsFromPostfixAlone(t *testing.T) {
 	b := startWithOptions(t, loopback.Options{Members: 1, Params: slowTakeover})
 	d := newDovecot(t)
@@ -97,7 +100,7 @@ func TestUsersGetTheSameAsFromPostfixAlone(t *testing.T) {
 	b.deliverToDovecot(d)
 	b.cli("directory", "next-hop", "add", "lmtp://"+d.addr, "--recipients-max", "1")
 
-	for _, way := range comparedWays {
+	for _, way := range comparedTransports {
 		t.Run(way.name, func(t *testing.T) {
 			b := &boundary{b.Boundary, t, b.ctx}
 			o := postfix.Options{Main: comparedPostfix + expand(way.main) + "\n", Services: "old unix - " + expand(way.service) + "\n"}
@@ -117,28 +120,29 @@ func TestUsersGetTheSameAsFromPostfixAlone(t *testing.T) {
 	// Only the broken account was deferred, and Dovecot did not count as down for it.
 	b.eventually("each way has passed its mail to mailraft", func() error {
 		ids := b.cli("message", "list", "-o", "id", "--reason-match", "while processing this recipient")
-		if len(strings.Fields(ids)) != len(comparedWays) {
+		if len(strings.Fields(ids)) != len(comparedTransports) {
 			return fmt.Errorf("the queue has:\n%s", b.cli("message", "list"))
 		}
 		return nil
 	})
 }
 
-// connectPostfix changes the next hop and the files of a stopped Postfix as "host connect" does. It returns the options for a new
-// Postfix with these changes, except for the listener for bounces, whose port is fixed.
+// connectPostfix updates the next hop and a stopped Postfix's files as "host
+// connect" would. It returns the options for a new Postfix with those changes,
+// leaving out the bounce listener because its port is fixed.
 func (b *boundary) connectPostfix(o postfix.Options, d *dovecot) postfix.Options {
 	b.t.Setenv("MAIL_CONFIG", filepath.Join(o.Dir, "etc"))
 	_, port, _ := net.SplitHostPort(d.addr)
-	ways, err := hostpostfix.FindWays(b.ctx, []string{"ann@dovecot.test"}, []string{port})
+	ways, err := hostpostfix.DetectRoutes(b.ctx, []string{"ann@dovecot.test"}, []string{port})
 	if err != nil {
 		b.t.Fatal(err)
 	}
 
-	recipientsMax := "0" // an earlier way may have set a limit
+	maxRecipients := "0" // an earlier way may have set a limit
 	if ways.SplitsAtDelivery(ways.Settings) {
-		recipientsMax = "1"
+		maxRecipients = "1"
 	}
-	b.cli("directory", "next-hop", "set", "lmtp://"+d.addr, "--recipients-max", recipientsMax)
+	b.cli("directory", "next-hop", "set", "lmtp://"+d.addr, "--recipients-max", maxRecipients)
 
 	plan := ways.Plan(ways.Settings, hostpostfix.Transport([]string{b.Members[0].SMTP}))
 	if err := ways.Connect(b.ctx, plan); err != nil {
@@ -154,7 +158,8 @@ func (b *boundary) connectPostfix(o postfix.Options, d *dovecot) postfix.Options
 	return o
 }
 
-// sendComparedMail sends comparedMail through a new Postfix. It describes the stored messages, and deletes them.
+// sendComparedMail sends comparedMail through a new Postfix, returns a
+// description of the stored messages, and deletes them.
 func (b *boundary) sendComparedMail(o postfix.Options, d *dovecot) string {
 	p, err := postfix.Start(b.ctx, o)
 	if err != nil {
@@ -193,7 +198,8 @@ func (b *boundary) sendComparedMail(o postfix.Options, d *dovecot) string {
 	return strings.Join(stored, "\n")
 }
 
-// takeComparedMessage deletes a message, and returns its header and body without the trace fields.
+// takeComparedMessage deletes a message and returns its headers and body,
+// without the trace headers.
 func takeComparedMessage(t *testing.T, file string) string {
 	f, err := os.Open(file)
 	if err != nil {
@@ -212,8 +218,9 @@ func takeComparedMessage(t *testing.T, file string) string {
 	return fmt.Sprintf("%q %q", m.Header, body)
 }
 
-// The installation refuses a Dovecot with which users would get less than from Postfix alone.
-func TestDovecotThatWouldDeliverDifferentlyIsRefused(t *testing.T) {
+// Installation must reject a Dovecot configuration that would serve users worse
+// than Postfix alone did.
+func TestDovecotThatWouldDeliverDifferentlyIsRejected(t *testing.T) {
 	t.Parallel()
 	for _, row := range []struct {
 		users, settings string

@@ -22,16 +22,18 @@ import (
 	"mailraft/lab/postfix"
 )
 
-// A site that leaves Postfix keeps its mail filters. So this file sends the same messages through Postfix and through
-// mailraft, which use the same real filters, and compares the replies and what the next server gets. These differences
+// Sites migrating from Postfix keep their mail filters. This file sends the
+// same messages through Postfix and mailraft, using the same real filters, and
+// compares the replies and what the next hop receives. Only these differences
 // are allowed:
 //
-//   - The text of the reply 250, because it has the queue id.
-//   - The server's own Received field. Each server has its own words, so only the client's name is compared. And mailraft
-//     adds the field at delivery, so it is also above the fields that a filter inserts at the very top.
-//   - The order of the lines in Rspamd's list of symbols, which Rspamd does not define.
+//   - The text of the 250 reply, which contains the queue ID.
+//   - The server's own Received header. The wording differs, so only the client
+//     name is compared. mailraft also adds it at delivery time, so it appears
+//     above headers that a filter inserts at the very top.
+//   - The order of Rspamd's symbol list, which is undefined.
 
-// The test has a network of its own, so it can choose all addresses.
+// The test runs in its own network namespace, so it can use any addresses.
 const (
 	namedClient    = "198.18.0.7"
 	namelessClient = "198.18.0.8"
@@ -43,7 +45,7 @@ const (
 	opendmarcAddr = "127.0.0.1:8893"
 )
 
-// filterChain has the addresses at which the two servers use the same filters.
+// filterChain holds the Postfix and mailraft addresses that use the same filters.
 type filterChain struct{ postfix, mailraft string }
 
 var (
@@ -51,21 +53,22 @@ var (
 	withDMARC  = filterChain{postfix: "127.0.0.1:2502", mailraft: "127.0.0.1:2602"} // OpenDKIM, then OpenDMARC
 )
 
-// filterCase is a message. reply, has and lacks show that the filters have acted at all.
+// filterCase is a test message. Its reply, has and omits fields confirm that
+// the filters actually ran.
 type filterCase struct {
-	name          string // also the beginning of the subject and of the Message-ID
+	name          string // also the prefix of the subject and Message-ID
 	chain         filterChain
-	client        string // default namedClient
-	fields        string // above the usual ones
-	subject, body string // below the usual ones
+	client        string // defaults to namedClient
+	fields        string // prepended to the standard headers
+	subject, body string // appended to the standard subject and body
 	isSigned      bool
 
-	reply      string // beginning of the reply; default 250
-	has, lacks string // in the delivered message
+	reply      string // reply prefix; defaults to 250
+	has, omits string // text that must, or must not, be in the delivered message
 }
 
 var filterCases = []filterCase{
-	{name: "named", chain: withRspamd, has: "X-Spamd-Result", lacks: "HFILTER_HOSTNAME_UNKNOWN"},
+	{name: "named", chain: withRspamd, has: "X-Spamd-Result", omits: "HFILTER_HOSTNAME_UNKNOWN"},
 	{name: "nameless", chain: withRspamd, client: namelessClient, has: "HFILTER_HOSTNAME_UNKNOWN"},
 	{name: "lying", chain: withRspamd, client: lyingClient, has: "HFILTER_HOSTNAME_UNKNOWN"},
 	{name: "bargain", chain: withRspamd, has: "Subject: [spam] bargain"},
@@ -75,18 +78,18 @@ var filterCases = []filterCase{
 	{name: "footer-large", chain: withRspamd, body: strings.Repeat("The figures follow.\r\n", 10_000), has: "registered office"},
 	{name: "gtube", chain: withRspamd, body: gtube + "\r\n", reply: "554 5.7.1"},
 	{name: "genuine", chain: withDMARC, isSigned: true, has: "dmarc=pass"},
-	{name: "genuine-with-result", chain: withDMARC, isSigned: true, fields: forgedResult, has: "dmarc=pass", lacks: "forged"},
+	{name: "genuine-with-result", chain: withDMARC, isSigned: true, fields: forgedResult, has: "dmarc=pass", omits: "forged"},
 	{name: "unsigned", chain: withDMARC, reply: "550 5.7.1"},
 	{name: "forged", chain: withDMARC, fields: forgedResult, reply: "550 5.7.1"},
 	{name: "archive", chain: withRspamd, has: "X-Spamd-Result"},
 }
 
 const (
-	gtube        = "XJS*C4JDBQADN1.NSBN3*2IDNEN*GTUBE-STANDARD-ANTI-UBE-TEST-EMAIL*C.34X" // the test pattern of spam filters
+	gtube        = "XJS*C4JDBQADN1.NSBN3*2IDNEN*GTUBE-STANDARD-ANTI-UBE-TEST-EMAIL*C.34X" // standard test pattern for spam filters
 	forgedResult = "Authentication-Results: mx.example.test; dkim=pass (forged) header.d=bank.example\r\n"
 )
 
-func TestFiltersAsWithPostfix(t *testing.T) {
+func TestFiltersMatchPostfix(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
 		return
@@ -98,7 +101,7 @@ func TestFiltersAsWithPostfix(t *testing.T) {
 	f.start(f.verifier("opendmarc", "Socket inet:8893@127.0.0.1\nRejectFailures true\nSPFIgnoreResults true"), "tcp", opendmarcAddr)
 	theirs, ours := startSink(t), startSink(t)
 	f.startPostfix(theirs)
-	b := startWithOptions(t, loopback.Options{Members: 1, Edit: func(_ int, text string) string { return text + filterChainsTOML() }})
+	b := startWithOptions(t, loopback.Options{Members: 1, EditConfig: func(_ int, text string) string { return text + filterChainsTOML() }})
 	b.cli("directory", "domain", "add", "far.test", "--next-hop", "smtp://"+ours.addr)
 	b.cli("directory", "domain", "add", "*", "--next-hop", "smtp://"+ours.addr)
 
@@ -128,15 +131,16 @@ func TestFiltersAsWithPostfix(t *testing.T) {
 	}
 }
 
-// compare checks the message that mailraft has delivered against that of Postfix.
+// compare checks the message delivered by mailraft against the one delivered by
+// Postfix.
 func (c filterCase) compare(t *testing.T, got, want string) {
 	t.Helper()
 	got, want = removeAllowedDifferences(got), removeAllowedDifferences(want)
 	if !strings.Contains(want, c.has) {
 		t.Errorf("%s: the message of Postfix lacks %q:\n%.3000s", c.name, c.has, want)
 	}
-	if c.lacks != "" && strings.Contains(want, c.lacks) {
-		t.Errorf("%s: the message of Postfix has %q:\n%.3000s", c.name, c.lacks, want)
+	if c.omits != "" && strings.Contains(want, c.omits) {
+		t.Errorf("%s: the message of Postfix has %q:\n%.3000s", c.name, c.omits, want)
 	}
 	if got != want {
 		t.Errorf("%s: mailraft delivers\n%.3000s\nand Postfix\n%.3000s", c.name, got, want)
@@ -157,7 +161,7 @@ func removeAllowedDifferences(text string) string {
 	})
 }
 
-// compose returns the text of a case.
+// compose returns the message for a test case.
 func (f *filters) compose(c filterCase) string {
 	f.t.Helper()
 	text := "From: Bank <service@bank.example>\r\nTo: Bob <bob@far.test>\r\nSubject: " + c.name + c.subject + "\r\n" +
@@ -175,8 +179,9 @@ func (f *filters) compose(c filterCase) string {
 	return c.fields + string(signed)
 }
 
-// sendFrom sends a message from the given IP address, and returns "250" or the error. The envelope has another domain
-// than the field From, so that only a signature can satisfy DMARC.
+// sendFrom sends a message from the given IP address and returns "250" or the
+// error. The envelope sender and From header use different domains, so only a
+// DKIM signature can satisfy DMARC.
 func sendFrom(client, server, text string) string {
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(client)}}
 	conn, err := dialer.Dial("tcp", server)
@@ -215,7 +220,7 @@ func converse(conn net.Conn, text string) error {
 	return w.Close()
 }
 
-// awaitRelayed returns the message of a case when the sink has it.
+// awaitRelayed waits for the named case's message to reach the sink and returns it.
 func (b *boundary) awaitRelayed(s *sink, name string) (text string) {
 	b.t.Helper()
 	b.eventually(name+" arrives at "+s.addr, func() error {
@@ -229,7 +234,8 @@ func (b *boundary) awaitRelayed(s *sink, name string) (text string) {
 	return text
 }
 
-// startNetwork adds the addresses of the clients, and makes a name server of the test the only source of host names.
+// startNetwork adds the client addresses and makes the test's name server the
+// only source of hostnames.
 func (f *filters) startNetwork() {
 	f.t.Helper()
 	runCommand(f.t, "ip", "link", "set", "lo", "up")
@@ -246,7 +252,7 @@ func (f *filters) startNetwork() {
 	startNameServer(f.t, "--local=/#/", "--host-record="+clientName+","+namedClient, "--ptr-record=9.0.18.198.in-addr.arpa,"+clientName,
 		"--mx-host=mailer.example,"+clientName, "--txt-record=_dmarc.bank.example,v=DMARC1; p=reject",
 		"--txt-record=s1._domainkey.bank.example,v=DKIM1; p="+f.public[:200]+","+f.public[200:])
-	for end := time.Now().Add(startTime); ; time.Sleep(50 * time.Millisecond) {
+	for end := time.Now().Add(startupTimeout); ; time.Sleep(50 * time.Millisecond) {
 		_, err := net.LookupHost(clientName)
 		if err == nil {
 			return
@@ -257,8 +263,9 @@ func (f *filters) startNetwork() {
 	}
 }
 
-// rspamdSettings are the differences from Debian's configuration. One process does all the work, asks no services in the
-// internet, has time on a busy machine, and writes its score into the header.
+// rspamdSettings overrides Debian's configuration so that Rspamd runs a single
+// worker, doesn't query internet services, tolerates a busy machine, and adds
+// its score to the headers.
 var rspamdSettings = map[string]string{
 	"options.inc": `disable_hyperscan = true; url_tld = "${LOCAL_CONFDIR}/override.d/suffixes"; filters = "chartable,dkim,regexp";
 		task_timeout = 5min; dns { timeout = 1min; }`,
@@ -276,7 +283,8 @@ var rspamdSettings = map[string]string{
 	"milter_headers.conf":   `use = ["x-spamd-result"];`,
 }
 
-// rspamd returns the command for Rspamd. It gets a namespace for its processes, so that they all end with the command.
+// rspamd returns the command to run Rspamd. It uses a PID namespace so that all
+// of Rspamd's processes exit with the command.
 func (f *filters) rspamd() *exec.Cmd {
 	f.t.Helper()
 	rules, err := os.ReadFile("testdata/rspamd.local.lua")
@@ -294,7 +302,8 @@ func (f *filters) rspamd() *exec.Cmd {
 	return exec.Command("unshare", args...)
 }
 
-// verifier returns the command for OpenDKIM or OpenDMARC, which trust the results with the same name.
+// verifier returns the command to run OpenDKIM or OpenDMARC. They share an
+// AuthservID so that they trust each other's results.
 func (f *filters) verifier(program, settings string) *exec.Cmd {
 	f.t.Helper()
 	conf := filepath.Join(f.dir, program+".conf")
@@ -303,7 +312,7 @@ func (f *filters) verifier(program, settings string) *exec.Cmd {
 	return exec.Command(program, "-f", option, conf)
 }
 
-// startPostfix runs a Postfix that has both filter chains, and sends all mail to the sink.
+// startPostfix runs a Postfix with both filter chains that relays all mail to the sink.
 func (f *filters) startPostfix(next *sink) {
 	f.t.Helper()
 	host, port, _ := net.SplitHostPort(next.addr)
@@ -326,7 +335,7 @@ func (f *filters) startPostfix(next *sink) {
 	})
 }
 
-// filterChainsTOML returns the configuration of a member with both filter chains.
+// filterChainsTOML returns a member configuration with both filter chains.
 func filterChainsTOML() string {
 	const milter = "\n[[smtp.milter]]\nname = %q\naddress = \"inet:%s\"\nconnect-timeout = \"5m\"\ncommand-timeout = \"5m\"\n"
 	const listener = "\n[[smtp.listener]]\nlisten = %q\nrole = \"mx\"\nmilters = [%s]\n"

@@ -15,8 +15,8 @@ import (
 	"mailraft/lab/page"
 )
 
-// migration runs the commands in docs/standalone/migrate-from-postfix.md as they are printed, with a private Postfix. It
-// replaces only addresses and paths.
+// migration runs the commands in docs/standalone/migrate-from-postfix.md
+// against a private Postfix, changing only addresses and paths.
 type migration struct {
 	*page.Page
 	*boundary
@@ -27,7 +27,7 @@ type migration struct {
 func newMigration(t *testing.T, edit func(p *page.Page, member string) string) *migration {
 	t.Helper()
 	m := &migration{t: t, Page: page.Read(t, "standalone/migrate-from-postfix"), old: newNextHop(t)}
-	m.boundary = startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: func(_ int, text string) string { return edit(m.Page, text) }})
+	m.boundary = startWithOptions(t, loopback.Options{Params: slowTakeover, EditConfig: func(_ int, text string) string { return edit(m.Page, text) }})
 	host, port, err := net.SplitHostPort(m.Members[1].SMTP)
 	if err != nil {
 		t.Fatal(err)
@@ -48,7 +48,7 @@ tlsmgr unix - - n 1000? 1 tlsmgr
 `)
 }
 
-// play runs all commands of a section.
+// play runs all the commands in a section.
 func (m *migration) play(heading string) string {
 	m.t.Helper()
 	return m.shell(strings.Join(m.Section(heading), ""))
@@ -71,7 +71,8 @@ func (m *migration) send(to string) (string, error) {
 	return string(out), err
 }
 
-// flushUntilGone repeats "postqueue -f", as the page advises, until no address in the queue of Postfix contains a text.
+// flushUntilGone reruns "postqueue -f", as the guide advises, until no address
+// in the Postfix queue contains text.
 func (m *migration) flushUntilGone(text string) {
 	m.t.Helper()
 	m.eventually("Postfix has passed on the mail with "+text, func() error {
@@ -98,8 +99,9 @@ func (m *migration) mustSend(to string) {
 	})
 }
 
-// Postfix has mail in its queue, because the mailbox server and the relay do not answer. mailraft
-// takes over a domain, then the rest of the queue, and gives the domain back.
+// Postfix has queued mail because the mailbox server and the relay aren't
+// responding. mailraft takes over one domain, then the rest of the queue, and
+// finally hands the domain back.
 func TestMoveFromPostfix(t *testing.T) {
 	t.Parallel()
 	m := newMigration(t, func(p *page.Page, member string) string {
@@ -139,8 +141,8 @@ func TestMoveFromPostfix(t *testing.T) {
 	m.mustSend("bob@example.org")
 }
 
-// A Postfix with the settings of the page relays mail to mailraft, and rejects recipients that
-// mailraft does not know.
+// With the guide's settings, Postfix relays mail to mailraft and rejects
+// recipients that mailraft doesn't know.
 func TestPostfixInFront(t *testing.T) {
 	t.Parallel()
 	m := newMigration(t, func(_ *page.Page, member string) string { return member })

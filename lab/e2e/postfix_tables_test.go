@@ -17,8 +17,9 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 )
 
-// A site that moves from Postfix brings its tables. This file gives Postfix and mailraft the same tables, sends a
-// message to each address through both, and compares the recipients that the next servers get.
+// Sites migrating from Postfix bring their lookup tables with them. This file
+// loads the same tables into Postfix and mailraft, sends a message to each
+// address through both, and compares the recipients seen by the next hops.
 
 const (
 	siteVirtual = `info@corp.test   anna@corp.test
@@ -58,18 +59,18 @@ var siteAddresses = strings.Fields(`anna@corp.test anna+Lists@corp.test anna-Sho
 	pat@backup.test pat+X@backup.test nobody@backup.test friend@far.test`)
 
 const (
-	refusedAtRCPT = "refused"
-	siteSender    = "sender@far.test"
+	rejectedAtRCPT = "refused"
+	siteSender     = "sender@far.test"
 )
 
-// siteDifferences has the addresses whose mail ends elsewhere on purpose.
+// siteDifferences lists the addresses that mailraft deliberately handles differently.
 var siteDifferences = map[string]struct{ postfix, mailraft string }{
 	// A listed mailbox is sent as the directory spells it.
 	"ANNA@corp.test": {postfix: "ANNA@corp.test", mailraft: "anna@corp.test"},
 	// Another provider may not know details.
 	"bob+X@corp.test": {postfix: "bob+X@corp.test bob+X@far.test", mailraft: "bob+X@corp.test bob@far.test"},
 	// Postfix accepts every address of an alias domain, and leaves the refusal to the mailbox server.
-	"nobody@old.test": {postfix: "nobody@corp.test", mailraft: refusedAtRCPT},
+	"nobody@old.test": {postfix: "nobody@corp.test", mailraft: rejectedAtRCPT},
 }
 
 func TestSameTablesAsPostfix(t *testing.T) {
@@ -109,7 +110,7 @@ func TestSameTablesAsPostfix(t *testing.T) {
 		return nil
 	})
 	for _, address := range siteAddresses {
-		postfix, mailraft := behindPostfix.findEnds(address), behindMailraft.findEnds(address)
+		postfix, mailraft := behindPostfix.finalRecipients(address), behindMailraft.finalRecipients(address)
 		want, isDifferent := siteDifferences[address]
 		if !isDifferent {
 			want.postfix, want.mailraft = postfix, postfix
@@ -120,15 +121,16 @@ func TestSameTablesAsPostfix(t *testing.T) {
 	}
 }
 
-// recorder is an SMTP and LMTP server that accepts all mail, and notes its recipients.
+// recorder is an SMTP and LMTP server that accepts all mail and records the recipients.
 type recorder struct {
 	addr string
-	// accepted has the subject of the message that the server in front has accepted for each address. Each attempt has
-	// its own subject, because an attempt that fails on a busy machine may be delivered too.
+	// accepted maps each address to the subject of the message that the
+	// upstream server accepted for it. Each attempt uses a unique subject,
+	// because on a busy machine a failed attempt may still be delivered.
 	accepted map[string]string
 
-	mu   sync.Mutex
-	ends map[string][]string // recipients by subject
+	mu         sync.Mutex
+	recipients map[string][]string // recipients by subject
 }
 
 func startRecorder(t *testing.T) *recorder {
@@ -137,7 +139,7 @@ func startRecorder(t *testing.T) *recorder {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { l.Close() })
-	r := &recorder{addr: l.Addr().String(), accepted: map[string]string{}, ends: map[string][]string{}}
+	r := &recorder{addr: l.Addr().String(), accepted: map[string]string{}, recipients: map[string][]string{}}
 	go func() {
 		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
 			go r.serve(textproto.NewConn(c))
@@ -168,7 +170,7 @@ func (r *recorder) serve(c *textproto.Conn) {
 			}
 			for _, text := range lines {
 				if subject, ok := strings.CutPrefix(text, "Subject: "); ok {
-					r.note(subject, recipients)
+					r.record(subject, recipients)
 				}
 			}
 			if isLMTP {
@@ -184,24 +186,26 @@ func (r *recorder) serve(c *textproto.Conn) {
 	}
 }
 
-func (r *recorder) note(subject string, ends []string) {
+func (r *recorder) record(subject string, ends []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.ends[subject] = append(r.ends[subject], ends...)
+	r.recipients[subject] = append(r.recipients[subject], ends...)
 }
 
-// findEnds returns the recipients that the mail for an address has reached, or refusedAtRCPT.
-func (r *recorder) findEnds(address string) string {
+// finalRecipients returns the recipients that mail for address was delivered
+// to, or rejectedAtRCPT.
+func (r *recorder) finalRecipients(address string) string {
 	subject, ok := r.accepted[address]
 	if !ok {
-		return refusedAtRCPT
+		return rejectedAtRCPT
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return strings.Join(slices.Sorted(slices.Values(r.ends[subject])), " ")
+	return strings.Join(slices.Sorted(slices.Values(r.recipients[subject])), " ")
 }
 
-// send sends a message to the server in front of the recorder, until that server accepts or refuses it.
+// send sends a message to the upstream server, retrying until it's accepted or
+// permanently rejected.
 func (r *recorder) send(b *boundary, server, address string) {
 	attempt := 0
 	b.eventually("an answer for "+address, func() error {

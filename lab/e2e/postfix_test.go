@@ -29,15 +29,15 @@ import (
 	"mailraft/lab/postfix"
 )
 
-// mailraft delivers through a Postfix that requires STARTTLS and authentication. The first
-// attempts fail because of a wrong password, greylisting and an unknown recipient. For the
-// unknown recipient, the sender must get a report.
+// mailraft delivers through a Postfix that requires STARTTLS and
+// authentication. The first attempts fail due to a wrong password, greylisting
+// and an unknown recipient. The unknown recipient must cause a bounce.
 func TestPostfixAsNextHop(t *testing.T) {
 	t.Parallel()
 	n := newNextHop(t)
 	password := filepath.Join(t.TempDir(), "password")
 	writeText(t, password, "wrong\n", 0o600)
-	b := startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: func(_ int, text string) string {
+	b := startWithOptions(t, loopback.Options{Params: slowTakeover, EditConfig: func(_ int, text string) string {
 		return text + fmt.Sprintf("\n[deliver.credential.isp]\nhosts = [\"127.0.0.1\"]\nuser = \"boundary\"\npassword-file = %q\n", password)
 	}})
 	n.start(b)
@@ -87,14 +87,14 @@ func TestPostfixAsNextHop(t *testing.T) {
 	}
 }
 
-// nextHop runs a Postfix with users that Dovecot authenticates.
+// nextHop runs a Postfix that authenticates users against Dovecot.
 type nextHop struct {
 	*postfix.Postfix
 	t   *testing.T
 	dir string
 
 	mu       sync.Mutex
-	requests map[string]int // policy requests by recipient
+	requests map[string]int // number of policy requests per recipient
 }
 
 func newNextHop(t *testing.T) *nextHop {
@@ -109,7 +109,7 @@ func newNextHop(t *testing.T) *nextHop {
 	return n
 }
 
-// start runs Postfix with authentication and a policy service for recipients.
+// start runs Postfix with authentication and a recipient policy service.
 func (n *nextHop) start(b *boundary) {
 	n.t.Helper()
 	n.startPostfix(b, strings.ReplaceAll(nextHopMain, "POLICY", n.startPolicyService()), nextHopServices)
@@ -163,8 +163,8 @@ func (n *nextHop) startDovecot() {
 	n.t.Fatalf("dovecot has no socket for Postfix:\n%s", log)
 }
 
-// startPolicyService runs a policy service. It defers later@far.test once, rejects nobody@far.test,
-// and accepts all other recipients.
+// startPolicyService runs a policy service. It defers later@far.test once,
+// rejects nobody@far.test, and accepts all other recipients.
 func (n *nextHop) startPolicyService() string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -177,13 +177,13 @@ func (n *nextHop) startPolicyService() string {
 			if err != nil {
 				return
 			}
-			go n.answerPolicyRequests(c)
+			go n.servePolicyRequests(c)
 		}
 	}()
 	return l.Addr().String()
 }
 
-func (n *nextHop) answerPolicyRequests(c net.Conn) {
+func (n *nextHop) servePolicyRequests(c net.Conn) {
 	defer c.Close()
 	recipient := ""
 	for in := bufio.NewScanner(c); in.Scan(); {
@@ -214,7 +214,7 @@ func (n *nextHop) greylistedAttempts() int {
 	return n.requests["later@far.test"]
 }
 
-// awaitMessage waits for the only message of a user, and returns it.
+// awaitMessage waits for a user's only message and returns it.
 func (n *nextHop) awaitMessage(b *boundary, user string) string {
 	n.t.Helper()
 	var text string
@@ -295,7 +295,8 @@ userdb {
 }
 `
 
-// writeCertificates writes a CA, a server certificate for name, and the mailboxes of the next hop.
+// writeCertificates writes a CA, a server certificate for name, and the next
+// hop's mailboxes.
 func writeCertificates(t *testing.T, dir, name string) {
 	t.Helper()
 	issue := func(c, by *x509.Certificate, signer *ecdsa.PrivateKey) (*x509.Certificate, *ecdsa.PrivateKey) {

@@ -14,8 +14,9 @@ import (
 	"mailraft/member/config"
 )
 
-// awaitRedundancy waits until every active message has a primary server, a shadow server and all
-// copies without the lost member. It returns the time since then.
+// awaitRedundancy waits until every active message has a primary server, a
+// shadow server and enough copies, not counting the lost member. It returns the
+// time elapsed since the given time.
 func (b *boundary) awaitRedundancy(without *loopback.Member, since time.Time) time.Duration {
 	b.t.Helper()
 	b.eventually("every message has its copies again", func() error {
@@ -30,7 +31,8 @@ func (b *boundary) awaitRedundancy(without *loopback.Member, since time.Time) ti
 	return time.Since(since).Round(100 * time.Millisecond)
 }
 
-// awaitContent waits until a member has all content, and returns the time since the given moment.
+// awaitContent waits until m has all message content, and returns the time
+// elapsed since the given time.
 func (b *boundary) awaitContent(m *loopback.Member, since time.Time) time.Duration {
 	b.t.Helper()
 	b.eventually(m.Name+" has all content", func() error {
@@ -43,9 +45,9 @@ func (b *boundary) awaitContent(m *loopback.Member, since time.Time) time.Durati
 	return time.Since(since).Round(100 * time.Millisecond)
 }
 
-// The leader is killed and then loses its disk while 2,000 messages are queued. The test
-// measures the time until all messages are redundant again, and until all members have all
-// content.
+// The leader is killed and then loses its disk while 2,000 messages are queued.
+// The test measures how long it takes for every message to be redundant again,
+// and for every member to have all the content.
 func TestRedundancyRestored(t *testing.T) {
 	b := startBoundary(t, nil)
 	b.cli("queue", "suspend", "db/DB1")
@@ -74,7 +76,7 @@ func TestRedundancyRestored(t *testing.T) {
 	b.audit(s.Ledger)
 }
 
-// findMember returns the information of the boundary about a member.
+// findMember looks up a member by name in the cluster's member list.
 func (b *boundary) findMember(name string) (api.MemberInfo, error) {
 	b.t.Helper()
 	for _, m := range b.members() {
@@ -85,12 +87,12 @@ func (b *boundary) findMember(name string) (api.MemberInfo, error) {
 	return api.MemberInfo{}, fmt.Errorf("there is no member %s", name)
 }
 
-// Two members get new addresses: a voter, and a new member that joined with an address at
-// which it cannot be reached.
+// Two members change address: a voter, and a new member that joined with an
+// unreachable address.
 func TestMoveMember(t *testing.T) {
 	t.Parallel()
 	const nowhere = "127.0.0.1:1"
-	b := startWithOptions(t, loopback.Options{Edit: func(i int, text string) string {
+	b := startWithOptions(t, loopback.Options{EditConfig: func(i int, text string) string {
 		if i == 3 {
 			text = strings.Replace(text, "\n\n[http]", fmt.Sprintf("\nadvertise = %q\n\n[http]", nowhere), 1)
 		}

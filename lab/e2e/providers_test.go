@@ -20,11 +20,13 @@ import (
 	"mailraft/lab/postfix"
 )
 
-// providerScript has the replies of a server that differ from the usual ones, by command, "greeting" or ".".
-// They apply to senders whose address begins with "news", and the greeting to all.
+// providerScript overrides a server's replies. The key is a command, "greeting"
+// or ".". The greeting applies to everyone; the other overrides apply only to
+// sender addresses starting with "news".
 type providerScript map[string]string
 
-// providerCases are domains with their servers in the order of preference, and where a message to them ends.
+// providerCases lists domains, their servers in order of preference, and the
+// expected outcome for a message sent to each.
 var providerCases = []struct {
 	domain  string
 	servers []providerScript
@@ -45,8 +47,9 @@ var providerCases = []struct {
 	{"home", []providerScript{{}}, "server 1"},                                       // gets the returned mail
 }
 
-// Postfix and mailraft send the same mail to the same scripted providers. Each message must end at the same place.
-func TestMailEndsWhereItDoesWithPostfix(t *testing.T) {
+// Postfix and mailraft send the same mail to the same scripted providers. Each
+// message must end up in the same place.
+func TestMailOutcomesMatchPostfix(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
 		return
@@ -56,7 +59,7 @@ func TestMailEndsWhereItDoesWithPostfix(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := startWithOptions(t, loopback.Options{Members: 1, Edit: func(_ int, text string) string {
+	b := startWithOptions(t, loopback.Options{Members: 1, EditConfig: func(_ int, text string) string {
 		return text + fmt.Sprintf("\n[[smtp.listener]]\nlisten = %q\nrole = \"internal\"\nrelay-networks = [\"127.0.0.0/8\"]\n", relay)
 	}})
 	b.cli("directory", "domain", "add", "*", "--next-hop", "mx:")
@@ -92,22 +95,23 @@ func TestMailEndsWhereItDoesWithPostfix(t *testing.T) {
 	b.eventually("each message has reached its end", func() error {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		wrong := maps.Clone(p.ends)
+		wrong := maps.Clone(p.outcomes)
 		maps.DeleteFunc(wrong, func(to, end string) bool { return want[to] == end })
-		if len(wrong) > 0 || len(p.ends) < len(want) {
-			return fmt.Errorf("%w: %d of %d were seen, wrong: %q", errNotYet, len(p.ends), len(want), wrong)
+		if len(wrong) > 0 || len(p.outcomes) < len(want) {
+			return fmt.Errorf("%w: %d of %d were seen, wrong: %q", errNotYet, len(p.outcomes), len(want), wrong)
 		}
 		return nil
 	})
 }
 
-// providers records what has become of the mail for each recipient.
+// providers records the outcome for each recipient.
 type providers struct {
-	mu   sync.Mutex
-	ends map[string]string
+	mu       sync.Mutex
+	outcomes map[string]string
 }
 
-// startProviders starts the servers of providerCases, and a resolver that knows them.
+// startProviders starts the servers in providerCases and a name server that
+// resolves them.
 func startProviders(t *testing.T) *providers {
 	h := newHosts(t, 0)
 	h.ip("route add local 198.51.100.0/24 dev lo")
@@ -118,7 +122,7 @@ func startProviders(t *testing.T) *providers {
 	if err := os.WriteFile("/proc/sys/net/ipv6/ip_nonlocal_bind", []byte("1"), 0); err != nil {
 		t.Fatal(err)
 	}
-	p := &providers{ends: map[string]string{}}
+	p := &providers{outcomes: map[string]string{}}
 	var records []string
 	for i, c := range providerCases {
 		for n, script := range c.servers {
@@ -188,12 +192,13 @@ func (p *providers) serve(c *textproto.Conn, name string, script providerScript)
 	}
 }
 
-// record notes the latest event of a message. An event after its end stays visible, because it shows a duplicate.
+// record stores a message's latest event. An event that follows a final outcome
+// indicates a duplicate, so both are kept.
 func (p *providers) record(to, event string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if last := p.ends[to]; last != "" && !strings.HasPrefix(last, "deferred") {
+	if last := p.outcomes[to]; last != "" && !strings.HasPrefix(last, "deferred") {
 		event = last + ", then " + event
 	}
-	p.ends[to] = event
+	p.outcomes[to] = event
 }

@@ -14,7 +14,7 @@ import (
 func TestBehindHAProxy(t *testing.T) {
 	t.Parallel()
 	listen := freePort(t)
-	b := startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: func(i int, text string) string {
+	b := startWithOptions(t, loopback.Options{Params: slowTakeover, EditConfig: func(i int, text string) string {
 		if i > 0 {
 			return text
 		}

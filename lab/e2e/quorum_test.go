@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// changes are commands that need a quorum.
+// changes lists commands that require a quorum.
 var changes = []string{
 	"boundary token", "boundary token --replace m2", "boundary drain m2", "boundary remove m2", "boundary remove m2 --dead --dry-run",
 	"boundary ca rotate --dry-run", "boundary transfer-leader", "boundary confirm-loss", "state hash", "config set safety-net-hold-time=1d",
@@ -19,8 +19,8 @@ var changes = []string{
 	"directory mailbox add a@example.test --database DB1", "resubmit add --database DB1 --start 1h", "snapshot save FILE",
 }
 
-// Without a quorum, each command ends after commit-timeout, and names the members that do not answer.
-// The commands that only show something work.
+// Without a quorum, each of these commands must give up after commit-timeout
+// and name the unresponsive members. Read-only commands must still work.
 func TestCommandsWithoutQuorum(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, map[string]string{"commit-timeout": "3s"})

@@ -14,7 +14,8 @@ import (
 	"mailraft/lab/page"
 )
 
-// TestFullMailbox runs the commands of "A mailbox is full" in docs/operations/routine-tasks.md with a real Dovecot.
+// TestFullMailbox runs the commands under "A mailbox is full" in
+// docs/operations/routine-tasks.md against a real Dovecot.
 func TestFullMailbox(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, map[string]string{"retry-schedule": "1h", "shadow-resubmit-time-span": "10m"})

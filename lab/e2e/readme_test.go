@@ -15,8 +15,9 @@ import (
 	"mailraft/lab/page"
 )
 
-// The walk of the README gives the output that it shows. In that output, "…" stands for any text.
-func TestWalkOfTheReadme(t *testing.T) {
+// The README's walkthrough must produce the output it shows, where "…" matches
+// any text.
+func TestReadmeWalkthrough(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
 		return
@@ -34,8 +35,8 @@ func TestWalkOfTheReadme(t *testing.T) {
 	}
 }
 
-// The hints of "mailraft dev" work as they are printed.
-func TestHintsOfDev(t *testing.T) {
+// The commands suggested by "mailraft dev" must work exactly as printed.
+func TestDevHints(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
 		return
@@ -52,7 +53,7 @@ func TestHintsOfDev(t *testing.T) {
 	}
 }
 
-func TestDevRefusesAPortThatIsInUse(t *testing.T) {
+func TestDevRejectsAPortInUse(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -70,8 +71,8 @@ func TestDevRefusesAPortThatIsInUse(t *testing.T) {
 	}
 }
 
-// startDev runs "mailraft dev" until the test ends, and returns the commands that it suggests. As after "go run", the
-// program is not in the PATH.
+// startDev runs "mailraft dev" until the test ends, and returns the commands it
+// suggests. As with "go run", the binary isn't in the PATH.
 func (n *newcomer) startDev(readme *page.Page) (hints []string) {
 	n.t.Helper()
 	n.path = "/usr/bin:/bin"
@@ -97,7 +98,8 @@ func (n *newcomer) startDev(readme *page.Page) (hints []string) {
 	return nil
 }
 
-// expect runs a command after the shell's setup, and matches its output. It repeats only commands that change nothing.
+// expect runs setup and command in a shell and matches the output against want.
+// Only read-only commands are retried.
 func (n *newcomer) expect(setup, command, want string) {
 	n.t.Helper()
 	try := func() error {

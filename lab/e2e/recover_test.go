@@ -29,7 +29,7 @@ func (b *boundary) runMailraft(args ...string) (stdout, stderr string, code int)
 	return out.String(), errs.String(), cmd.ProcessState.ExitCode()
 }
 
-// awaitCaughtUp waits until a member has all entries and content that are committed now.
+// awaitCaughtUp waits until m has all the log entries and content committed so far.
 func (b *boundary) awaitCaughtUp(m *loopback.Member) {
 	b.t.Helper()
 	lead, err := b.Status(b.ctx, b.leader())
@@ -51,8 +51,9 @@ func (b *boundary) awaitCaughtUp(m *loopback.Member) {
 	})
 }
 
-// Two of three members lose their disks. The third is recovered alone, and must deliver all
-// messages that it had. The others join again. An old directory must not start any more.
+// Two of three members lose their disks. The third is recovered on its own and
+// must deliver all the messages it had, after which the others rejoin. A member
+// started from an old data directory must no longer go into service.
 func TestRecover(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, nil)
@@ -91,7 +92,7 @@ func TestRecover(t *testing.T) {
 	t.Logf("the recovered member leads after %s", time.Since(began).Round(time.Millisecond))
 	b.startMember(b.Members[0])
 	b.eventually("the old member waits for an operator", func() error {
-		out, err := b.Ask(b.ctx, b.Members[0], "status")
+		out, err := b.CLIOn(b.ctx, b.Members[0], "status")
 		if !strings.Contains(out, "recovered on m3 without this member") {
 			return fmt.Errorf("%v: %s", err, out)
 		}
@@ -121,8 +122,8 @@ func TestRecover(t *testing.T) {
 	b.checkSameState()
 }
 
-// The only undamaged content of some messages is on a dead member. The boundary must remove
-// this member only with explicit consent, and must keep the messages in the queue.
+// The only intact content of some messages is on a dead member. Removing that
+// member must require explicit confirmation, and the messages must stay queued.
 func TestRemoveDeadMember(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, nil)

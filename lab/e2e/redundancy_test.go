@@ -19,7 +19,7 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 )
 
-// editConfig changes the configuration file of a member and restarts the member.
+// editConfig edits a member's configuration file and restarts it.
 func (b *boundary) editConfig(m *loopback.Member, old, new string) {
 	b.t.Helper()
 	m.Stop()
@@ -36,8 +36,8 @@ func (b *boundary) editConfig(m *loopback.Member, old, new string) {
 	b.startMember(m)
 }
 
-// submit sends one message to a member, and returns the code of the reply. The recipient
-// identifies the message in lists.
+// submit sends one message to m and returns the reply code. The recipient
+// identifies the message in listings.
 func (b *boundary) submit(m *loopback.Member, recipient string) int {
 	b.t.Helper()
 	err := smtp.SendMail(m.SMTP, nil, "sender@example.org", []string{recipient + "@example.test"},
@@ -75,7 +75,7 @@ func (b *boundary) listMessages(filter ...string) []api.Message {
 	return l.Items
 }
 
-// shadowOf returns the shadow server of the message to a recipient.
+// shadowOf returns the shadow server for the message sent to recipient.
 func (b *boundary) shadowOf(recipient string) string {
 	b.t.Helper()
 	l := b.listMessages("--recipient", recipient+"@example.test")
@@ -85,15 +85,15 @@ func (b *boundary) shadowOf(recipient string) string {
 	return l[0].Shadow
 }
 
-// Two members are at the same site, the third at another. For each value of
-// shadow-message-preference the test checks the shadow server, first with both sites, then
-// while the other site does not answer.
+// Two members share a site and the third is at another. The test checks which
+// shadow server each shadow-message-preference value selects, first with both
+// sites up and then with the remote site unresponsive.
 func TestSites(t *testing.T) {
 	t.Parallel()
 	sites := []string{"north", "north", "south"}
 	b := startWithOptions(t, loopback.Options{
-		Params: map[string]string{"shadow-resubmit-time-span": "30s"}, // the silent site must not be declared down during the test
-		Edit:   func(i int, text string) string { return fmt.Sprintf("site = %q\n", sites[i]) + text }})
+		Params:     map[string]string{"shadow-resubmit-time-span": "30s"}, // the silent site must not be declared down during the test
+		EditConfig: func(i int, text string) string { return fmt.Sprintf("site = %q\n", sites[i]) + text }})
 	b.cli("queue", "suspend", "db/DB1")
 	m1, m2, m3 := b.Members[0], b.Members[1], b.Members[2]
 	if b.leader() == m3 {
@@ -184,7 +184,8 @@ func TestSites(t *testing.T) {
 	b.checkSameState()
 }
 
-// awaitIncomplete waits until the given numbers of active messages lack a shadow server or copies.
+// awaitIncomplete waits until the numbers of active messages with no shadow
+// server and with too few copies equal the given counts.
 func (b *boundary) awaitIncomplete(noShadow, fewer int) {
 	b.t.Helper()
 	b.eventually(fmt.Sprintf("%d messages without shadow, %d with fewer copies", noShadow, fewer), func() error {
@@ -196,9 +197,10 @@ func (b *boundary) awaitIncomplete(noShadow, fewer int) {
 	})
 }
 
-// Mail is accepted with fewer copies, first because members have no space, then because
-// redundancy is disabled. These messages must be reported, and must get their copies as soon
-// as possible. Finally the member that accepted them is lost.
+// Mail is accepted with too few copies, first because members are out of space
+// and then because redundancy is disabled. These messages must be reported, and
+// replicated as soon as possible. Finally, the member that accepted them is
+// lost.
 func TestFewerCopies(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, nil)

@@ -13,14 +13,14 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 )
 
-// Postfix relays to mailraft with STARTTLS and checks the certificate. It is also the next
-// hop of mailraft. Delivery reports must work in both directions: each sender gets the
-// requested reports once, from the server that is responsible.
+// Postfix relays to mailraft using STARTTLS with certificate verification, and
+// is also mailraft's next hop. DSNs must work in both directions: each sender
+// gets the requested DSNs exactly once, from the responsible server.
 func TestPostfixOnBothSides(t *testing.T) {
 	t.Parallel()
 	n := newNextHop(t)
 	listen := freePort(t)
-	b := startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: func(i int, text string) string {
+	b := startWithOptions(t, loopback.Options{Params: slowTakeover, EditConfig: func(i int, text string) string {
 		if i > 0 {
 			return text
 		}

@@ -10,8 +10,8 @@ import (
 	"strings"
 )
 
-// runRemote runs a command as a remote administrator: with the certificate in dir, if any,
-// and without access to the socket.
+// runRemote runs a command as a remote administrator, using the certificate in
+// dir (if any) and with no access to the socket.
 func (b *boundary) runRemote(dir, stdin string, args ...string) (out string, code int) {
 	b.t.Helper()
 	cmd := exec.CommandContext(b.ctx, b.Exe, append(args, "--identity", dir)...)
@@ -23,8 +23,8 @@ func (b *boundary) runRemote(dir, stdin string, args ...string) (out string, cod
 	return string(text), cmd.ProcessState.ExitCode()
 }
 
-// checkClientRights checks that the API on the cluster port requires a certificate, and
-// respects its role. It returns the used tokens.
+// checkClientRights checks that the API on the cluster port requires a
+// certificate and enforces its role. It returns the tokens it used.
 func (b *boundary) checkClientRights() (tokens []string) {
 	b.t.Helper()
 	addr, dir := b.clusterAddr(b.Members[0]), b.t.TempDir()

@@ -16,11 +16,13 @@ import (
 	"mailraft/lab/page"
 )
 
-// The sections about IMAP and verify in docs/standalone/dovecot.md, and "Resubmit recent mail to a mailbox" in docs/operations/restore-mail.md, are used as they are
-// printed. The mailbox is lost twice, because an earlier resubmission must not keep a later one from sending mail.
+// This test follows the IMAP and verify sections of docs/standalone/dovecot.md,
+// and "Resubmit recent mail to a mailbox" in docs/operations/restore-mail.md.
+// The mailbox is lost twice, to check that an earlier resubmission doesn't
+// prevent a later one from sending mail.
 func TestRestoreOneMailbox(t *testing.T) {
 	t.Parallel()
-	s := startAskedSite(t)
+	s := startInventorySite(t)
 	for n := range 3 {
 		s.send(fmt.Sprint("letter ", n))
 	}
@@ -65,15 +67,15 @@ func TestRestoreOneMailbox(t *testing.T) {
 
 const masterPassword = "long secret"
 
-// askedSite is a boundary that asks its only Dovecot by IMAP with TLS.
-type askedSite struct {
+// inventorySite is a cluster that queries its single Dovecot server over IMAP with TLS.
+type inventorySite struct {
 	*boundary
 	*page.Page
 	d        *dovecot
-	password string // file of the members
+	password string // path of the members' password file
 }
 
-const askedSettings = `
+const inventorySiteSettings = `
 ssl = yes
 ssl_cert = <DIR/server.pem
 ssl_key = <DIR/server.key
@@ -103,11 +105,11 @@ namespace team {
 }
 `
 
-func startAskedSite(t *testing.T) *askedSite {
+func startInventorySite(t *testing.T) *inventorySite {
 	t.Helper()
 	d, imaps := newDovecot(t), portOf(t, freePort(t))
 	d.users = pageUsers
-	s := &askedSite{d: d, password: filepath.Join(d.dir, "password")}
+	s := &inventorySite{d: d, password: filepath.Join(d.dir, "password")}
 	s.Page = page.Read(t, "standalone/dovecot", "operations/restore-mail").Replace("DB1", "DB2", "anna@", "ann@",
 		"imaps://mbx1.example.org", "imaps://localhost:"+imaps,
 		"mailraft database copy set DB1 b --imap imaps://mbx2.example.org\n", "", `"mbx1.example.org"`, `"localhost"`,
@@ -115,10 +117,10 @@ func startAskedSite(t *testing.T) *askedSite {
 		"/etc/dovecot/mailraft-", d.dir+"/etc/mailraft-", "192.0.2.11", "127.0.0.1", "PASSWORD", masterPassword, "chown root:dovecot", "chown nobody")
 	writeCertificates(t, d.dir, "localhost")
 	writeText(t, s.password, masterPassword+"\n", 0o600)
-	settings := strings.NewReplacer("DIR", d.dir, "IMAPS", imaps).Replace(askedSettings)
+	settings := strings.NewReplacer("DIR", d.dir, "IMAPS", imaps).Replace(inventorySiteSettings)
 	writeText(t, filepath.Join(d.dir, "etc", "local.conf"), settings+s.Block("master = yes"), 0o644)
 	addLogin := func(_ int, text string) string { return text + "\n" + s.Block("[[deliver.imap]]") }
-	s.boundary = startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: addLogin})
+	s.boundary = startWithOptions(t, loopback.Options{Params: slowTakeover, EditConfig: addLogin})
 	d.writePrograms()
 	d.start()
 	s.wantOutput(s.Block("doveadm pw"), "")
@@ -128,30 +130,31 @@ func startAskedSite(t *testing.T) *askedSite {
 	return s
 }
 
-// run runs commands of the page, and returns their output, with the error if one fails.
-func (s *askedSite) run(commands string) string {
+// run runs commands from the guide and returns their output, followed by any error.
+func (s *inventorySite) run(commands string) string {
 	cmd := exec.CommandContext(s.ctx, "bash", "-ec", commands)
 	cmd.Env = append(os.Environ(), "PATH="+s.d.dir+"/bin:"+os.Getenv("PATH"), "MAILRAFT_SOCKET="+s.Members[0].Socket)
 	out, err := cmd.CombinedOutput()
 	return fmt.Sprintf("%s\nerror: %v", out, err)
 }
 
-func (s *askedSite) wantOutput(commands, want string) {
+func (s *inventorySite) wantOutput(commands, want string) {
 	s.t.Helper()
 	if out := s.run(commands); !strings.Contains(out, want) {
 		s.t.Fatalf("%s\nprinted %s\nwant %q", commands, out, want)
 	}
 }
 
-// restore runs a command that adds a request, and compares what the request has found.
-func (s *askedSite) restore(command, want string) {
+// restore runs a command that adds a resubmit request, and checks that the
+// request's result contains want.
+func (s *inventorySite) restore(command, want string) {
 	s.t.Helper()
 	s.wantOutput(command, "was added")
 	requests := s.awaitRequests()
 	s.wantOutput("mailraft resubmit show "+requests[len(requests)-1].ID, want)
 }
 
-func (s *askedSite) send(subject string) {
+func (s *inventorySite) send(subject string) {
 	s.t.Helper()
 	s.eventually("the message is accepted", func() error {
 		to := []string{"ann@example.org", "bob@example.org"}
@@ -159,25 +162,25 @@ func (s *askedSite) send(subject string) {
 	})
 }
 
-func (s *askedSite) doveadm(words ...string) {
+func (s *inventorySite) doveadm(words ...string) {
 	s.t.Helper()
 	runCommand(s.t, filepath.Join(s.d.dir, "bin", "doveadm"), words...)
 }
 
-func (s *askedSite) loseMailbox() {
+func (s *inventorySite) loseMailbox() {
 	s.t.Helper()
 	s.eventually("the mailbox is removed", func() error { return os.RemoveAll(filepath.Join(s.d.mailDir(), "ann")) })
 }
 
-func (s *askedSite) wantMessages(want int) {
+func (s *inventorySite) wantMessages(want int) {
 	s.t.Helper()
 	if err := s.checkMessages(want); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
-// checkMessages counts the files in the Maildir of the user.
-func (s *askedSite) checkMessages(want int) error {
+// checkMessages returns an error unless the user's Maildir contains want messages.
+func (s *inventorySite) checkMessages(want int) error {
 	files, err := fs.Glob(os.DirFS(s.d.mailDir()), "ann/Maildir/[nc][eu][wr]/*")
 	if err != nil || len(files) != want {
 		return fmt.Errorf("the mailbox has %d messages, want %d (%v)", len(files), want, err)
@@ -187,7 +190,7 @@ func (s *askedSite) checkMessages(want int) error {
 
 func TestRestoreOneMailboxIncludesSubaddresses(t *testing.T) {
 	t.Parallel()
-	s := startAskedSite(t)
+	s := startInventorySite(t)
 	for _, to := range []string{"ann@example.org", "ann+shop@example.org", "bob+ann@example.org"} {
 		s.eventually("the message is accepted", func() error {
 			return smtp.SendMail(s.Members[0].SMTP, nil, "eve@client.example", []string{to}, []byte("Subject: hello\r\n\r\ntext\r\n"))

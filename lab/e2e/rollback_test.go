@@ -11,8 +11,8 @@ import (
 	"mailraft/member/datadir"
 )
 
-// A member starts with an old image of its disk. It must not vote until it has caught up, and
-// then take part again.
+// A member starts from an old disk image. It must not vote until it has caught
+// up, and must then participate normally.
 func TestOldDiskImage(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, nil)

@@ -15,14 +15,14 @@ import (
 	"mailraft/internal/mail"
 )
 
-// salvageList is the part of the command's output that the test needs.
+// salvageList holds the fields the test needs from the output of "mailraft salvage".
 type salvageList struct {
 	Boundary string
 	Sent     int
 	Messages []struct{ As mail.ID }
 }
 
-// salvage runs the command for a data directory.
+// salvage runs "mailraft salvage" on a data directory.
 func (b *boundary) salvage(dir string, args ...string) (l salvageList, code int) {
 	b.t.Helper()
 	out, errs, code := b.runMailraft(append([]string{"salvage", dir, "--socket", b.leader().Socket, "-o", "json"}, args...)...)
@@ -32,9 +32,10 @@ func (b *boundary) salvage(dir string, args ...string) (l salvageList, code int)
 	return l, code
 }
 
-// The third member is recovered alone, although the other two have accepted 40 more messages.
-// Their old directories are salvaged, also repeatedly and after a kill. Each message must arrive
-// once, also those that the recovered boundary had already.
+// The third member is recovered on its own, even though the other two had
+// accepted 40 more messages. Their old data directories are then salvaged,
+// including repeated and interrupted runs. Each message must arrive exactly
+// once, including those the recovered cluster already had.
 func TestSalvage(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, nil)
@@ -94,7 +95,8 @@ func TestSalvage(t *testing.T) {
 	}
 }
 
-// killSalvage kills the command when the boundary has this many messages more than before.
+// killSalvage starts a salvage and kills it once it has added the given number
+// of messages to the queue.
 func (b *boundary) killSalvage(dir string, after int) {
 	b.t.Helper()
 	active := func() int {

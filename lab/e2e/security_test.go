@@ -29,8 +29,8 @@ import (
 	"mailraft/internal/ledger"
 )
 
-// This test checks the statements of docs/operations/security.md about tokens, certificates, files and
-// listeners on a running boundary.
+// This test checks the claims that docs/operations/security.md makes about
+// tokens, certificates, files and listeners against a running cluster.
 func TestUnauthorizedAccess(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, slowTakeover)
@@ -62,15 +62,15 @@ func (b *boundary) tryJoin(name, token string) (string, error) {
 	return string(out), err
 }
 
-func (b *boundary) checkTokenRefused(what, name, token, text string) {
+func (b *boundary) checkTokenRejected(what, name, token, text string) {
 	b.t.Helper()
 	if out, err := b.tryJoin(name, token); err == nil || !strings.Contains(err.Error()+out, text) {
 		b.t.Errorf("%s: %v, %s; want %q", what, err, out, text)
 	}
 }
 
-// checkTokens checks that only valid tokens are accepted, and only once. It returns the
-// tokens, which must not appear in logs.
+// checkTokens checks that only valid tokens are accepted, and only once. It
+// returns the tokens so the caller can check that they aren't logged.
 func (b *boundary) checkTokens() []string {
 	b.t.Helper()
 	good := strings.TrimSpace(b.cli("boundary", "token", "-o", "id"))
@@ -82,8 +82,8 @@ func (b *boundary) checkTokens() []string {
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	b.checkTokenRefused("an invented token", "x1", invented.String(), "unknown or has already been used")
-	b.checkTokenRefused("a token with a typing error", "x1", good[:len(good)-1]+"!", "check for typos")
+	b.checkTokenRejected("an invented token", "x1", invented.String(), "unknown or has already been used")
+	b.checkTokenRejected("a token with a typing error", "x1", good[:len(good)-1]+"!", "check for typos")
 	foreign, err := pki.NewCA("dev", time.Now())
 	if err != nil {
 		b.t.Fatal(err)
@@ -92,19 +92,19 @@ func (b *boundary) checkTokens() []string {
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	b.checkTokenRefused("a token of another boundary", "x1", elsewhere.String(), "CA does not match the token")
+	b.checkTokenRejected("a token of another boundary", "x1", elsewhere.String(), "CA does not match the token")
 
 	// A valid token works once.
 	if out, err := b.tryJoin("x1", good); err != nil {
 		b.t.Fatalf("a good token: %v, %s", err, out)
 	}
-	b.checkTokenRefused("a used token", "x2", good, "already been used")
+	b.checkTokenRejected("a used token", "x2", good, "already been used")
 	b.cli("boundary", "remove", "x1", "--dead", "--confirm", "x1", "--reason", "never started")
 	return []string{good, invented.String()}
 }
 
-// dialCluster returns nil if the cluster port accepts a connection with the given protocol and
-// certificates.
+// dialCluster returns nil if the cluster port accepts a connection with the
+// given protocol and certificates.
 func (b *boundary) dialCluster(proto string, certs ...tls.Certificate) error {
 	b.t.Helper()
 	c, err := b.openCluster(proto, certs...)
@@ -114,7 +114,8 @@ func (b *boundary) dialCluster(proto string, certs ...tls.Certificate) error {
 	return err
 }
 
-// openCluster opens a connection to the cluster port, which ends after five seconds.
+// openCluster connects to the cluster port. The connection times out after five
+// seconds.
 func (b *boundary) openCluster(proto string, certs ...tls.Certificate) (*tls.Conn, error) {
 	b.t.Helper()
 	c, err := tls.DialWithDialer(&net.Dialer{Timeout: 5 * time.Second}, "tcp", b.clusterAddr(b.Members[0]),
@@ -176,9 +177,9 @@ func (b *boundary) checkCertificates() {
 	b.eventually("a replaced member learns why it is refused", func() error { return b.greetReplaced(own) })
 }
 
-// greetReplaced opens a Raft connection with the certificate of m2 before it was replaced. It
-// returns nil if the greeting is refused for this reason. After that, no Raft message may be
-// answered.
+// greetReplaced opens a Raft connection using the certificate m2 had before it
+// was replaced. It returns nil if the greeting is rejected for that reason, and
+// fails the test if a subsequent Raft message gets a response.
 func (b *boundary) greetReplaced(cert tls.Certificate) error {
 	b.t.Helper()
 	c, err := b.openCluster(port.Raft, cert)
@@ -211,7 +212,8 @@ func (b *boundary) greetReplaced(cert tls.Certificate) error {
 	return nil
 }
 
-// foreignCertificate returns a certificate with the same identity, issued by another CA with the same name.
+// foreignCertificate returns a certificate with the same identity as the given
+// one, issued by a different CA with the same name.
 func (b *boundary) foreignCertificate(like *x509.Certificate) tls.Certificate {
 	b.t.Helper()
 	id, err := pki.IdentityOf(like)
@@ -226,7 +228,7 @@ func (b *boundary) foreignCertificate(like *x509.Certificate) tls.Certificate {
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	der, err := ca.Issue(csr, id, time.Now(), pki.CertLife)
+	der, err := ca.Issue(csr, id, time.Now(), pki.CertLifetime)
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -264,7 +266,8 @@ func (b *boundary) checkFileModes() {
 	}
 }
 
-// checkHealthPort checks that the unauthenticated health port has no API, profiles or addresses.
+// checkHealthPort checks that the unauthenticated health port doesn't expose
+// the API, profiles or addresses.
 func (b *boundary) checkHealthPort() {
 	b.t.Helper()
 	s := b.newSender(3, 1, 0)
@@ -339,7 +342,8 @@ func (b *boundary) checkSilentClients() {
 	b.checkSameState()
 }
 
-// checkLocalParts checks that local parts with path characters stay inside the mail directory.
+// checkLocalParts checks that local parts containing path characters can't
+// escape the mail directory.
 func (b *boundary) checkLocalParts() {
 	b.t.Helper()
 	s := b.newSender(len(pathTricks), 1, 0)

@@ -16,8 +16,8 @@ func startRejectingServer(t *testing.T) string {
 	return startServer(t, "550 5.1.1 no such user")
 }
 
-// startServer runs an LMTP and SMTP server that accepts postmaster, and gives each other recipient the same
-// reply.
+// startServer runs an LMTP and SMTP server that accepts postmaster and sends
+// the given reply for every other recipient.
 func startServer(t *testing.T, reply string) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -25,21 +25,21 @@ func startServer(t *testing.T, reply string) string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { l.Close() })
-	go answerConnections(l, reply)
+	go serveConnections(l, reply)
 	return l.Addr().String()
 }
 
-func answerConnections(l net.Listener, reply string) {
+func serveConnections(l net.Listener, reply string) {
 	for {
 		c, err := l.Accept()
 		if err != nil {
 			return
 		}
-		go answerRecipients(c, reply)
+		go replyToRecipients(c, reply)
 	}
 }
 
-func answerRecipients(c net.Conn, reply string) {
+func replyToRecipients(c net.Conn, reply string) {
 	defer c.Close()
 	fmt.Fprint(c, "220 nobody.test LMTP\r\n")
 	for in := bufio.NewScanner(c); in.Scan(); {
@@ -63,7 +63,7 @@ func answerRecipients(c net.Conn, reply string) {
 	}
 }
 
-// startDeferringServer runs a server that asks to try each recipient again later.
+// startDeferringServer runs a server that defers every recipient except postmaster.
 func startDeferringServer(t *testing.T) string {
 	t.Helper()
 	return startServer(t, "450 4.2.0 try again later")

@@ -1,7 +1,8 @@
 //go:build e2e
 
-// Shards must divide the mail, while the boundary remains one system for its administrator. The tests in this file
-// run up to nine members, so only "make shapes" runs them.
+// Shards must partition the mail while the cluster still looks like a single
+// system to its administrator. These tests start up to nine members, so they
+// only run under "make shapes".
 
 package e2e
 
@@ -24,8 +25,9 @@ import (
 	"mailraft/lab/page"
 )
 
-// With three shards, each member must store a third of the mail, and a replaced member must copy only that third.
-// Searches, "database verify" and resubmission must cover all shards.
+// With three shards, each member must store a third of the mail, and a replaced
+// member must copy only that third. Searches, "database verify" and
+// resubmission must cover all shards.
 func TestShapeWithThreeShards(t *testing.T) {
 	one := startWithMail(t, 1)
 	allBytes, allTime := one.measureReplacement()
@@ -53,18 +55,19 @@ func checkThird(t *testing.T, what string, share float64) {
 	}
 }
 
-// filledBoundary is a boundary that has delivered mail.
+// filledBoundary is a cluster that has already delivered mail.
 type filledBoundary struct {
 	*boundary
 	sent *ledger.Ledger
 }
 
-// startWithMail starts shards of three members, and sends each member the same part of 270 MB. Members copy slowly,
-// so that the amount of mail decides how long a replacement takes, as it does with terabytes.
+// startWithMail starts shards of three members each and spreads 270 MB of mail
+// evenly across the members. Copying is throttled so that the volume of mail
+// dominates replacement time, as it would with terabytes.
 func startWithMail(t *testing.T, shards int) filledBoundary {
 	t.Helper()
 	copySlowly := func(_ int, text string) string { return text + "\n[content]\nrefill-rate = \"4MiB\"\n" }
-	b := startWithOptions(t, loopback.Options{Members: 3 * shards, Shards: shards, Params: slowTakeover, Edit: copySlowly})
+	b := startWithOptions(t, loopback.Options{Members: 3 * shards, Shards: shards, Params: slowTakeover, EditConfig: copySlowly})
 	c := b.newStrictClient(b.Domain, 75_000)
 	var sessions sync.WaitGroup
 	for _, m := range b.Members {
@@ -79,8 +82,8 @@ func startWithMail(t *testing.T, shards int) filledBoundary {
 	return filledBoundary{boundary: b, sent: c.Ledger}
 }
 
-// measureReplacement replaces the disk of a member, and returns how many bytes the member copies, and how long it
-// takes until the member has all its mail again.
+// measureReplacement replaces a member's disk, and returns how many bytes the
+// member copies and how long it takes to get all its mail back.
 func (b filledBoundary) measureReplacement() (int64, time.Duration) {
 	b.t.Helper()
 	b.makeLeader(b.Members[0])
@@ -105,7 +108,7 @@ func (b filledBoundary) measureReplacement() (int64, time.Duration) {
 	return refill.FetchedBytes, took
 }
 
-// checkSearches checks that one member finds the messages of all shards.
+// checkSearches checks that a single member can find messages from every shard.
 func (b filledBoundary) checkSearches() {
 	b.t.Helper()
 	for _, search := range []string{"message track --sender sender@example.org", "message list --state all"} {
@@ -121,8 +124,8 @@ func (b filledBoundary) checkSearches() {
 	}
 }
 
-// checkResubmission deletes a mailbox that has mail from all shards. "database verify" must miss this mail, and
-// bring it back.
+// checkResubmission deletes a mailbox containing mail from every shard.
+// "database verify" must report the mail as missing and restore it.
 func (b filledBoundary) checkResubmission() {
 	b.t.Helper()
 	lost, err := b.findMail("user1")
@@ -143,8 +146,8 @@ func (b filledBoundary) checkResubmission() {
 	b.cli("database", "verify", "DB1")
 }
 
-// A shard is added and removed with the commands of docs/install/sizing.md, while the first shard gets mail. No message
-// may be refused or lost.
+// A shard is added and removed using the commands in docs/install/sizing.md
+// while the first shard is receiving mail. No message may be rejected or lost.
 func TestShapeGrowsAndShrinks(t *testing.T) {
 	b := startBoundary(t, slowTakeover)
 	blocks := page.Read(t, "install/sizing").Section("Add or remove a shard")
@@ -163,7 +166,7 @@ func TestShapeGrowsAndShrinks(t *testing.T) {
 	added := b.Members[3:]
 	markers := c.send(30, added...)
 	for _, m := range added {
-		b.eventually(m.Name+" has the mail of its shard", func() error { return findStored(markers, m) })
+		b.eventually(m.Name+" has the mail of its shard", func() error { return verifyStored(markers, m) })
 	}
 
 	b.runCommands(blocks[1])
@@ -182,7 +185,8 @@ func TestShapeGrowsAndShrinks(t *testing.T) {
 	b.checkSameState()
 }
 
-// sendInBackground sends mail to each of the members until stop is called. stop can be called again.
+// sendInBackground sends mail to each of the members until stop is called. It's
+// safe to call stop more than once.
 func (c *strictClient) sendInBackground(to ...*loopback.Member) (stop func()) {
 	var isStopped atomic.Bool
 	var sessions sync.WaitGroup

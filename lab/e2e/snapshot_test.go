@@ -18,9 +18,10 @@ import (
 	"mailraft/store/backup"
 )
 
-// A backup is made under load, and then all three members are lost. After the restore nothing
-// may be delivered before the queues are resumed. Then all mail from before the backup must
-// be delivered once. Lost mailboxes are refilled from the Safety Net.
+// A backup is taken under load, and then all three members are lost. After the
+// restore, nothing may be delivered until the queues are resumed, and then all
+// mail from before the backup must be delivered exactly once. Lost mailboxes
+// are restored from the Safety Net.
 func TestBackup(t *testing.T) {
 	t.Parallel()
 	b := startBoundary(t, nil)
@@ -63,8 +64,8 @@ func TestBackup(t *testing.T) {
 
 // savedBackup is the output of "mailraft snapshot save".
 type savedBackup struct {
-	Backup   backup.Head `json:"backup"`
-	Contents backup.Tail `json:"contents"`
+	Backup   backup.Header  `json:"backup"`
+	Contents backup.Trailer `json:"contents"`
 }
 
 // saveUnderLoad writes a backup while clients send mail, and checks the file.
@@ -99,7 +100,7 @@ func (b *boundary) loseAllMembers() {
 	}
 }
 
-// restoreFrom restores the first member from a backup, and lets the others join it.
+// restoreFrom restores the first member from a backup and joins the others to it.
 func (b *boundary) restoreFrom(file string) {
 	b.t.Helper()
 	began := time.Now()
@@ -121,8 +122,8 @@ func (b *boundary) restoreFrom(file string) {
 	b.t.Logf("three members again %s after the loss", time.Since(began).Round(time.Millisecond))
 }
 
-// deleteMailboxes deletes all mailboxes of DB1. It keeps the directory of the copy, because
-// delivery requires it.
+// deleteMailboxes deletes all of DB1's mailboxes. It keeps the copy's
+// directory, which delivery requires.
 func (b *boundary) deleteMailboxes() {
 	b.t.Helper()
 	boxes, err := filepath.Glob(filepath.Join(b.mailDir(), "DB1", "a", "*"))
@@ -136,7 +137,8 @@ func (b *boundary) deleteMailboxes() {
 	}
 }
 
-// The commands of docs/operations/disaster-recovery.md save an encrypted backup, and restore a boundary from it.
+// The commands in docs/operations/disaster-recovery.md must save an encrypted
+// backup and restore a cluster from it.
 func TestEncryptedBackup(t *testing.T) {
 	t.Parallel()
 	b := startWithOptions(t, loopback.Options{Members: 1, Params: slowTakeover})

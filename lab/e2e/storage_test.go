@@ -12,9 +12,10 @@ import (
 	"time"
 )
 
-// Dovecot greets as usual while its disk is read-only or full. Each of these faults must lead to a
-// failover. A database without a test mailbox must be reported, and the advised commands must help.
-func TestDovecotStoresNothing(t *testing.T) {
+// Dovecot still sends its normal greeting when its disk is read-only or full,
+// but either condition must trigger a failover. A database without a test
+// mailbox must be reported, and the suggested commands must fix it.
+func TestDovecotCannotStoreMail(t *testing.T) {
 	t.Parallel()
 	if !runInNamespace(t) {
 		return
@@ -105,7 +106,7 @@ func (b *boundary) awaitStored(d *dovecot, want map[string]int) {
 func (b *boundary) awaitStatus(pattern string) {
 	b.t.Helper()
 	b.eventually("status matches "+pattern, func() error {
-		out, _ := b.Ask(b.ctx, b.Members[2], "status") // its exit code depends on the health
+		out, _ := b.CLIOn(b.ctx, b.Members[2], "status") // its exit code depends on the health
 		if !regexp.MustCompile(pattern).MatchString(out) {
 			return fmt.Errorf("%w: %s", errNotYet, out)
 		}

@@ -27,14 +27,16 @@ import (
 	"mailraft/internal/fixedport"
 )
 
-// ports are the addresses of submission listeners. The first member has the first three and a
-// user file. The second has the last and authenticates with Dovecot.
+// ports holds the submission listener addresses. The first three belong to the
+// first member, which uses a user file. The last belongs to the second member,
+// which authenticates against Dovecot.
 type ports struct {
 	submission, submissions, internal, dovecot string
 }
 
-// Several mail programs submit mail with STARTTLS and implicit TLS, PLAIN and LOGIN, a user
-// file and Dovecot. Unauthorized relaying and old TLS versions must be rejected.
+// Several mail clients submit mail using STARTTLS and implicit TLS, PLAIN and
+// LOGIN, and both a user file and Dovecot for authentication. Unauthorized
+// relaying and old TLS versions must be rejected.
 func TestSubmission(t *testing.T) {
 	t.Parallel()
 	dir, err := os.MkdirTemp("", "submission-") // short, because it will contain Unix sockets
@@ -48,7 +50,7 @@ func TestSubmission(t *testing.T) {
 	users := filepath.Join(dir, "users")
 	runWithPassword(t, "s3cret", exe, "user", "add", "--file", users, "anna@example.test", "--sender", "sales@example.test")
 	p := ports{freePort(t), freePort(t), freePort(t), freePort(t)}
-	b := startWithOptions(t, loopback.Options{Params: slowTakeover, Edit: func(i int, text string) string {
+	b := startWithOptions(t, loopback.Options{Params: slowTakeover, EditConfig: func(i int, text string) string {
 		return submissionConfig(i, text, dir, auth.socket, users, p)
 	}})
 	out := startSink(t)
@@ -117,7 +119,8 @@ func freePort(t *testing.T) string {
 	return addr
 }
 
-// submissionConfig adds the listeners and the authentication of member i to its configuration.
+// submissionConfig adds the listener and authentication settings to member i's
+// configuration.
 func submissionConfig(i int, text, dir, socket, users string, p ports) string {
 	listener := func(addr, role string, lines ...string) string {
 		return fmt.Sprintf("\n[[smtp.listener]]\nlisten = %q\nrole = %q\n%s\n", addr, role, strings.Join(lines, "\n"))
@@ -136,8 +139,8 @@ func submissionConfig(i int, text, dir, socket, users string, p ports) string {
 
 const month = 30 * 24 * time.Hour
 
-// writeSelfSigned writes a self-signed certificate to NAME.pem and NAME.key. It expires after life, or has expired
-// already if that is negative.
+// writeSelfSigned writes a self-signed certificate to NAME.pem and NAME.key. A
+// negative lifetime produces an expired certificate.
 func writeSelfSigned(t *testing.T, dir, name string, life time.Duration) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -172,7 +175,8 @@ func runWithPassword(t *testing.T, text, name string, args ...string) {
 	}
 }
 
-// sendWithMSMTP submits a message with msmtp, which checks the certificate. starttls is on or off.
+// sendWithMSMTP submits a message using msmtp, which verifies the certificate.
+// starttls is "on" or "off".
 func sendWithMSMTP(t *testing.T, addr, starttls, mechanism, ca, to string) {
 	t.Helper()
 	_, port, err := net.SplitHostPort(addr)
@@ -187,7 +191,8 @@ func sendWithMSMTP(t *testing.T, addr, starttls, mechanism, ca, to string) {
 	}
 }
 
-// checkTLSVersions checks with openssl which TLS versions the submission ports accept.
+// checkTLSVersions uses openssl to check which TLS versions the submission
+// ports accept.
 func checkTLSVersions(t *testing.T, p ports) {
 	t.Helper()
 	for version, taken := range map[string]bool{"-tls1": false, "-tls1_1": false, "-tls1_2": true, "-tls1_3": true} {
@@ -291,8 +296,8 @@ func (s *sink) messages() []string {
 	return s.text
 }
 
-// checkRecipients checks that exactly these recipients got mail, and that the Received fields name the
-// right protocol.
+// checkRecipients checks that exactly these recipients received mail, and that
+// the Received headers show the right protocol.
 func (s *sink) checkRecipients(t *testing.T, want []string) {
 	t.Helper()
 	s.mu.Lock()

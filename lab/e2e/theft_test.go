@@ -23,11 +23,14 @@ import (
 	"mailraft/lab/page"
 )
 
-// Each test in this file plays a thief, runs the steps of docs/operations/security.md, and then tries all access with the stolen files.
-// thief_test.go has the thief's tools.
+// Each test in this file simulates an attacker who has stolen credentials,
+// follows the response steps in docs/operations/security.md, and then tries
+// every kind of access with those credentials. The attacker's tools are in
+// attacker_test.go.
 
-// followSteps runs the block of docs/operations/security.md that contains a text. After a command, it calls the function of the
-// operator for this command, if there is one. That function does what the comment of the command asks for.
+// followSteps runs the code block in docs/operations/security.md that contains
+// the given text. After each command, it calls the matching function in
+// operator, if any, to do what the command's comment tells the operator to do.
 func (b *boundary) followSteps(with string, operator map[string]func(output string)) {
 	b.t.Helper()
 	pending := maps.Clone(operator)
@@ -45,7 +48,8 @@ func (b *boundary) followSteps(with string, operator map[string]func(output stri
 	}
 }
 
-// undoIfShown returns an operator who runs a command if the output shows what the thief has left.
+// undoIfShown returns an operator function that checks the output for the
+// attacker's trace, then runs command to undo the change.
 func (b *boundary) undoIfShown(trace string, command ...string) func(string) {
 	return func(output string) {
 		if !strings.Contains(output, trace) {
@@ -55,12 +59,13 @@ func (b *boundary) undoIfShown(trace string, command ...string) func(string) {
 	}
 }
 
-// awaitTheftWarning waits until "check" on each member is degraded because of the theft, or until it no longer mentions it.
+// awaitTheftWarning waits until "check" on every member reports the theft as a
+// problem or, if want is false, no longer does.
 func (b *boundary) awaitTheftWarning(want bool) {
 	b.t.Helper()
 	for _, m := range b.Members {
 		b.eventually(fmt.Sprintf("check on %s reports the theft: %t", m.Name, want), func() error {
-			out, err := b.Ask(b.ctx, m, "check")
+			out, err := b.CLIOn(b.ctx, m, "check")
 			if warns := err != nil && strings.Contains(out, "whoever stole"); out == "" || warns != want {
 				return fmt.Errorf("%s: %v", out, err)
 			}
@@ -69,7 +74,7 @@ func (b *boundary) awaitTheftWarning(want bool) {
 	}
 }
 
-func TestThiefOfMemberIsLockedOut(t *testing.T) {
+func TestStolenMemberIsLockedOut(t *testing.T) {
 	t.Parallel()
 	b := startWithOptions(t, loopback.Options{Params: slowTakeover})
 	b.makeLeader(b.Members[0])
@@ -99,12 +104,12 @@ func TestThiefOfMemberIsLockedOut(t *testing.T) {
 		"a copy of m2":         b.forgeCopy(ca, b.loadKey(filepath.Join(b.Members[1].Dir, "identity"))),
 		"a copy of a monitor":  b.forgeCopy(ca, b.loadKey(b.enrollClient("nagios", b.newToken("monitor")))),
 	}
-	b.awaitOpenDoors(keys["the stolen member"], port.Raft, port.API)
+	b.awaitAccess(keys["the stolen member"], port.Raft, port.API)
 
 	b.followSteps("remove m3 --compromised", map[string]func(string){
 		"boundary remove m3 --compromised": func(string) {
 			b.awaitTheftWarning(true)
-			b.checkTokensRefused(tokens)
+			b.checkTokensRejected(tokens)
 			forged["the stolen member"], forged["a planted client"] = keys["the stolen member"], keys["a planted client"]
 			for _, key := range forged {
 				b.claimRecovery(key)
@@ -121,7 +126,7 @@ func TestThiefOfMemberIsLockedOut(t *testing.T) {
 	b.awaitTheftWarning(false)
 	maps.Copy(keys, forged)
 	b.checkLockedOut(keys)
-	b.checkTokensRefused(tokens)
+	b.checkTokensRejected(tokens)
 	b.awaitReady()
 	stopSending()
 	b.audit(sender.Ledger)
@@ -137,7 +142,7 @@ func TestThiefOfMemberIsLockedOut(t *testing.T) {
 	}
 }
 
-func TestThiefOfClientIsLockedOut(t *testing.T) {
+func TestStolenClientIsLockedOut(t *testing.T) {
 	t.Parallel()
 	b := startWithOptions(t, loopback.Options{Members: 1, Params: slowTakeover})
 	addr := b.clusterAddr(b.Members[0])
@@ -170,7 +175,7 @@ func TestThiefOfClientIsLockedOut(t *testing.T) {
 	if out := b.cli("boundary", "events", "--made-by", "client:root"); !strings.Contains(out, "planted.test") {
 		t.Errorf("the events do not tell the client root from the user root:\n%s", out)
 	}
-	b.awaitOpenDoors(keys["the stolen client"], port.API)
+	b.awaitAccess(keys["the stolen client"], port.API)
 	held := b.holdConnection(keys["a planted client"], port.API)
 
 	b.followSteps("client remove anna@laptop", map[string]func(string){
@@ -180,17 +185,18 @@ func TestThiefOfClientIsLockedOut(t *testing.T) {
 
 	b.checkClosed(held)
 	b.checkLockedOut(keys)
-	b.checkTokensRefused(tokens)
+	b.checkTokensRejected(tokens)
 	b.checkMailArrives()
 
 	// A token that was stolen before its use is revoked.
 	token := b.newToken("client")
 	b.cli("boundary", "revoke", b.cli("boundary", "tokens", "-o", "id"))
-	b.checkTokensRefused([]string{token})
+	b.checkTokensRejected([]string{token})
 }
 
-// The thief has open sessions at a member that has a file of users, and at one that asks Dovecot.
-func TestThiefOfPasswordIsLockedOut(t *testing.T) {
+// The attacker has sessions open on two members: one that uses a user file and
+// one that authenticates against Dovecot.
+func TestStolenPasswordIsLockedOut(t *testing.T) {
 	t.Parallel()
 	dir, err := os.MkdirTemp("", "theft-") // short, because it will contain Unix sockets
 	if err != nil {
@@ -207,7 +213,7 @@ func TestThiefOfPasswordIsLockedOut(t *testing.T) {
 	member, withDovecot := freePort(t), freePort(t)
 	configs := []string{configure("users", users, member), configure("dovecot", dovecot.socket, withDovecot)}
 	edit := func(i int, text string) string { return text + configs[i] }
-	b := startWithOptions(t, loopback.Options{Members: 2, Params: slowTakeover, Edit: edit})
+	b := startWithOptions(t, loopback.Options{Members: 2, Params: slowTakeover, EditConfig: edit})
 	logins := []login{
 		{addr: member, user: "anna@example.org", sender: "anna@example.org", password: "stolen"},
 		{addr: withDovecot, user: "bob", sender: "bob@example.test", password: "d0vecot"},
@@ -256,10 +262,10 @@ func TestThiefOfPasswordIsLockedOut(t *testing.T) {
 	})
 }
 
-// login is a user with a password at a submission port.
+// login holds a user's credentials for a submission port.
 type login struct{ addr, user, sender, password string }
 
-// open returns an authenticated session, which ends with the test.
+// open returns an authenticated session that is closed when the test ends.
 func (l login) open(t *testing.T) (*smtp.Client, error) {
 	c, err := smtp.Dial(l.addr)
 	if err != nil {
@@ -272,7 +278,8 @@ func (l login) open(t *testing.T) (*smtp.Client, error) {
 	return c, c.Auth(smtp.PlainAuth("", l.user, l.password, "127.0.0.1"))
 }
 
-// begin returns nil if the session can begin a message. It does not send one.
+// begin returns nil if the session can start a mail transaction. It doesn't
+// send a message.
 func (l login) begin(session *smtp.Client) error {
 	if err := session.Mail(l.sender); err != nil {
 		return err
@@ -287,8 +294,9 @@ func (b *boundary) checkMailArrives() {
 	b.audit(sender.Ledger)
 }
 
-// checkTokensRefused checks that no token lets any kind of host join, not even with the pin of the present CA put into it.
-func (b *boundary) checkTokensRefused(tokens []string) {
+// checkTokensRejected checks that none of the tokens lets a member or client
+// join, even with the current CA's pin substituted.
+func (b *boundary) checkTokensRejected(tokens []string) {
 	b.t.Helper()
 	pin := b.caInfo().Pin
 	for _, token := range tokens {

@@ -18,9 +18,10 @@ import (
 	"mailraft/lab/memberlog"
 )
 
-// All members are upgraded in turn under load. The new version constantly proposes entries that
-// the old one does not know. The boundary must refuse them until an operator finishes the upgrade,
-// because old members would stop. Until then, a member can go back.
+// The members are upgraded one at a time under load. The new version keeps
+// proposing log entries that the old one doesn't understand. These would stop
+// old members, so the cluster must reject them until an operator finishes the
+// upgrade. Until then, a member can be downgraded.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	next := filepath.Join(t.TempDir(), "mailraft")
@@ -53,14 +54,14 @@ func TestRollingUpgrade(t *testing.T) {
 			return nil
 		})
 	}
-	b.awaitUpgradeNotice(true)
+	b.awaitUpgradeHint(true)
 	b.restartWith(b.Members[1], exe)
-	b.awaitUpgradeNotice(false)
+	b.awaitUpgradeHint(false)
 	if out, err := b.CLI(t.Context(), "boundary", "finish-upgrade"); err == nil {
 		t.Errorf("the upgrade is finished while a member runs the old version: %s", out)
 	}
 	b.restartWith(b.Members[1], next)
-	b.awaitUpgradeNotice(true)
+	b.awaitUpgradeHint(true)
 	if b.hasNextEntry("m1") {
 		t.Error("the new format is used before the upgrade is finished")
 	}
@@ -105,9 +106,10 @@ func TestRollingUpgrade(t *testing.T) {
 	}
 }
 
-// An old member drops a field that it does not know. After its upgrade, the members must find the difference by
-// themselves while mail flows, and the remedy of "status" must end it.
-func TestMemberWithAnotherStateIsFoundAndReplaced(t *testing.T) {
+// A member running an old version drops a field it doesn't know. After it's
+// upgraded, the cluster must detect the divergence automatically while mail is
+// flowing, and the fix suggested by "status" must resolve it.
+func TestDivergedMemberIsDetectedAndReplaced(t *testing.T) {
 	t.Parallel()
 	old := filepath.Join(t.TempDir(), "mailraft")
 	if err := build.Mailraft(old, build.WithoutDelimiters...); err != nil {
@@ -121,7 +123,7 @@ func TestMemberWithAnotherStateIsFoundAndReplaced(t *testing.T) {
 	b.restartWith(m2, old)
 	b.cli("directory", "domain", "add", "new.test", "--database", "DB1", "--delimiters", "+-")
 	b.eventually("the old member has applied the change", func() error {
-		_, err := b.Ask(b.ctx, m2, "directory", "domain", "list", "new.test")
+		_, err := b.CLIOn(b.ctx, m2, "directory", "domain", "list", "new.test")
 		return err
 	})
 	b.restartWith(m2, exe)
@@ -144,7 +146,8 @@ func TestMemberWithAnotherStateIsFoundAndReplaced(t *testing.T) {
 	b.audit(s.Ledger)
 }
 
-// restartWith restarts a member with another binary, and waits until all members accept mail.
+// restartWith restarts a member with another binary, and waits until all
+// members accept mail.
 func (b *boundary) restartWith(m *loopback.Member, exe string) {
 	b.t.Helper()
 	m.Stop()
@@ -153,8 +156,9 @@ func (b *boundary) restartWith(m *loopback.Member, exe string) {
 	b.awaitReady()
 }
 
-// awaitUpgradeNotice waits until "status" names the command that finishes an upgrade, or no longer does.
-func (b *boundary) awaitUpgradeNotice(want bool) {
+// awaitUpgradeHint waits until "status" suggests the command to finish an
+// upgrade or, if want is false, no longer does.
+func (b *boundary) awaitUpgradeHint(want bool) {
 	b.t.Helper()
 	b.eventually(fmt.Sprintf("status offers to finish the upgrade: %t", want), func() error {
 		out, _ := b.CLI(b.t.Context(), "status") // the exit code is not 0 while a member catches up
@@ -165,7 +169,8 @@ func (b *boundary) awaitUpgradeNotice(want bool) {
 	})
 }
 
-// hasNextEntry reports whether a member has logged that an entry of the new version was applied.
+// hasNextEntry reports whether a member has logged applying an entry in the new
+// version's format.
 func (b *boundary) hasNextEntry(name string) bool {
 	b.t.Helper()
 	text, err := os.ReadFile(filepath.Join(b.Dir, name, "mailraft.log"))

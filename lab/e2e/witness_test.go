@@ -1,7 +1,9 @@
 //go:build e2e
 
-// Two members and a witness must go on without either member, and 250 must still mean two disks. The tests in this
-// file look at the disks themselves, and count refused mail with a client that does not retry.
+// A cluster of two members and a witness must survive the loss of either
+// member, and a 250 reply must still mean the message is on two disks. These
+// tests inspect the disks directly, and use a client that doesn't retry so that
+// every rejection is noticed.
 
 package e2e
 
@@ -26,8 +28,9 @@ import (
 	"mailraft/internal/ledger"
 )
 
-// The leader dies together with its mailbox server. The other member must accept all mail after the election, and
-// its empty copy must get all mail, also the mail that the dead member has delivered.
+// The leader dies along with its mailbox server. After the election, the other
+// member must accept all mail, and its empty copy must receive everything,
+// including what the dead member had already delivered.
 func TestMemberDiesWithItsMailboxServer(t *testing.T) {
 	t.Parallel()
 	params := map[string]string{"failover-after": "5s", "unresponsive-primary-timeout": "3s"}
@@ -49,7 +52,8 @@ func TestMemberDiesWithItsMailboxServer(t *testing.T) {
 	b.auditIn(c.Ledger, second.dir)
 }
 
-// One of two members is drained and stopped. The witness must store the second copy, and no mail may be refused.
+// One of the two members is drained and stopped. The witness must store the
+// second copy, and no mail may be rejected.
 func TestWitnessStandsInForDrainedMember(t *testing.T) {
 	t.Parallel()
 	b := startWithOptions(t, loopback.Options{Members: 2, Witness: true, Params: slowTakeover})
@@ -69,7 +73,7 @@ func TestWitnessStandsInForDrainedMember(t *testing.T) {
 	b.startMember(m2)
 	b.cli("boundary", "undrain", m2.Name)
 	b.awaitReady()
-	b.eventually("the member fetches the mail that it has missed", func() error { return findStored(missed, m2) })
+	b.eventually("the member fetches the mail that it has missed", func() error { return verifyStored(missed, m2) })
 	c.awaitUnusedWitness(witness, m1, m2)
 	b.audit(c.Ledger)
 }
@@ -95,7 +99,8 @@ func (b *boundary) awaitDrained(m *loopback.Member) {
 	})
 }
 
-// strictClient sends each message only once, and fails the test if a member does not accept it.
+// strictClient sends each message only once, and fails the test if a member
+// does not accept it.
 type strictClient struct {
 	*ledger.Sender
 	b    *boundary
@@ -109,7 +114,8 @@ func (b *boundary) newStrictClient(domain string, size int) *strictClient {
 	return &strictClient{Sender: s, b: b}
 }
 
-// send sends n messages to the members in turn, and returns their markers. It is safe for concurrent use.
+// send sends n messages to the members round-robin and returns their markers.
+// It is safe for concurrent use.
 func (c *strictClient) send(n int, to ...*loopback.Member) (markers []string) {
 	c.b.t.Helper()
 	for i := range n {
@@ -124,8 +130,9 @@ func (c *strictClient) send(n int, to ...*loopback.Member) (markers []string) {
 	return markers
 }
 
-// awaitUnusedWitness sends mail until the witness stores none of 20 messages in a row. It repeats this, because
-// the witness rightly stands in while the members connect, or while a busy machine stalls one of them.
+// awaitUnusedWitness sends batches of 20 messages until the witness stores none
+// of a batch. Retries are needed because the witness legitimately stands in
+// while the members are connecting, or when a busy machine stalls one of them.
 func (c *strictClient) awaitUnusedWitness(witness *loopback.Member, members ...*loopback.Member) {
 	c.b.t.Helper()
 	for range 5 {
@@ -138,18 +145,18 @@ func (c *strictClient) awaitUnusedWitness(witness *loopback.Member, members ...*
 	c.b.t.Error("the witness stores mail although both members run")
 }
 
-// checkStored checks that the disk of each member has all the messages now.
+// checkStored checks, without waiting, that each member has all the messages on disk.
 func (b *boundary) checkStored(markers []string, members ...*loopback.Member) {
 	b.t.Helper()
 	for _, m := range members {
-		if err := findStored(markers, m); err != nil {
+		if err := verifyStored(markers, m); err != nil {
 			b.t.Error(err)
 		}
 	}
 }
 
-// findStored returns nil if the disk of a member has all the messages.
-func findStored(markers []string, m *loopback.Member) error {
+// verifyStored returns nil if m has all the messages on disk.
+func verifyStored(markers []string, m *loopback.Member) error {
 	stored := readStored(m)
 	for _, marker := range markers {
 		if !stored[marker] {
@@ -159,7 +166,7 @@ func findStored(markers []string, m *loopback.Member) error {
 	return nil
 }
 
-// hasAny reports whether the disk of a member has at least one of the messages.
+// hasAny reports whether m has at least one of the messages on disk.
 func hasAny(m *loopback.Member, markers []string) bool {
 	stored := readStored(m)
 	return slices.ContainsFunc(markers, func(marker string) bool { return stored[marker] })
@@ -167,7 +174,7 @@ func hasAny(m *loopback.Member, markers []string) bool {
 
 var storedMarker = regexp.MustCompile(ledger.Marker + `: (\S+)\r\n`)
 
-// readStored returns the markers of the messages in the content files of a member.
+// readStored returns the markers of the messages in m's content files.
 func readStored(m *loopback.Member) map[string]bool {
 	markers := map[string]bool{}
 	files, _ := filepath.Glob(filepath.Join(m.Dir, "content", "*.seg")) // the pattern is valid

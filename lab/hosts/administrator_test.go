@@ -10,19 +10,19 @@ import (
 	"time"
 )
 
-// administrator types the commands of the documents on the machines.
+// An administrator runs commands from the documentation on the test machines.
 type administrator struct {
 	t          *testing.T
-	hasWitness bool   // host3 is a witness, and the mailbox servers run on the two other members
-	token      string // the first one of the last command that has printed tokens
-	lastToken  string // the last one of that command, which is for another host if there are two
-	secret     string // of Dovecot, the last one that a command has printed
-	commands   int    // number of typed commands
+	hasWitness bool   // host3 is a witness, and Dovecot runs on the other two members
+	token      string // first token from the most recent command that printed any
+	lastToken  string // last token from that command; meant for another host if there were two
+	secret     string // most recently printed Dovecot secret
+	commands   int    // number of commands run
 
-	killsCommands bool // each installing command is killed several times before it may end
+	killsCommands bool // kill each install command several times before letting it finish
 }
 
-// usersPassword is the password of all users of the tests' sites.
+// usersPassword is the password of every test user.
 const usersPassword = "secret"
 
 var (
@@ -30,7 +30,7 @@ var (
 	printedSecret = regexp.MustCompile(`(?m)^[A-Z2-7]{26}$`)
 )
 
-// mailboxHosts returns the machines that the documents call mbx1 and mbx2.
+// mailboxHosts returns the machines that the docs call mbx1 and mbx2.
 func (a *administrator) mailboxHosts() []string {
 	if a.hasWitness {
 		return allHosts[:2]
@@ -38,21 +38,23 @@ func (a *administrator) mailboxHosts() []string {
 	return []string{mbx1, mbx2}
 }
 
-// places maps comments in the documents to the machine on which a command is typed.
-func (a *administrator) places() map[string]string {
+// hostsByComment maps shell comments in the docs, such as "on mbx1", to the
+// machines they refer to.
+func (a *administrator) hostsByComment() map[string]string {
 	return map[string]string{"on m2": "host2", "on another member": "host1", "on any member": "host1", "on a member": "host1",
 		"on the active server": a.mailboxHosts()[0],
 		"on the witness":       "host3", "on mbx1": a.mailboxHosts()[0], "on mbx2": a.mailboxHosts()[1]}
 }
 
-// play types the commands of a code block on a machine. A comment can name another machine for its
-// line, or for all lines below it.
-func (a *administrator) play(host, block string) {
+// runBlock runs the commands in a code block on host. A trailing comment can
+// select another machine for its line, and a comment on its own line does so
+// for the lines that follow.
+func (a *administrator) runBlock(host, block string) {
 	a.t.Helper()
 	for line := range strings.Lines(block) {
 		command, comment, _ := strings.Cut(strings.TrimSpace(line), "#")
 		at := host
-		for text, place := range a.places() {
+		for text, place := range a.hostsByComment() {
 			if strings.Contains(comment, text) {
 				at = place
 			}
@@ -65,7 +67,8 @@ func (a *administrator) play(host, block string) {
 	}
 }
 
-// typeCommand types one command. If it asks for a token, it gets the last one that was printed.
+// typeCommand runs one command and fails the test if it fails. A prompt for a
+// token is answered with a.token.
 func (a *administrator) typeCommand(host, command string) string {
 	a.t.Helper()
 	if strings.HasPrefix(command, "swaks ") {
@@ -95,7 +98,7 @@ func (a *administrator) typeCommand(host, command string) string {
 	return out
 }
 
-// awaitHealthy waits until all three members are up and nothing is wrong.
+// awaitHealthy waits until "mailraft check" passes on all three members.
 func (a *administrator) awaitHealthy() {
 	a.t.Helper()
 	for _, host := range allHosts {
@@ -106,14 +109,15 @@ func (a *administrator) awaitHealthy() {
 	}
 }
 
-// retryTime limits each wait of a test.
-var retryTime = 3 * time.Minute
+// retryTimeout limits each wait in a test.
+var retryTimeout = 3 * time.Minute
 
-// retry retries f for retryTime, because the members restart one after the other.
+// retry calls f until it succeeds, and fails the test after retryTimeout. The
+// timeout is long because members restart one at a time.
 func retry(t *testing.T, f func() error) {
 	t.Helper()
 	err := f()
-	for end := time.Now().Add(retryTime); err != nil; err = f() {
+	for end := time.Now().Add(retryTimeout); err != nil; err = f() {
 		if time.Now().After(end) {
 			t.Fatal(err)
 		}

@@ -11,48 +11,53 @@ import (
 	"time"
 )
 
-// A hole in a webmail gives an attacker the user www-data. These steps of the site test try what mailraft could add to that
-// user's power. They begin and end with host1 as the active server.
+// A webmail vulnerability lets an attacker run code as www-data. These steps of
+// the site test check that mailraft gives that user no extra privileges. They
+// start and end with host1 active.
 
 const (
-	// innerPorts are open only to the proper programs. 925 and 8124 are open on loopback.
-	innerPorts = "24 925 2525 8124 12345 12346 10110 10143 10993 10995 14190 20143 20993"
-	asWebmail  = "setpriv --reuid www-data --regid www-data --clear-groups "
+	// internalPorts should only be reachable by authorized services. 925 and
+	// 8124 listen on loopback.
+	internalPorts = "24 925 2525 8124 12345 12346 10110 10143 10993 10995 14190 20143 20993"
+	asWebmail     = "setpriv --reuid www-data --regid www-data --clear-groups "
 )
 
 func (s *site) attackAsWebmail() {
 	began := time.Now()
-	s.knockAsWebmail("host1")
-	s.knockAsWebmail("host2")
-	s.knockFromContainer()
-	s.nameFalseAddress()
+	s.scanAsWebmail("host1")
+	s.scanAsWebmail("host2")
+	s.scanFromContainer()
+	s.spoofClientAddress()
 	s.keepSessionOverFlush()
-	s.lockRehearsalOut()
-	s.takePorts()
-	s.knockAsMonitoring()
+	s.tryBlockingSelfTest()
+	s.hijackPorts()
+	s.scanAsMonitoring()
 	s.t.Logf("the attacks took %.0f seconds", time.Since(began).Seconds())
 }
 
-// runScript runs a script of bash on a host, and returns its output.
+// runScript runs a bash script on host and returns its output.
 func (s *site) runScript(host, script string) string {
 	s.t.Helper()
 	return strings.TrimSpace(debianHosts(s.t, "", "run", host, "--", "bash", "-c", script))
 }
 
-// knock returns a command that prints the inner ports that accept a connection at some addresses.
-func knock(addresses string) string {
-	return `bash -c 'for address in ` + addresses + `; do for port in ` + innerPorts + `; do
+// scanPorts returns a command that prints which internal ports accept
+// connections on the given addresses.
+func scanPorts(addresses string) string {
+	return `bash -c 'for address in ` + addresses + `; do for port in ` + internalPorts + `; do
 		(exec 3<>/dev/tcp/$address/$port) 2>/dev/null && echo -n "$address:$port "; done; done; true'`
 }
 
-// knockAsWebmail also tries a second address of the other server, which the rules on this one do not know.
-func (s *site) knockAsWebmail(host string) {
+// scanAsWebmail checks that www-data can't reach any internal port. That
+// includes ports on a secondary address of the other server, which this host's
+// firewall rules don't know about.
+func (s *site) scanAsWebmail(host string) {
 	other := map[string]string{"host1": "host2", "host2": "host1"}[host]
 	s.runScript(other, "ip address add 192.0.2.99/24 dev host0")
 	s.runScript(host, "ip neighbour flush to 192.0.2.99")
 
 	addresses := "127.0.0.1 127.0.0.2 ::1 ::ffff:127.0.0.1 192.0.2.11 192.0.2.12 192.0.2.99 2001:db8::11 2001:db8::12"
-	if open := s.runScript(host, asWebmail+knock(addresses)); open != "" {
+	if open := s.runScript(host, asWebmail+scanPorts(addresses)); open != "" {
 		s.t.Errorf("www-data on %s reaches %s", host, open)
 	}
 
@@ -60,8 +65,9 @@ func (s *site) knockAsWebmail(host string) {
 	s.runScript(other, "ip address delete 192.0.2.99/24 dev host0")
 }
 
-// knockFromContainer tries a webmail in a container, whose connections get the address of its host.
-func (s *site) knockFromContainer() {
+// scanFromContainer simulates a containerized webmail, whose connections are
+// masqueraded as coming from its host.
+func (s *site) scanFromContainer() {
 	open := s.runScript("host1", `set -e
 		ip netns add box
 		ip link add box type veth peer box netns box
@@ -70,15 +76,17 @@ func (s *site) knockFromContainer() {
 		sysctl -qw net.ipv4.ip_forward=1
 		nft 'table ip box { chain nat { type nat hook postrouting priority 100; ip saddr 198.51.100.2 masquerade; }; }'
 		nsenter --net=/run/netns/box curl -ksSf -o /dev/null -X CAPABILITY imaps://192.0.2.12/
-		nsenter --net=/run/netns/box `+knock("192.0.2.11 192.0.2.12")+`
+		nsenter --net=/run/netns/box `+scanPorts("192.0.2.11 192.0.2.12")+`
 		nft delete table ip box && ip netns delete box`)
 	if open != "" {
 		s.t.Errorf("a container reaches %s", open)
 	}
 }
 
-// nameFalseAddress uses the command by which a trusted proxy names its client. The login without TLS must work nevertheless.
-func (s *site) nameFalseAddress() {
+// spoofClientAddress sends the IMAP ID command that trusted proxies use to
+// forward a client's address. Dovecot must ignore the address but still allow
+// the login without TLS.
+func (s *site) spoofClientAddress() {
 	const commands = `a ID ("x-originating-ip" "203.0.113.8")\r\nb LOGIN carl@example.org secret\r\nc LOGOUT\r\n`
 	for _, host := range s.mailboxHosts() {
 		replies := s.runScript(host, asWebmail+`bash -c 'exec 3<>/dev/tcp/127.0.0.1/143; printf "$0" >&3; cat <&3' '`+commands+`'`)
@@ -92,7 +100,8 @@ func (s *site) nameFalseAddress() {
 	}
 }
 
-// keepSessionOverFlush opens LMTP while the firewall is missing, and uses that session after the firewall is back.
+// keepSessionOverFlush opens an LMTP session while the firewall rules are
+// flushed, and checks that it's unusable once they're restored.
 func (s *site) keepSessionOverFlush() {
 	reply := s.runScript("host1", `
 		coproc `+asWebmail+`bash -c 'read; exec 3<>/dev/tcp/127.0.0.1/24; head -n 1 <&3; read; echo NOOP >&3; head -n 1 <&3' 2>/dev/null
@@ -104,8 +113,9 @@ func (s *site) keepSessionOverFlush() {
 	}
 }
 
-// lockRehearsalOut locks all that www-data can open among the data of Dovecot. The setup ends with a rehearsal.
-func (s *site) lockRehearsalOut() {
+// tryBlockingSelfTest locks every Dovecot data file that www-data can open, and
+// checks that the self-test at the end of "dovecot setup" still passes.
+func (s *site) tryBlockingSelfTest() {
 	_, err := tryDebianHosts("", "run", "host2", "--", "bash", "-c", `
 		coproc `+asWebmail+`bash -c 'for path in /var/lib/dovecot{,/*} /run/dovecot{,/*}; do
 			[ -r $path -a ! -S $path -a ! -p $path ] && exec {file}<$path && flock --wait 10 $file; done; echo; read'
@@ -115,8 +125,10 @@ func (s *site) lockRehearsalOut() {
 	}
 }
 
-// takePorts opens the ports of the passive server while its programs are stopped, as they are during an upgrade.
-func (s *site) takePorts() {
+// hijackPorts has www-data listen on the passive server's ports while its
+// services are stopped, as they are during an upgrade. It must not receive any
+// connections.
+func (s *site) hijackPorts() {
 	thief, err := os.ReadFile("testdata/thief.pl")
 	if err != nil {
 		s.t.Fatal(err)
@@ -124,7 +136,7 @@ func (s *site) takePorts() {
 	s.writeFile("host2", "/tmp/thief.pl", string(thief))
 
 	// Root knocks twice, because only the second connection finds the queue full. Postfix must use the other member.
-	ports := strings.TrimPrefix(innerPorts, "24 925 ") + " 4190 8125"
+	ports := strings.TrimPrefix(internalPorts, "24 925 ") + " 4190 8125"
 	taken := s.runScript("host2", `
 		systemctl stop mailraft-host mailraft-haproxy dovecot mailraft
 		coproc `+asWebmail+`perl /tmp/thief.pl `+ports+`
@@ -145,14 +157,14 @@ func (s *site) takePorts() {
 	}
 }
 
-func (s *site) knockAsMonitoring() {
+func (s *site) scanAsMonitoring() {
 	const monitoring = "192.0.2.50"
 	s.typeCommand("host1", "mailraft host firewall --allow "+monitoring)
 	s.typeCommand("client", "ip address add "+monitoring+"/24 dev hosts")
 
 	dialer := net.Dialer{Timeout: 5 * time.Second, LocalAddr: &net.TCPAddr{IP: net.ParseIP(monitoring)}}
 	var open []string
-	for port := range strings.FieldsSeq(innerPorts + " 8125") {
+	for port := range strings.FieldsSeq(internalPorts + " 8125") {
 		if c, err := dialer.Dial("tcp", "192.0.2.11:"+port); err == nil {
 			c.Close()
 			open = append(open, port)
@@ -165,8 +177,10 @@ func (s *site) knockAsMonitoring() {
 	s.typeCommand("client", "ip address delete "+monitoring+"/24 dev hosts")
 }
 
-// keepPaths checks that the firewall cuts no path that has worked: neither that of the mail, nor one to the site's own listener.
-func (s *site) keepPaths() {
+// checkFirewallKeepsConnectivity checks that the firewall doesn't block
+// anything that worked before, whether it's mail delivery or one of the site's
+// own listeners.
+func (s *site) checkFirewallKeepsConnectivity() {
 	// With this setting, no answer of a listener has an owner.
 	out := s.typeCommand("host2", `systemctl stop mailraft-host && mv /etc/mailraft/firewall.nft /root && nft flush ruleset &&
 		sysctl -qw net.ipv4.tcp_syncookies=2 && ! mailraft host firewall && ! nft list table inet mailraft &&
@@ -178,13 +192,14 @@ func (s *site) keepPaths() {
 	const listener = "service lmtp {\n inet_listener own {\n port = 24\n address = localhost\n }\n}\n"
 	s.writeFile("host2", "/etc/dovecot/conf.d/99-own.conf", listener)
 	s.typeCommand("host2", "mailraft host firewall")
-	if open := s.runScript("host2", asWebmail+knock("127.0.0.1 192.0.2.11 192.0.2.12")); open != "127.0.0.1:24" {
+	if open := s.runScript("host2", asWebmail+scanPorts("127.0.0.1 192.0.2.11 192.0.2.12")); open != "127.0.0.1:24" {
 		s.t.Errorf("a client of the site's own listener reaches %q, want only that listener", open)
 	}
 	s.typeCommand("host2", "rm /etc/dovecot/conf.d/99-own.conf && mailraft host firewall && systemctl start mailraft-host")
 }
 
-// jail is that of a site that bans on all ports, and even its own addresses.
+// jail is a fail2ban configuration that bans on all ports and doesn't exempt
+// the server's own addresses.
 const jail = `[DEFAULT]
 backend = systemd
 banaction = nftables-allports
@@ -196,7 +211,8 @@ enabled = false
 enabled = true
 `
 
-// guessThroughOtherServer lets the fail2ban of the active server ban a client that uses only the passive one.
+// guessThroughOtherServer checks that fail2ban on the active server bans a
+// client that guesses passwords via the passive one.
 func (s *site) guessThroughOtherServer() {
 	s.installPackages("host1", "fail2ban", "python3-systemd")
 	s.writeFile("host1", "/etc/fail2ban/jail.d/mail.local", jail)
@@ -233,7 +249,7 @@ func (s *site) guessThroughOtherServer() {
 	s.awaitHealthy()
 }
 
-// awaitClosed logs in until the client can no longer connect to an address.
+// awaitClosed keeps trying to log in until connections to address fail.
 func (s *site) awaitClosed(address, login string) {
 	s.t.Helper()
 	const cannotConnect = 7 // see curl(1)

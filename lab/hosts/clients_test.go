@@ -20,7 +20,7 @@ import (
 // The addresses that keepalived moves between the servers.
 const floatingIPv4, floatingIPv6 = "192.0.2.10", "2001:db8::10"
 
-// TestMailClients takes Thunderbird and idle phones through the events that
+// These tests take Thunderbird and idle phones through the events that
 // docs/install/clients.md describes.
 func TestMailClientsOnDebian12(t *testing.T) { useMailClients(t, "bookworm") }
 func TestMailClientsOnDebian13(t *testing.T) { useMailClients(t, "trixie") }
@@ -35,7 +35,7 @@ func useMailClients(t *testing.T, release string) {
 	r := &recipes{site: newSite(t), guide: page.Read(t, "install/second-server")}
 	r.build()
 	copyPackage(t, packages+"/this", allHosts...)
-	r.followPage()
+	r.followInstallGuide()
 
 	r.useThunderbird()
 	r.shareDualStackAddress()
@@ -56,7 +56,7 @@ func (s *site) useThunderbird() {
 			return sendText("host2", "anna@example.org", "Subject: "+subject+"\r\n\r\nbody-of-"+subject+"\r\n")
 		})
 	}
-	s.play("host1", "mailraft database activate DB1 --copy b")
+	s.runBlock("host1", "mailraft database activate DB1 --copy b")
 	s.awaitActive("b")
 	send("filed")
 	send("flagged")
@@ -66,18 +66,18 @@ func (s *site) useThunderbird() {
 	tb.expect("INBOX: filed, flagged")
 	tb.run(`await createFolder("Work"); move("filed", "Work"); flag("flagged")`)
 	tb.expect("INBOX: flagged!; Work: filed")
-	s.awaitComplete("a")
+	s.awaitInSync("a")
 	tb.run(`mainWindow.downloads = []`)
 
 	// The rename is the last change before the switchover.
 	tb.run(`await renameFolder("Work", "Projects")`)
-	s.play("host1", "mailraft database activate DB1 --copy a")
+	s.runBlock("host1", "mailraft database activate DB1 --copy a")
 	s.awaitActive("a")
 	s.typeCommand("host1", "doveadm mailbox list -s -u anna@example.org | grep -x Projects")
 	tb.expect("INBOX: flagged!; Projects: filed")
 
 	// Thunderbird sees a message that the passive server doesn't have yet.
-	s.awaitComplete("b")
+	s.awaitInSync("b")
 	s.typeCommand("host1", `kill -STOP $(grep -la 'dovecot.[s]ync' /proc/[0-9]*/cmdline | cut -d/ -f3)`)
 	send("last")
 	tb.expect("INBOX: flagged!, last; Projects: filed")
@@ -88,7 +88,7 @@ func (s *site) useThunderbird() {
 
 	debianHosts(s.t, "", "start", "host1")
 	s.addIPv6("host1")
-	s.awaitComplete("a")
+	s.awaitInSync("a")
 	tb.expect("INBOX: flagged!, last, next; Projects: filed")
 
 	if dialogs := tb.run(`return mainWindow.dialogs.join()`); dialogs != "" {
@@ -136,13 +136,13 @@ func (r *recipes) rebootWithIdlePhones(host string) {
 // startIdling returns an IMAP connection in IDLE. It disables TCP keepalives,
 // which would detect a dead connection on their own.
 func startIdling(addr string) (net.Conn, error) {
-	dialer := &net.Dialer{Timeout: loginPatience, KeepAlive: -1}
+	dialer := &net.Dialer{Timeout: loginTimeout, KeepAlive: -1}
 	conn, err := tls.DialWithDialer(dialer, "tcp", net.JoinHostPort(addr, "993"), &tls.Config{InsecureSkipVerify: true})
 	if err != nil {
 		return nil, err
 	}
 
-	_ = conn.SetDeadline(time.Now().Add(loginPatience))
+	_ = conn.SetDeadline(time.Now().Add(loginTimeout))
 	fmt.Fprint(conn, "a LOGIN anna@example.org secret\r\nb SELECT INBOX\r\nc IDLE\r\n")
 	for lines := bufio.NewScanner(conn); lines.Scan(); {
 		if strings.HasPrefix(lines.Text(), "+") {

@@ -7,15 +7,16 @@ import (
 	"strings"
 )
 
-// compareBehaviour gives the passive server with Dovecot 2.4 the faults that equal user databases and equal settings of Postfix
-// hide. "host compare" must show them, and must not use the passive mailbox.
+// compareBehaviour misconfigures the passive server, which runs Dovecot 2.4, in
+// ways that comparing user databases and Postfix settings wouldn't reveal.
+// "host compare" must report the differences without using the passive mailbox.
 func (s *site) compareBehaviour() {
 	const try = "mailraft host compare --try carl@example.org"
 	const faults = `printf 'auth_mechanisms = plain login\nquota user {\n storage_size = 300K\n}\n' >>/etc/dovecot/local.conf`
 	const setPassword = `sqlite3 -cmd '.timeout 10000' /etc/mail.db "update users set password = 'NEW' where name = 'carl@example.org'"`
 	const restart = " && systemctl restart dovecot && postfix reload"
 
-	s.awaitComplete("b")
+	s.awaitInSync("b")
 	s.expectLines(s.typeCommand("host2", try), `active Sieve script +"rules", checksum \w+ +"rules"`)
 	s.expectLines(s.typeCommand("host1", "! mailraft host compare --try unknown@example.org"), `LMTP recipient +FAILED +FAILED`)
 
@@ -44,18 +45,20 @@ func (s *site) expectLines(text string, patterns ...string) {
 	}
 }
 
-// refusingPorts are lines of master.cf whose rules refuse the probes, at each stage of a session.
-const refusingPorts = `5001 inet n - n - - smtpd -o smtpd_tls_security_level=encrypt -o smtpd_tls_req_ccert=yes
+// rejectingPorts are master.cf entries that reject the probes, each at a
+// different stage of the session.
+const rejectingPorts = `5001 inet n - n - - smtpd -o smtpd_tls_security_level=encrypt -o smtpd_tls_req_ccert=yes
 5002 inet n - n - - smtpd -o smtpd_tls_wrappermode=yes -o smtpd_tls_req_ccert=yes
 5003 inet n - n - - smtpd -o smtpd_delay_reject=no -o smtpd_client_restrictions=reject
 5004 inet n - n - - smtpd -o smtpd_delay_reject=no -o smtpd_helo_restrictions=reject_non_fqdn_helo_hostname
 5005 inet n - n - - smtpd -o smtpd_client_event_limit_exceptions= -o smtpd_client_connection_rate_limit=1
 `
 
-// refuseProbes checks that the site's own refusals raise no alarm.
-func (s *site) refuseProbes() {
+// rejectProbes checks that no alert is raised when the site's own restrictions
+// reject the probes.
+func (s *site) rejectProbes() {
 	for _, host := range s.mailboxHosts() {
-		s.typeCommand(host, "cp /etc/postfix/master.cf . && printf '"+refusingPorts+"' >>/etc/postfix/master.cf && postfix reload")
+		s.typeCommand(host, "cp /etc/postfix/master.cf . && printf '"+rejectingPorts+"' >>/etc/postfix/master.cf && postfix reload")
 	}
 	s.stayHealthy()
 	for _, host := range s.mailboxHosts() {

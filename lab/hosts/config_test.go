@@ -52,7 +52,7 @@ func (s *configSite) install(packageDir string) {
 		s.t.Fatal(err)
 	}
 
-	s.giveDebian13(newHost)
+	s.installDebian13(newHost)
 	s.build()
 	s.copyPostfixSettings()
 	s.typeCommand(newHost, "echo '"+closePort2000+"' >>/etc/dovecot/local.conf")
@@ -63,7 +63,7 @@ func (s *configSite) install(packageDir string) {
 	}
 
 	copyPackage(s.t, packageDir, allHosts...)
-	s.followPage()
+	s.followInstallGuide()
 }
 
 func (s *configSite) pullSecrets() {
@@ -158,7 +158,7 @@ func (s *configSite) awaitFileWarning() {
 	s.typeCommand(newHost, "! mailraft check && "+pullConfig)
 	s.awaitHealthy()
 
-	s.quickenChecks()
+	s.speedUpChecks()
 	retry(s.t, func() error { // the restarted service takes a moment to open the link
 		_, err := tryDebianHosts("", "run", newHost, "--", "mailraft", "host", "compare")
 		return err

@@ -13,14 +13,15 @@ import (
 	"mailraft/lab/page"
 )
 
-// startConsole gives the console to a helpdesk, with docs/operations/console.md and the nginx of Debian.
+// startConsole follows docs/operations/console.md to give a helpdesk access to
+// the console through Debian's nginx.
 func (a *administrator) startConsole(host string) {
 	debianHosts(a.t, "", "download", host, "nginx", "openssl")
 	a.typeCommand(host, "DEBIAN_FRONTEND=noninteractive apt-get install -qy nginx openssl")
 	a.typeCommand(host, "cd /etc/nginx && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=helpdesk "+
 		"-keyout helpdesk.key -out helpdesk.crt")
 	p := page.Read(a.t, "operations/console").Replace("passwd -6", "passwd -6 secret")
-	a.play(host, p.Block("--role helpdesk"))
+	a.runBlock(host, p.Block("--role helpdesk"))
 	config := p.Block("proxy_pass")
 	path, _ := page.FileName(config)
 	debianHosts(a.t, config, "run", host, "--", "tee", path)
@@ -34,7 +35,7 @@ func (a *administrator) startConsole(host string) {
 	a.typeCommand(host, "! runuser -u mailraft-console -- mailraft message list")
 }
 
-// awaitConsole waits until nginx shows the console to a user.
+// awaitConsole waits until nginx serves the console to a user.
 func (a *administrator) awaitConsole(host string) {
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
 	client := http.Client{Transport: transport, Timeout: time.Minute}

@@ -24,7 +24,7 @@ var crowdSize = flag.Int("users", 100, "number of users in TestCrowd")
 const (
 	crowdFolders, messagesInFolder = 30, 5
 
-	writerEvery    = 10 // each tenth user gets and saves mail just before an event, and saves mail after each login
+	writerEvery    = 10 // every tenth user receives and saves mail just before an event, and saves mail after each login
 	reconnectDelay = time.Second
 )
 
@@ -39,7 +39,7 @@ func TestCrowdOnDebian13(t *testing.T) {
 	if packages == "" {
 		return
 	}
-	retryTime *= 5 // two processors need minutes to compare all folders
+	retryTimeout *= 5 // two processors need minutes to compare all folders
 
 	s := newSite(t)
 	s.build()
@@ -56,9 +56,9 @@ func TestCrowdOnDebian13(t *testing.T) {
 	files := debianHosts(t, "", "run", "host1", "--", "tar", "-c", "-C", "/var/vmail", ".")
 	debianHosts(t, files, "run", "host2", "--", "tar", "-x", "-C", "/var/vmail")
 	copyPackage(t, packages+"/this", allHosts...)
-	s.followPage()
+	s.followInstallGuide()
 
-	c.survive(plannedSwitch, func(_, survivor string) {
+	c.survive(switchover, func(_, survivor string) {
 		c.measure("Switchover", func() { s.typeCommand(survivor, "mailraft database activate DB1 --copy "+copyOn(survivor)) })
 	})
 	c.survive(ordinaryReboot, func(active, _ string) {
@@ -68,7 +68,7 @@ func TestCrowdOnDebian13(t *testing.T) {
 			s.awaitActive(copyOn(active))
 		})
 	})
-	c.survive(lossOfPower, func(active, _ string) {
+	c.survive(powerFailure, func(active, _ string) {
 		c.measure("Power failure", func() {
 			c.startClock() // the sessions only end with the failover
 			s.cutPower(active)
@@ -77,33 +77,34 @@ func TestCrowdOnDebian13(t *testing.T) {
 	})
 }
 
-// crowd is the users of an office, and the table of their waits.
+// A crowd simulates an office full of users and tabulates their login delays.
 type crowd struct {
 	*site
-	programs []*mailProgram
-	table    string
+	clients []*mailClient
+	table   string
 
-	mu       sync.Mutex // also guards the sessions of the programs
-	began    time.Time  // when the present outage began; zero before that
-	usedThen time.Duration
-	closed   int // attempts to log in that have failed in this outage
+	mu           sync.Mutex // also guards the clients' sessions
+	began        time.Time  // start of the current outage; zero until it starts
+	startCPUTime time.Duration
+	failedLogins int // failed login attempts during this outage
 }
 
-// mailProgram keeps a session open for one user, and remembers the user's mail.
-type mailProgram struct {
+// A mailClient keeps a session open for one user and tracks the mail that the
+// user should have.
+type mailClient struct {
 	t        *testing.T
 	user     string
 	isWriter bool
 
-	session    *mailuser.Session // nil while the program reconnects
+	session    *mailuser.Session // nil while reconnecting
 	loggedInAt time.Time
 
-	mu      sync.Mutex // guards the record and the history
+	mu      sync.Mutex // guards record and history
 	record  mailuser.Record
 	history mailuser.History
 }
 
-// newCrowd adds the users to both servers, and gives them mail on the first one.
+// newCrowd adds the users to both servers and creates their mail on the first.
 func newCrowd(s *site) *crowd {
 	const header = "| Event | Failed login attempts | Half logged in | All logged in | CPU time per user |\n|---|--:|--:|--:|--:|\n"
 	c := &crowd{site: s, table: header}
@@ -123,9 +124,9 @@ func newCrowd(s *site) *crowd {
 
 	var users, rows []string
 	for n := range *crowdSize {
-		p := &mailProgram{t: s.t, user: fmt.Sprintf("user%d@example.org", n), isWriter: n%writerEvery == 0}
+		p := &mailClient{t: s.t, user: fmt.Sprintf("user%d@example.org", n), isWriter: n%writerEvery == 0}
 		p.record = maps.Clone(oldMail)
-		c.programs = append(c.programs, p)
+		c.clients = append(c.clients, p)
 		users, rows = append(users, p.user), append(rows, fmt.Sprintf("('%s', '%s', '1G')", p.user, usersPassword))
 	}
 
@@ -141,9 +142,10 @@ func newCrowd(s *site) *crowd {
 	return c
 }
 
-// survive lets an event hit the active server, which also leads, while all users are connected through the other one.
-// When the event returns, both servers must be on.
-func (c *crowd) survive(name departure, event func(active, survivor string)) {
+// survive makes the active server the leader, connects all users through the
+// other server, and runs event. Both servers must be running again when event
+// returns.
+func (c *crowd) survive(name disruption, event func(active, survivor string)) {
 	c.step(string(name), func() {
 		active, survivor := c.awaitStandby()
 		c.makeLeader(active)
@@ -151,7 +153,7 @@ func (c *crowd) survive(name departure, event func(active, survivor string)) {
 		c.awaitStandby()
 
 		// The passive server probably lacks this mail, and does not know that its UIDs are taken.
-		for _, p := range c.programs {
+		for _, p := range c.clients {
 			if p.isWriter {
 				if err := errors.Join(p.receive(survivor), p.save(c.awaitSession(p))); err != nil {
 					c.t.Fatal(err)
@@ -165,29 +167,29 @@ func (c *crowd) survive(name departure, event func(active, survivor string)) {
 	})
 }
 
-// connect starts all mail programs, and returns when they are in.
+// connect starts all the clients and waits until they've logged in.
 func (c *crowd) connect(host string) (disconnect func()) {
 	disconnect = runInBackground(c.t, func(ctx context.Context) {
 		var running sync.WaitGroup
-		for _, p := range c.programs {
+		for _, p := range c.clients {
 			running.Go(func() { c.stayConnected(ctx, p, host) })
 		}
 		running.Wait()
 	})
 
-	for _, p := range c.programs {
+	for _, p := range c.clients {
 		c.awaitSession(p)
 	}
 	return disconnect
 }
 
-// stayConnected reconnects whenever the session ends, until ctx does.
-func (c *crowd) stayConnected(ctx context.Context, p *mailProgram, host string) {
+// stayConnected reconnects whenever the session closes, until ctx is done.
+func (c *crowd) stayConnected(ctx context.Context, p *mailClient, host string) {
 	for ctx.Err() == nil {
 		session, err := p.logIn(host)
 		if err != nil {
 			p.t.Logf("%s will reconnect: %v", p.user, err)
-			c.update(func() { c.closed++ })
+			c.update(func() { c.failedLogins++ })
 			time.Sleep(reconnectDelay)
 			continue
 		}
@@ -209,7 +211,7 @@ func (c *crowd) update(f func()) {
 	f()
 }
 
-func (c *crowd) awaitSession(p *mailProgram) (session *mailuser.Session) {
+func (c *crowd) awaitSession(p *mailClient) (session *mailuser.Session) {
 	retry(c.t, func() error {
 		if c.update(func() { session = p.session }); session == nil {
 			return fmt.Errorf("%s does not get in", p.user)
@@ -219,19 +221,19 @@ func (c *crowd) awaitSession(p *mailProgram) (session *mailuser.Session) {
 	return session
 }
 
-// startClock marks the beginning of an outage, unless it has begun already.
+// startClock records the start of an outage, unless it's already been recorded.
 func (c *crowd) startClock() {
 	c.update(func() {
 		if c.began.IsZero() {
-			c.began, c.usedThen = time.Now(), readProcessorTime(c.programs[0].t)
+			c.began, c.startCPUTime = time.Now(), readCPUTime(c.clients[0].t)
 		}
 	})
 }
 
-// measure causes an outage, waits until each user has a new session, and adds a row to the table.
-// The clock starts when the first session ends.
+// measure causes an outage, waits until every user has a new session, and adds
+// a row to the table. The clock starts when the first session closes.
 func (c *crowd) measure(event string, cause func()) {
-	c.update(func() { c.began, c.closed = time.Time{}, 0 })
+	c.update(func() { c.began, c.failedLogins = time.Time{}, 0 })
 	cause()
 
 	retry(c.t, func() error {
@@ -239,7 +241,7 @@ func (c *crowd) measure(event string, cause func()) {
 		defer c.mu.Unlock()
 
 		var waits []time.Duration
-		for _, p := range c.programs {
+		for _, p := range c.clients {
 			if c.began.IsZero() || p.session == nil || p.loggedInAt.Before(c.began) {
 				return fmt.Errorf("%s has no new session", p.user)
 			}
@@ -247,17 +249,17 @@ func (c *crowd) measure(event string, cause func()) {
 		}
 
 		slices.Sort(waits)
-		used := (readProcessorTime(c.t) - c.usedThen) / time.Duration(len(waits))
+		used := (readCPUTime(c.t) - c.startCPUTime) / time.Duration(len(waits))
 		row := fmt.Sprintf("| %s | %d | %.1f s | %.1f s | %d ms |\n",
-			event, c.closed, waits[len(waits)/2].Seconds(), slices.Max(waits).Seconds(), used.Milliseconds())
+			event, c.failedLogins, waits[len(waits)/2].Seconds(), slices.Max(waits).Seconds(), used.Milliseconds())
 		c.t.Log(row)
 		c.table += row
 		return nil
 	})
 }
 
-// readProcessorTime returns what all hosts have used since they were created.
-func readProcessorTime(t *testing.T) time.Duration {
+// readCPUTime returns the total CPU time used by all hosts since they were created.
+func readCPUTime(t *testing.T) time.Duration {
 	out, err := tryDebianHosts("", "processor-time")
 	used, parseErr := time.ParseDuration(strings.TrimSpace(out))
 	if err := errors.Join(err, parseErr); err != nil {
@@ -266,15 +268,16 @@ func readProcessorTime(t *testing.T) time.Duration {
 	return used
 }
 
-// audit waits until each user has all mail once.
+// audit waits until every user has exactly one copy of each message.
 func (c *crowd) audit() {
-	for _, p := range c.programs {
+	for _, p := range c.clients {
 		retry(c.t, func() error { return p.checkMail(c.awaitSession(p)) })
 	}
 }
 
-// logIn opens the inbox. A writer then saves a message at once, which must not get a UID of the former server.
-func (p *mailProgram) logIn(host string) (*mailuser.Session, error) {
+// logIn opens the inbox. A writer then saves a message immediately, which must
+// not reuse a UID assigned by the previously active server.
+func (p *mailClient) logIn(host string) (*mailuser.Session, error) {
 	session, err := openInbox(host, p.user)
 	if err == nil && p.isWriter {
 		if err = p.save(session); err != nil {
@@ -289,8 +292,9 @@ func (p *mailProgram) logIn(host string) (*mailuser.Session, error) {
 	return session, err
 }
 
-// addMessage records a new message, which store must put into a folder. If store fails, the message may be there or not.
-func (p *mailProgram) addMessage(folder string, store func(text []byte) error) error {
+// addMessage records a new message and calls store to put it in folder. If
+// store fails, the audit accepts the message being either present or absent.
+func (p *mailClient) addMessage(folder string, store func(text []byte) error) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
@@ -303,14 +307,14 @@ func (p *mailProgram) addMessage(folder string, store func(text []byte) error) e
 	return err
 }
 
-func (p *mailProgram) receive(host string) error {
-	return p.addMessage("INBOX", func(text []byte) error { return sendPlainly(host, p.user, text) })
+func (p *mailClient) receive(host string) error {
+	return p.addMessage("INBOX", func(text []byte) error { return sendWithoutTLS(host, p.user, text) })
 }
 
-// save appends a message to a folder, and learns its UID.
-func (p *mailProgram) save(session *mailuser.Session) error {
+// save appends a message to a folder and records its UID.
+func (p *mailClient) save(session *mailuser.Session) error {
 	const name = "Folder1"
-	defer session.CloseAfter(loginPatience).Stop()
+	defer session.CloseAfter(loginTimeout).Stop()
 
 	return p.addMessage(name, func(text []byte) error {
 		if err := session.Save(name, text); err != nil {
@@ -322,17 +326,18 @@ func (p *mailProgram) save(session *mailuser.Session) error {
 	})
 }
 
-func (p *mailProgram) checkUIDs(folder mailuser.Folder) {
+func (p *mailClient) checkUIDs(folder mailuser.Folder) {
 	if err := p.history.CheckUIDs(folder); err != nil {
 		p.t.Error(err)
 	}
 }
 
-// checkMail reads all folders. It returns an error unless each message is in its place, and there only once.
-func (p *mailProgram) checkMail(session *mailuser.Session) error {
+// checkMail reads all folders, and returns an error unless each message appears
+// exactly once, in the expected folder.
+func (p *mailClient) checkMail(session *mailuser.Session) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	defer session.CloseAfter(loginPatience).Stop()
+	defer session.CloseAfter(loginTimeout).Stop()
 
 	mailbox, err := session.ReadMailbox(mailuser.ReadOptions{})
 	for _, folder := range mailbox {

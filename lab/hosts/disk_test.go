@@ -12,7 +12,8 @@ import (
 	"mailraft/admin/api"
 )
 
-// The mail disks of a site go missing, return, and are replaced, and a disabled account stays behind.
+// These tests unmount, remount and replace a site's mail disks, and check what
+// happens to a disabled account's mail.
 func TestSiteLosesItsDisksOnDebian12(t *testing.T) { loseDisks(t, "bookworm") }
 func TestSiteLosesItsDisksOnDebian13(t *testing.T) { loseDisks(t, "trixie") }
 
@@ -33,23 +34,24 @@ func loseDisks(t *testing.T, release string) {
 	s.typeCommand("host1", "for user in anna bert carl former; do echo 'Subject: old' | doveadm save -u $user@example.org; done")
 	s.editQueries(`/query.*where/s/$/ and name != 'former@example.org'/; /iterate_query/s/$/ where name != 'former@example.org'/`)
 	copyPackage(t, packages+"/this", allHosts...)
-	s.followPage()
+	s.followInstallGuide()
 
 	s.step("an unlisted account is protected", s.protectUnlistedAccount)
-	s.step("the disk returns without a failover", s.missDiskWithoutFailover)
-	s.step("the database fails over", s.missDiskWithFailover)
+	s.step("the disk returns without a failover", s.unmountWithoutFailover)
+	s.step("the database fails over", s.unmountWithFailover)
 	s.step("a new disk lacks a disabled account", s.replacePassiveDisk)
 	s.rebuildServerWithLastCopy()
 }
 
-// editQueries applies a script of sed to Dovecot's SQL queries on both servers.
+// editQueries applies a sed script to Dovecot's SQL queries on both servers.
 func (s *site) editQueries(script string) {
 	for _, host := range s.mailboxHosts() {
 		s.typeCommand(host, `sed -i "`+script+`" $(grep -l iterate_query /etc/dovecot/*.conf) && systemctl restart dovecot`)
 	}
 }
 
-// awaitCount waits until a user has some messages with a subject on a server, outside of Expunged.
+// awaitCount waits until user has want messages with the given subject on host,
+// not counting the Expunged folder.
 func (s *site) awaitCount(host, user, subject string, want int) {
 	s.t.Helper()
 	search := fmt.Sprintf("doveadm search -u %s@example.org subject %s not mailbox Expunged", user, subject)
@@ -63,15 +65,16 @@ func (s *site) protectUnlistedAccount() {
 	s.typeCommand("host2", "test ! -e /var/vmail/former@example.org")
 	s.editQueries(`/, password/! s/ \(and\|where\) name != .*//`)
 	for _, host := range s.mailboxHosts() {
-		s.play(host, s.Section("Disabled accounts")[0])
+		s.runBlock(host, s.Section("Disabled accounts")[0])
 	}
 
-	s.awaitComplete("b")
+	s.awaitInSync("b")
 	s.awaitCount("host2", "former", "old", 1)
 	s.typeCommand("host1", "! doveadm auth test former@example.org secret")
 }
 
-// unmountAndDeliver takes the disk from the active first server, and lets it store a message below the mount point.
+// unmountAndDeliver unmounts the mail disk of host1, which is active, and
+// delivers a message into the directory underneath the mount point.
 func (s *site) unmountAndDeliver(subject string) api.Status {
 	s.typeCommand("host1", "systemctl stop dovecot && umount --lazy /var/vmail && systemctl start dovecot")
 	s.typeCommand("client", "swaks --server host2 --from you@example.net --to anna@example.org --header 'Subject: "+subject+"'")
@@ -85,23 +88,23 @@ func (s *site) unmountAndDeliver(subject string) api.Status {
 	})
 }
 
-func (s *site) missDiskWithoutFailover() {
+func (s *site) unmountWithoutFailover() {
 	s.typeCommand("host1", "mailraft database suspend-activation DB1")
 	st := s.unmountAndDeliver("hidden")
 	s.typeCommand("host1", "doveadm mailbox create -u anna@example.org Drafts")
 	s.typeCommand("host1", "echo 'Subject: draft' | doveadm save -u anna@example.org -m Drafts")
 
-	s.applyRemedy(st.Actions[0], "host1")
+	s.applyFix(st.Actions[0], "host1")
 	s.awaitCount("host1", "anna", "hidden", 1)
-	s.play("host1", s.Section("The mail disk is missing")[1])
-	s.awaitComplete("b")
+	s.runBlock("host1", s.Section("The mail disk is missing")[1])
+	s.awaitInSync("b")
 	for _, subject := range []string{"old", "hidden", "draft"} {
 		s.awaitCount("host2", "anna", subject, 1)
 	}
 	s.typeCommand("host1", "mailraft database resume-activation DB1")
 }
 
-func (s *site) missDiskWithFailover() {
+func (s *site) unmountWithFailover() {
 	s.unmountAndDeliver("meantime")
 	s.awaitActive("b")
 	s.awaitCount("host2", "anna", "meantime", 1)
@@ -110,37 +113,39 @@ func (s *site) missDiskWithFailover() {
 	s.awaitProblem("host1: a Dovecot mail disk is missing")
 	s.typeCommand("host1", "! grep -r 'Subject: old' /var/vmail")
 
-	s.play("host1", s.Section("The mail disk is missing")[0])
-	s.awaitComplete("a")
+	s.runBlock("host1", s.Section("The mail disk is missing")[0])
+	s.awaitInSync("a")
 	for _, subject := range []string{"old", "hidden", "meantime"} {
 		s.awaitCount("host1", "anna", subject, 1)
 	}
 }
 
-// replacePassiveDisk gives the first server an empty disk, and then does without one.
+// replacePassiveDisk gives host1 an empty mail disk, and then removes that disk
+// altogether.
 func (s *site) replacePassiveDisk() {
 	for _, host := range s.mailboxHosts() {
 		s.typeCommand(host, `sqlite3 -cmd '.timeout 9000' /etc/mail.db "delete from users where name = 'carl@example.org'"`)
 	}
 	s.typeCommand("host1", "systemctl stop dovecot && rm -r /disk/* && systemctl start dovecot")
-	s.awaitComplete("a")
+	s.awaitInSync("a")
 	s.awaitCount("host1", "bert", "old", 1)
 
 	s.typeCommand("host1", "systemctl stop dovecot && umount --lazy /var/vmail && rm -r /var/vmail/* && systemctl start dovecot")
-	s.applyRemedy(s.awaitProblem("host1: a Dovecot mail disk is missing").Actions[1], "host1")
-	s.awaitComplete("a")
+	s.applyFix(s.awaitProblem("host1: a Dovecot mail disk is missing").Actions[1], "host1")
+	s.awaitInSync("a")
 	s.awaitCount("host1", "bert", "old", 1)
 	s.typeCommand("host1", "mailraft status | grep 'only copy b has 1 mailbox.*carl@'")
 }
 
-// rebuildServerWithLastCopy lets the second server return with its settings, but without its mail and our services.
+// rebuildServerWithLastCopy brings host2 back with its configuration, but
+// without its mail or mailraft's services.
 func (s *site) rebuildServerWithLastCopy() {
 	s.typeCommand("host1", "mailraft database activate DB1 --copy a")
 	s.typeCommand("host2", "systemctl stop dovecot mailraft-host mailraft && umount --lazy /var/vmail")
 	s.typeCommand("host1", pauseSync) // it would notice the empty server, unless it was lost with it
-	s.awaitDatabase("copy b is dead", func(db api.Database) bool { return db.FindCopy("b").IsDead() })
+	s.awaitDatabase("copy b is dead", func(db api.Database) bool { return db.LookupCopy("b").IsDead() })
 	s.typeCommand("host2", "systemctl start dovecot")
-	s.awaitDatabase("copy b answers", func(db api.Database) bool { return db.FindCopy("b").IsHealthy() })
+	s.awaitDatabase("copy b answers", func(db api.Database) bool { return db.LookupCopy("b").IsHealthy() })
 
 	s.typeCommand("host1", "systemctl stop dovecot")
 	s.awaitStatus("no failover", func(st api.Status) bool { return strings.Contains(fmt.Sprint(st.Reasons), "no other copy can be") })

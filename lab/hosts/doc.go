@@ -1,7 +1,9 @@
-// Package hosts installs the Debian package on fresh machines, and operates them with the commands
-// of the documents, as they are printed.
+// Package hosts tests the Debian package and the documentation. Its tests
+// install the package on fresh machines and administer them by running the
+// documented commands verbatim.
 //
-// The machines are containers with systemd, their own disks and their own network. The program
-// debian-hosts in this directory starts them, and can also be used by hand. The tests have the
-// build tag e2e, and need root. Each is a step of CI, such as ".ci/run TestPackage".
+// Each machine is a container with systemd and its own disks and network. The
+// debian-hosts program in this directory starts the containers, and can also be
+// run manually. The tests require root and the e2e build tag. Each one is a
+// separate CI step, such as ".ci/run TestPackage".
 package hosts

@@ -14,18 +14,18 @@ import (
 	"mailraft/lab/page"
 )
 
-// mailboxes executes docs/standalone/dovecot.md, and checks the mail of the user anna.
+// mailboxes follows docs/standalone/dovecot.md and checks the test user anna's mail.
 type mailboxes struct {
 	*administrator
 	*page.Page
 	inbox []string // subjects of the messages that anna should have
 	sent  int
 
-	failingUser string // whose mailbox is known not to be synchronized
+	failingUser string // user whose mailbox is expected to fail replication
 }
 
-// siteSettings are those that an administrator chooses before installing mailraft, by the version of Dovecot.
-// Users are those of the system.
+// siteSettings holds the site's configuration from before mailraft is
+// installed, by Dovecot version. It uses system users.
 var siteSettings = map[string]string{"2.3": `
 mail_location = maildir:~/Maildir
 auth_username_format = %Ln
@@ -48,7 +48,8 @@ quota user {
 }
 `}
 
-// newMailboxes starts two Dovecots with IMAP and the same users. It leaves the package of mailraft on their machines.
+// newMailboxes starts two Dovecot IMAP servers with the same users, and copies
+// the mailraft package to their machines.
 func newMailboxes(a *administrator, packageDir, version string) *mailboxes {
 	a.t.Helper()
 	for _, host := range a.mailboxHosts() {
@@ -66,11 +67,12 @@ func newMailboxes(a *administrator, packageDir, version string) *mailboxes {
 
 func (m *mailboxes) setUpPair() {
 	m.t.Helper()
-	m.play("host1", m.Block("--doveadm-port"))
+	m.runBlock("host1", m.Block("--doveadm-port"))
 }
 
-// checkRights checks that a mailbox server runs no member, and that its secrets are of no use for other things.
-func (m *mailboxes) checkRights() {
+// checkPrivileges checks that a mailbox server doesn't run a member, that users
+// can't read its secrets, and that its identity can't be used to list messages.
+func (m *mailboxes) checkPrivileges() {
 	m.t.Helper()
 	const asService = " --addr mx1.example.org:8025 --identity /var/lib/mailraft-dovecot"
 	for command, want := range map[string]string{
@@ -85,7 +87,8 @@ func (m *mailboxes) checkRights() {
 	}
 }
 
-// followWithHAProxy lets anna read her mail through the first member.
+// followWithHAProxy sets up HAProxy on the first member and reads anna's mail
+// through it.
 func (m *mailboxes) followWithHAProxy() {
 	m.t.Helper()
 	m.openHTTPPorts()
@@ -94,7 +97,7 @@ func (m *mailboxes) followWithHAProxy() {
 	m.checkInbox("host1")
 }
 
-// openHTTPPorts lets HAProxy reach all members.
+// openHTTPPorts makes every member's HTTP port reachable by HAProxy.
 func (m *mailboxes) openHTTPPorts() {
 	m.t.Helper()
 	for _, host := range allHosts {
@@ -103,13 +106,13 @@ func (m *mailboxes) openHTTPPorts() {
 	}
 }
 
-// failOver cuts the power of the first server while the second one lacks some mail.
+// failOver powers off the first server while the second is still missing some mail.
 func (m *mailboxes) failOver() {
 	m.t.Helper()
 	m.send(4)
 	m.checkInbox(mbx1)
 	m.deleteOldest(mbx1)
-	m.awaitComplete("b")
+	m.awaitInSync("b")
 	m.typeCommand(mbx1, pauseSync)
 	synchronized := len(m.inbox)
 	m.send(4)
@@ -124,15 +127,15 @@ func (m *mailboxes) failOver() {
 	m.deleteOldest(mbx2)
 }
 
-// goBack starts the first server, and returns to it.
-func (m *mailboxes) goBack() {
+// switchBack restarts the first server and makes it active again.
+func (m *mailboxes) switchBack() {
 	m.t.Helper()
 	blocks := m.Section("Switch back to a recovered server")
 	debianHosts(m.t, "", "start", mbx1)
-	m.awaitComplete("a")
+	m.awaitInSync("a")
 	m.awaitHealthy()
 	m.checkInbox(mbx2)
-	m.play("host1", blocks[0]+blocks[1])
+	m.runBlock("host1", blocks[0]+blocks[1])
 	m.awaitActive("a")
 	m.send(1)
 	m.checkInbox(mbx1)
@@ -143,35 +146,36 @@ func (m *mailboxes) goBack() {
 	}
 }
 
-// loseDisk removes the mail, the state and our settings from the passive server, and follows the page to reseed it.
+// loseDisk deletes the passive server's mail, state and mailraft configuration,
+// then follows the guide to reseed it.
 func (m *mailboxes) loseDisk(host, copy string) {
 	m.t.Helper()
 	m.typeCommand(host, "systemctl stop dovecot mailraft-host && sed -i /mailraft/d /etc/dovecot/dovecot.conf && "+
 		"rm -rf /etc/dovecot/mailraft /var/lib/dovecot/* /var/lib/mailraft-dovecot /home/*/Maildir /home/*/mailraft-* && systemctl start dovecot")
 	if host == mbx1 {
 		// The name of the certificate has the name of the machine.
-		m.play("host1", strings.ReplaceAll(m.Section("A mailbox server has lost its disk")[0], "@mbx1", "@"+mbx1))
+		m.runBlock("host1", strings.ReplaceAll(m.Section("A mailbox server has lost its disk")[0], "@mbx1", "@"+mbx1))
 	}
 	for line := range strings.Lines(m.Block("--doveadm-port")) {
 		if strings.HasPrefix(line, "mailraft ") {
-			m.play(map[string]string{"--doveadm-port": mbx2, "--role": "host1", "--peer": mbx1}[strings.Fields(line)[3]], line)
+			m.runBlock(map[string]string{"--doveadm-port": mbx2, "--role": "host1", "--peer": mbx1}[strings.Fields(line)[3]], line)
 		}
 	}
-	m.awaitComplete(copy)
+	m.awaitInSync(copy)
 	m.awaitHealthy()
 	m.checkInbox(host)
 }
 
-// update moves the database away from the first server and back.
+// update switches away from the first server and back, as for a software update.
 func (m *mailboxes) update() {
 	m.t.Helper()
 	blocks := m.Section("Reboot or update a mailbox server")
-	m.play("host1", blocks[0]) // waits until the site is ready
+	m.runBlock("host1", blocks[0]) // waits until the site is ready
 	for i, block := range blocks[1:] {
-		m.play("host1", block)
+		m.runBlock("host1", block)
 		m.awaitActive([]string{"b", "a"}[i])
 		m.send(2)
-		m.awaitComplete([]string{"a", "b"}[i])
+		m.awaitInSync([]string{"a", "b"}[i])
 		m.checkInbox("host1")
 	}
 	if out := m.typeCommand("host1", strings.TrimSpace(m.Block("active?after=3"))); !strings.Contains(out, `"copy":"a"`) {
@@ -179,17 +183,17 @@ func (m *mailboxes) update() {
 	}
 }
 
-// useOwnReplication runs the commands for sites without the service.
+// useOwnReplication runs the commands for sites that don't use the replication service.
 func (m *mailboxes) useOwnReplication() {
 	m.t.Helper()
 	m.typeCommand(mbx1, "systemctl disable --now mailraft-host")
 	for _, block := range m.Section("Use your own replication") {
-		m.play("host1", block)
+		m.runBlock("host1", block)
 	}
 	m.checkInbox("host1")
 }
 
-// send sends n messages to anna through mailraft. They have the same Message-ID.
+// send sends anna n messages through mailraft, all with the same Message-ID.
 func (m *mailboxes) send(n int) {
 	m.t.Helper()
 	for range n {
@@ -220,7 +224,8 @@ func (m *mailboxes) deleteOldest(host string) {
 	m.inbox = m.inbox[1:]
 }
 
-// readSubjects returns the subjects in anna's inbox that send has written, in order.
+// readSubjects returns the sorted subjects of the messages in anna's inbox that
+// came from send.
 func readSubjects(host string) (subjects []string, err error) {
 	out, err := runIMAP(host, "FETCH 1:* ENVELOPE")
 	for _, text := range strings.Split(out, `"`) {
@@ -266,8 +271,9 @@ func (m *mailboxes) awaitActive(name string) {
 	m.awaitDatabase("copy "+name+" is active", func(db api.Database) bool { return db.Active == name })
 }
 
-// awaitComplete waits until the service has reported that a passive copy has all that the active one has now.
-func (m *mailboxes) awaitComplete(name string) {
+// awaitInSync waits until the replication service reports that the named
+// passive copy has everything that the active copy has now.
+func (m *mailboxes) awaitInSync(name string) {
 	m.t.Helper()
 	now := mail.At(time.Now())
 	m.awaitDatabase("copy "+name+" is complete", func(db api.Database) bool {
@@ -282,7 +288,8 @@ func (m *mailboxes) hasOnlyKnownFailure(c api.DatabaseCopy) bool {
 	return x.Count == 1 && len(x.Named) == 1 && x.Named[0].Mailbox == m.failingUser && !c.Replication.Unseeded
 }
 
-// awaitDelivery waits until mailraft has delivered all mail to anna, and has ended all resubmit requests.
+// awaitDelivery waits until all of anna's mail is delivered and no resubmit
+// requests are open.
 func (m *mailboxes) awaitDelivery() {
 	m.t.Helper()
 	retry(m.t, func() error {
@@ -294,8 +301,9 @@ func (m *mailboxes) awaitDelivery() {
 	})
 }
 
-// checkInbox waits until mailraft has delivered and sent again everything. Then anna must find each message once
-// by IMAP, and none that she has deleted.
+// checkInbox waits for all deliveries and resubmissions, then checks over IMAP
+// that anna has each message exactly once and that deleted messages haven't
+// reappeared.
 func (m *mailboxes) checkInbox(host string) {
 	m.t.Helper()
 	m.awaitDelivery()
@@ -307,7 +315,8 @@ func (m *mailboxes) checkInbox(host string) {
 	})
 }
 
-// These commands freeze and thaw the synchronization, while the rest of mailraft-host goes on.
+// These commands pause and resume replication while the rest of mailraft-host
+// keeps running.
 const (
 	findSync   = `$(grep -l 'peer-[c]opy' /proc/[0-9]*/cmdline | cut -d/ -f3)`
 	pauseSync  = "kill -STOP " + findSync

@@ -31,7 +31,8 @@ var (
 func TestDowntimeOnDebian12(t *testing.T) { runOnSite(t, "bookworm", measureDowntimes) }
 func TestDowntimeOnDebian13(t *testing.T) { runOnSite(t, "trixie", measureDowntimes) }
 
-// runOnSite installs the site of docs/install/behind-postfix.md on fresh machines, and calls run.
+// runOnSite follows docs/install/behind-postfix.md on fresh machines and calls
+// run with the resulting site.
 func runOnSite(t *testing.T, release string, run func(*site)) {
 	t.Setenv("DEBIAN_RELEASE", release)
 	packages := runOnHosts(t, 3, "this")
@@ -43,31 +44,32 @@ func runOnSite(t *testing.T, release string, run func(*site)) {
 	s.build()
 	s.allowManySessions()
 	copyPackage(t, packages+"/this", allHosts...)
-	s.followPage()
+	s.followInstallGuide()
 	run(s)
 }
 
-// departure is an event that takes the users off the active server.
-type departure string
+// A disruption is an event that moves users off the active server.
+type disruption string
 
 const (
-	plannedSwitch  departure = "Switchover"
-	ordinaryReboot departure = "Reboot"
-	lossOfPower    departure = "Power failure"
+	switchover     disruption = "Switchover"
+	ordinaryReboot disruption = "Reboot"
+	powerFailure   disruption = "Power failure"
 )
 
 const (
-	sharedAddress = "192.0.2.10"    // keepalived moves it
-	steadyTime    = 3 * time.Second // for which users work before an event, and after they are back
+	sharedAddress = "192.0.2.10"    // managed by keepalived
+	steadyTime    = 3 * time.Second // how long users work before an event and after recovery
 )
 
-// setting describes the site and the users of a measurement.
-type setting struct {
+// A downtimeSetup describes how the site is configured and how users connect
+// during a measurement.
+type downtimeSetup struct {
 	name    string
 	runs    int
 	prepare func()
 
-	usesSharedAddress bool // otherwise users connect to the server that survives
+	usesSharedAddress bool // otherwise users connect to the surviving server
 }
 
 func measureDowntimes(s *site) {
@@ -75,12 +77,12 @@ func measureDowntimes(s *site) {
 	table := "| Setup | Event | Runs | Median | Worst | Failed logins |\n|---|---|--:|--:|--:|--:|\n"
 	defer func() { fmt.Print("\n" + table + "\n") }()
 
-	for _, set := range []setting{
+	for _, set := range []downtimeSetup{
 		{name: "Direct", runs: *downtimeRuns, prepare: func() {}},
 		{name: "Via keepalived", runs: 1, prepare: s.installKeepalived, usesSharedAddress: true},
 	} {
 		var prepared sync.Once
-		for _, event := range []departure{plannedSwitch, ordinaryReboot, lossOfPower} {
+		for _, event := range []disruption{switchover, ordinaryReboot, powerFailure} {
 			s.step(set.name+", "+string(event), func() {
 				prepared.Do(set.prepare)
 
@@ -94,15 +96,17 @@ func measureDowntimes(s *site) {
 
 				slices.Sort(seconds)
 				table += fmt.Sprintf("| %s | %s | %d | %.1f s | %.1f s | %d of %d |\n",
-					set.name, event, set.runs, seconds[set.runs/2], slices.Max(seconds), len(all.listFailed()), len(all))
+					set.name, event, set.runs, seconds[set.runs/2], slices.Max(seconds), len(all.failures()), len(all))
 			})
 		}
 	}
 }
 
-// measureDowntime lets an event hit the active server, which also leads. It returns the longest time without a login.
-// A failed login fails the whole test instead of the step, so that the other events are still measured.
-func (s *site) measureDowntime(whole *testing.T, set setting, event departure) (time.Duration, loginAttempts) {
+// measureDowntime makes the active server the leader, applies event to it, and
+// returns the longest gap between successful logins. An unexpected login
+// failure fails the parent test (whole) rather than the current step, so that
+// the remaining events are still measured.
+func (s *site) measureDowntime(whole *testing.T, set downtimeSetup, event disruption) (time.Duration, loginAttempts) {
 	active, survivor := s.awaitStandby()
 	s.makeLeader(active)
 	entrance := survivor
@@ -119,7 +123,7 @@ func (s *site) measureDowntime(whole *testing.T, set setting, event departure) (
 	began := time.Now()
 	var brokenAt time.Time
 	switch event {
-	case plannedSwitch:
+	case switchover:
 		s.typeCommand(survivor, "mailraft database activate DB1 --copy "+copyOn(survivor))
 		if set.usesSharedAddress {
 			(&recipes{site: s}).awaitHolder(survivor)
@@ -132,7 +136,7 @@ func (s *site) measureDowntime(whole *testing.T, set setting, event departure) (
 			brokenAt = time.Now()
 		}
 		debianHosts(s.t, "", "stop", active)
-	case lossOfPower:
+	case powerFailure:
 		s.cutPower(active)
 		brokenAt = time.Now()
 	}
@@ -142,24 +146,24 @@ func (s *site) measureDowntime(whole *testing.T, set setting, event departure) (
 	time.Sleep(steadyTime)
 	subjects, attempts := stopWriting(), stopLogins()
 
-	for _, failed := range attempts.listFailed() {
+	for _, failed := range attempts.failures() {
 		s.t.Logf("a login has failed: %v", failed)
 		if failed.began.After(brokenAt) {
 			whole.Errorf("%s, %s: a login should have succeeded: %v", set.name, event, failed)
 		}
 	}
-	downtime := attempts.findLongestGap()
+	downtime := attempts.longestGap()
 	s.t.Logf("%s of %s at %s: %.1f s", event, active, began.Format("15:04:05.000"), downtime.Seconds())
 
 	// Only after a power cut may changes be missing until the server returns.
-	if event != lossOfPower {
+	if event != powerFailure {
 		s.awaitEachOnce(survivor, subjects)
 	}
 	debianHosts(s.t, "", "start", active)
 	if event == ordinaryReboot {
 		s.expectActiveAfterCheck(active)
 	} else {
-		s.awaitComplete(copyOn(active))
+		s.awaitInSync(copyOn(active))
 	}
 	s.awaitEachOnce(survivor, subjects)
 	return downtime, attempts
@@ -167,23 +171,25 @@ func (s *site) measureDowntime(whole *testing.T, set setting, event departure) (
 
 func copyOn(server string) string { return map[string]string{"host1": "a", "host2": "b"}[server] }
 
-// awaitStandby returns the two servers when the passive one is current, and has been healthy for long enough to be activated.
+// awaitStandby waits until the passive server is in sync and has been healthy
+// long enough to be activated, then returns both servers.
 func (s *site) awaitStandby() (active, passive string) {
 	const failoverAfter = 30 * time.Second
 
 	s.awaitHealthy()
 	passive = s.findServer(false)
 	s.awaitDatabase("the passive copy has stayed healthy", func(db api.Database) bool {
-		c := db.FindCopy(copyOn(passive))
+		c := db.LookupCopy(copyOn(passive))
 		return c.IsHealthy() && time.Since(c.Health.Since.Std()) > failoverAfter
 	})
-	s.awaitComplete(copyOn(passive))
+	s.awaitInSync(copyOn(passive))
 	return otherServer(passive), passive
 }
 
 const writingUser = "dora@example.com"
 
-// writeSteadily lets a user receive and save two messages a second. stop returns the subjects of those that were acknowledged.
+// writeSteadily delivers one message and appends another to writingUser's inbox
+// every second. stop returns the subjects of those that were acknowledged.
 func (s *site) writeSteadily(host string) (stop func() []string) {
 	var received, saved []string
 	repeat := func(kind string, acknowledged *[]string, write func(text []byte) error) (stop func()) {
@@ -197,7 +203,7 @@ func (s *site) writeSteadily(host string) (stop func() []string) {
 		})
 	}
 
-	stopSending := repeat("received", &received, func(text []byte) error { return sendPlainly(host, writingUser, text) })
+	stopSending := repeat("received", &received, func(text []byte) error { return sendWithoutTLS(host, writingUser, text) })
 	stopSaving := repeat("saved", &saved, func(text []byte) error { return appendToInbox(host, writingUser, text) })
 	return func() []string {
 		stopSending()
@@ -215,11 +221,12 @@ func appendToInbox(host, user string, text []byte) error {
 		return err
 	}
 	defer c.Close()
-	defer c.CloseAfter(loginPatience).Stop()
+	defer c.CloseAfter(loginTimeout).Stop()
 	return c.Save("INBOX", text)
 }
 
-// awaitEachOnce waits until the inbox of writingUser has exactly one message with each subject.
+// awaitEachOnce waits until writingUser's inbox has exactly one message with
+// each subject.
 func (s *site) awaitEachOnce(host string, subjects []string) {
 	s.t.Helper()
 	retry(s.t, func() error {
@@ -244,7 +251,7 @@ func (s *site) awaitEachOnce(host string, subjects []string) {
 	})
 }
 
-// installKeepalived follows the recipe for one address, on a site without a tunnel.
+// installKeepalived follows the floating IP recipe on a site without a tunnel.
 func (s *site) installKeepalived() {
 	for _, host := range s.mailboxHosts() {
 		debianHosts(s.t, "", "download", host, "--no-install-recommends", "keepalived")

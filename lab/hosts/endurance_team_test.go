@@ -1,7 +1,9 @@
 //go:build e2e
 
-// Some faults last for a whole endurance run. This file has a team of three users who all get the same mail. One shares the
-// inbox with a colleague, whose own copy must not be taken for a duplicate. The third mailbox can never be synchronized.
+// This file covers the faults that last for a whole endurance run. It uses a
+// team of three users who all receive the same mail. The first shares an inbox
+// with the second, whose own copy of a message must not be mistaken for a
+// duplicate. The third user's mailbox always fails to replicate.
 
 package hosts
 
@@ -24,8 +26,10 @@ const (
 	colleague     = "colleague@example.org"
 	failingUser   = "broken@example.org"
 	teamMailEvery = 10 * time.Second
-	// failingUserKeeps is less than the hold time of the run. The older mail of the failing mailbox can be on the other server.
-	failingUserKeeps = 5 * time.Minute
+	// failingUserWindow is the age up to which the failing user's mail must be
+	// on the active server. Older mail may be on the other server. The window
+	// is shorter than the run's hold time.
+	failingUserWindow = 5 * time.Minute
 )
 
 const sharingSettings = `mail_plugins = quota acl
@@ -49,13 +53,13 @@ namespace shared {
 }
 `
 
-// team has the messages that Postfix has accepted for the team.
+// team records the messages that Postfix accepted for the team.
 type team struct {
 	mu       sync.Mutex
 	accepted map[string]time.Time // by subject
 }
 
-// addTeam adds the team to a server that does not have mailraft yet.
+// addTeam creates the team's accounts on a server, before mailraft is installed.
 func (e *endurance) addTeam(host string) {
 	for _, user := range []string{sharingUser, colleague, failingUser} {
 		const inserts = "insert into users values ('%s', 'secret', '1G'); insert into aliases values ('%s', '%[1]s');"
@@ -64,17 +68,19 @@ func (e *endurance) addTeam(host string) {
 	debianHosts(e.t, sharingSettings, "run", host, "--", "sh", "-c", "cat >>/etc/dovecot/local.conf && systemctl restart dovecot")
 }
 
-// beginLastingFaults shares the inbox, and makes a folder of the failing mailbox unreadable on the server that is never replaced.
-func (e *endurance) beginLastingFaults() {
+// injectLastingFaults shares the inbox, and makes one of the failing mailbox's
+// folders unreadable on the server that's never replaced.
+func (e *endurance) injectLastingFaults() {
 	e.typeCommand("host1", "doveadm acl set -u "+sharingUser+" INBOX user="+colleague+" lookup read")
 	e.typeCommand("host1", "doveadm mailbox create -u "+failingUser+" Broken")
-	e.awaitComplete("b")
+	e.awaitInSync("b")
 
 	e.failingUser = failingUser
 	e.typeCommand("host1", "chmod 0 /var/vmail/"+failingUser+"/Maildir/.Broken/cur")
 }
 
-// writeToTeam sends mail until ctx ends. It does not repeat a failed message, so that each one may arrive only once.
+// writeToTeam sends mail until ctx is done. It doesn't retry failures, so no
+// message should arrive more than once.
 func (e *endurance) writeToTeam(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -84,7 +90,7 @@ func (e *endurance) writeToTeam(ctx context.Context) {
 		running.Go(func() {
 			subject := fmt.Sprintf("team-%d", now.Unix())
 			text := fmt.Appendf(nil, "Message-ID: <%s@example.net>\r\nSubject: %[1]s\r\n\r\nhello\r\n", subject)
-			if sendPlainly(host, teamAddress, text) == nil {
+			if sendWithoutTLS(host, teamAddress, text) == nil {
 				e.team.mu.Lock()
 				defer e.team.mu.Unlock()
 				e.team.accepted[subject] = time.Now()
@@ -93,8 +99,9 @@ func (e *endurance) writeToTeam(ctx context.Context) {
 	}
 }
 
-// sendPlainly sends a message without STARTTLS, because the servers have signed their own certificates.
-func sendPlainly(host, to string, text []byte) error {
+// sendWithoutTLS sends a message without STARTTLS, because the servers'
+// certificates are self-signed.
+func sendWithoutTLS(host, to string, text []byte) error {
 	conn, err := net.DialTimeout("tcp", net.JoinHostPort(host, "25"), 3*time.Second)
 	if err != nil {
 		return err
@@ -117,7 +124,8 @@ func sendPlainly(host, to string, text []byte) error {
 	return errors.Join(err, data.Close())
 }
 
-// auditTeam checks that both faults still last, and that the team has its mail on the active server.
+// auditTeam checks that both faults are still in effect and that the team's
+// mail is on the active server.
 func (e *endurance) auditTeam() {
 	host := servers[e.active].host
 	e.await("the status names the failing mailbox", host, "mailraft database show DB1 | grep "+failingUser)
@@ -132,7 +140,7 @@ func (e *endurance) auditTeam() {
 			subjects, err := tryDebianHosts("", "run", host, "--", "doveadm", "fetch", "-u", user, "hdr.subject", "mailbox", "INBOX")
 			for subject, at := range accepted {
 				n := strings.Count(subjects, subject)
-				isExcused := user == failingUser && (n > 1 || time.Since(at) > failingUserKeeps)
+				isExcused := user == failingUser && (n > 1 || time.Since(at) > failingUserWindow)
 				if n != 1 && !isExcused {
 					err = errors.Join(err, fmt.Errorf("%s has %s %d times", user, subject, n))
 				}

@@ -1,7 +1,8 @@
 //go:build e2e
 
-// This file has the faults of an endurance run, and the administrator who reacts to them. endurance_users_test.go has the
-// senders and users, and judges what they find.
+// This file contains an endurance run's faults and the administrator's
+// responses to them. The senders, users and mailbox audits are in
+// endurance_users_test.go.
 
 package hosts
 
@@ -18,8 +19,10 @@ import (
 	"mailraft/lab/bench"
 )
 
-// The site of docs/install/behind-postfix.md runs for a long time, while users work and servers fail. No received message may be lost
-// or doubled, and no UID may name two messages. "make endurance" runs this test, and then looks for growth in its samples.
+// TestEndurance runs the site from docs/install/behind-postfix.md for a long
+// time, while users work and servers fail. No received message may be lost or
+// duplicated, and no UID may be reused. "make endurance" runs this test and
+// then checks its samples for growing resource usage.
 func TestEndurance(t *testing.T) {
 	length, err := time.ParseDuration(os.Getenv("ENDURANCETIME"))
 	if err != nil {
@@ -30,7 +33,7 @@ func TestEndurance(t *testing.T) {
 		return
 	}
 	e := startEndurance(t, packages+"/quick")
-	defer e.saveChronicle()
+	defer e.saveReport()
 	stopSampling := runInBackground(t, e.sampleHosts)
 	defer stopSampling()
 	stopWork := runInBackground(t, e.users.work)
@@ -42,9 +45,9 @@ func TestEndurance(t *testing.T) {
 	events := []func(){
 		e.loseServerForGood,
 		e.cutPower, e.rebootActive, e.loseFileOfPassiveMailbox,
-		e.cutPower, e.damageContent,
+		e.cutPower, e.corruptContent,
 		e.switchOver, e.loseFileOfActiveMailbox,
-		e.cutPower, e.damageState,
+		e.cutPower, e.corruptState,
 		e.killDovecot, e.damageIndexOfPassiveMailbox,
 		e.switchOver,
 	}
@@ -62,7 +65,7 @@ func TestEndurance(t *testing.T) {
 	stopSampling()
 	stopWork()
 	stopTeam()
-	e.chronicle.Time = max(length, e.chronicle.Samples[len(e.chronicle.Samples)-1].At.Truncate(time.Minute))
+	e.report.Time = max(length, e.report.Samples[len(e.report.Samples)-1].At.Truncate(time.Minute))
 
 	e.awaitEmptyQueues()
 	e.settle()
@@ -71,15 +74,15 @@ func TestEndurance(t *testing.T) {
 	e.compareServers()
 }
 
-// endurance is the site of a run. Copy a is on host1, and copy b on host2.
+// endurance is the site under test. Copy a is on host1 and copy b is on host2.
 type endurance struct {
 	*site
-	users     *users
-	team      team
-	packages  string // directory
-	began     time.Time
-	active    int // index in servers
-	chronicle bench.Chronicle
+	users    *users
+	team     team
+	packages string // package directory
+	began    time.Time
+	active   int // index into servers
+	report   bench.EnduranceRun
 }
 
 var servers = [2]struct{ host, name, copy string }{
@@ -100,13 +103,13 @@ func startEndurance(t *testing.T, packageDir string) *endurance {
 	// Mail must expire as fast as it arrives.
 	e.typeCommand("host1", "mailraft config set safety-net-hold-time=13m message-expiration-timeout=13m tracking-hold-time=13m")
 	e.users.createFolders()
-	e.beginLastingFaults()
+	e.injectLastingFaults()
 	e.settle()
 	e.began = time.Now()
 	return e
 }
 
-// install builds the site with its users, and adds mailraft.
+// install builds the site, creates its users and installs mailraft.
 func (e *endurance) install(packageDir string) {
 	e.build()
 	for _, server := range servers {
@@ -114,7 +117,7 @@ func (e *endurance) install(packageDir string) {
 		e.users.trust(debianHosts(e.t, "", "run", server.host, "--", "cat", "/etc/dovecot/private/dovecot.pem"))
 	}
 	copyPackage(e.t, packageDir, allHosts...)
-	e.followPage()
+	e.followInstallGuide()
 }
 
 func (e *endurance) addUsers(host string) {
@@ -128,19 +131,20 @@ func (e *endurance) addUsers(host string) {
 	}
 }
 
-func (e *endurance) saveChronicle() {
-	e.chronicle.Users = len(e.users.all)
-	e.chronicle.Accepted, e.chronicle.Changes = e.users.count()
-	e.chronicle.HasError = e.t.Failed()
-	if e.chronicle.Time == 0 {
-		e.chronicle.Time = time.Since(e.began)
+func (e *endurance) saveReport() {
+	e.report.Users = len(e.users.all)
+	e.report.Accepted, e.report.Changes = e.users.count()
+	e.report.HasError = e.t.Failed()
+	if e.report.Time == 0 {
+		e.report.Time = time.Since(e.began)
 	}
-	if err := e.chronicle.Save("../.."); err != nil {
+	if err := e.report.Save("../.."); err != nil {
 		e.t.Error(err)
 	}
 }
 
-// loseServerForGood replaces mbx2, which must be passive, after mail has piled up in its Postfix.
+// loseServerForGood lets mail pile up in mbx2's Postfix queue, then wipes and
+// replaces the server. mbx2 must be passive.
 func (e *endurance) loseServerForGood() {
 	e.typeCommand("host2", "postconf -e defer_transports=mailraft && postfix reload")
 	e.await("mail waits in Postfix", "host2", "test $(postqueue -j | wc -l) -ge 20")
@@ -160,11 +164,11 @@ func (e *endurance) loseServerForGood() {
 	copyPackage(e.t, e.packages, "host2")
 
 	blocks := e.Section("Replace a failed server")
-	e.play("host1", strings.ReplaceAll(blocks[0], "192.0.2.14", "192.0.2.12"))
-	e.play("host2", blocks[1])
+	e.runBlock("host1", strings.ReplaceAll(blocks[0], "192.0.2.14", "192.0.2.12"))
+	e.runBlock("host2", blocks[1])
 	e.typeCommand("host2", "ip route delete blackhole 192.0.2.1")
 	e.await("the new server is seeded", "host1", "mailraft database show DB1 -o json >shown && ! grep '\"unseeded\"' shown")
-	e.chronicle.Damages = append(e.chronicle.Damages, "mbx2 was permanently lost with "+waiting+" messages in its Postfix queue")
+	e.report.Damages = append(e.report.Damages, "mbx2 was permanently lost with "+waiting+" messages in its Postfix queue")
 }
 
 func (e *endurance) cutPower() {
@@ -173,7 +177,9 @@ func (e *endurance) cutPower() {
 	debianHosts(e.t, "", "start", host)
 }
 
-// rebootActive expects that the users wait for the boot, because the failing mailbox impairs the other server.
+// rebootActive reboots the active server. The failing mailbox leaves the other
+// server impaired, so users should wait for the reboot rather than be switched
+// over.
 func (e *endurance) rebootActive() {
 	server := servers[e.active]
 	move := e.interruptUsers(server.name+" reboots", e.active, func() {
@@ -201,12 +207,14 @@ func (e *endurance) switchOver() {
 	}
 }
 
-// failOver lets a cause move the users to the other server.
+// failOver calls cause, which should move users to the other server.
 func (e *endurance) failOver(name string, cause func()) bench.Move {
 	return e.interruptUsers(name, 1-e.active, cause)
 }
 
-// interruptUsers calls cause, and waits until users can log in on the server next. It records the outage and their missing changes.
+// interruptUsers calls cause and waits until users can log in on servers[next].
+// It records the length of the outage and how many of their changes are
+// missing.
 func (e *endurance) interruptUsers(name string, next int, cause func()) bench.Move {
 	began := time.Now()
 	cause()
@@ -220,7 +228,7 @@ func (e *endurance) interruptUsers(name string, next int, cause func()) bench.Mo
 	missing := e.users.audit(caused)
 	move.Missing = len(missing)
 	e.t.Logf("%+v; all mail is there after %s; missing changes: %q", move, time.Since(began).Round(time.Second), missing)
-	e.chronicle.Moves = append(e.chronicle.Moves, move)
+	e.report.Moves = append(e.report.Moves, move)
 	return move
 }
 
@@ -234,7 +242,8 @@ func (e *endurance) damageIndexOfPassiveMailbox() {
 		"rm "+maildir+"dovecot.index.log && rm -f "+maildir+"dovecot.index")
 }
 
-// loseFileOfActiveMailbox also recovers the message, which the passive server keeps in quarantine.
+// loseFileOfActiveMailbox deletes a message file on the active server, then
+// recovers the message from the passive server's quarantine.
 func (e *endurance) loseFileOfActiveMailbox() {
 	u := e.users.all[2]
 	e.damage("A message file was deleted on the active server, then recovered", servers[e.active].host, e.removeFile(u))
@@ -242,34 +251,37 @@ func (e *endurance) loseFileOfActiveMailbox() {
 	e.typeCommand("host1", "mailraft dovecot recover "+u.address)
 }
 
-// removeFile returns the command that deletes the file of a message that both servers have, and that the user keeps.
+// removeFile returns a command that deletes a message file. It picks a message
+// that's on both servers and that the user won't touch.
 func (e *endurance) removeFile(u *user) string {
-	number := e.users.reserveLetter(u)
-	e.awaitComplete(servers[1-e.active].copy)
+	number := e.users.reserveMessage(u)
+	e.awaitInSync(servers[1-e.active].copy)
 	return fmt.Sprintf(`rm $(grep -l '^Message-ID: <.*\.%d@' /var/vmail/%s/Maildir/{cur,new}/*)`, number, u.address)
 }
 
-// overwriteLargest is a shell function that overwrites 8 KB in the middle of the largest of some files.
+// overwriteLargest is a shell function that overwrites 8 KB in the middle of
+// the largest of the given files.
 const overwriteLargest = `overwrite() {
 	file=$(ls -S "$@" | head -1)
 	dd if=/dev/urandom of=$file bs=8192 count=1 seek=$(($(stat -c %s $file) / 16384)) conv=notrunc
 }; `
 
-func (e *endurance) damageContent() {
+func (e *endurance) corruptContent() {
 	e.damage("A member's message store was corrupted", "host2", overwriteLargest+"overwrite /var/lib/mailraft/content/*.seg")
 }
 
-func (e *endurance) damageState() {
+func (e *endurance) corruptState() {
 	e.damage("A member's state database was corrupted", "host2", overwriteLargest+
 		"systemctl stop mailraft && overwrite $(find /var/lib/mailraft/state -name '*.sst') && systemctl start --no-block mailraft")
 }
 
 func (e *endurance) damage(name, host, command string) {
 	e.typeCommand(host, command)
-	e.chronicle.Damages = append(e.chronicle.Damages, name)
+	e.report.Damages = append(e.report.Damages, name)
 }
 
-// await repeats a command until it succeeds. It allows more time than retry, because a failover sends ten minutes of mail again.
+// await reruns a command until it succeeds. It waits longer than retry, because
+// a failover resubmits ten minutes of mail.
 func (e *endurance) await(what, host, command string) {
 	e.t.Helper()
 	for deadline := time.Now().Add(8 * time.Minute); ; time.Sleep(time.Second) {
@@ -294,7 +306,7 @@ func (e *endurance) settle() {
 	e.t.Helper()
 	e.await("all members and copies run", "host1", "mailraft check | grep 'voters_up=3 .* copies_dead=0'")
 	e.awaitResubmissions("host1")
-	e.awaitComplete(servers[1-e.active].copy)
+	e.awaitInSync(servers[1-e.active].copy)
 	out, _ := tryDebianHosts("", "run", "host1", "--", "mailraft", "check") // damaged disks leave warnings
 	e.t.Log(out)
 }
@@ -314,7 +326,7 @@ func (e *endurance) compareServers() {
 	}
 }
 
-// sampleHosts records what each host uses, until ctx ends.
+// sampleHosts records each host's resource usage until ctx is done.
 func (e *endurance) sampleHosts(ctx context.Context) {
 	script, err := os.ReadFile("testdata/sample.sh")
 	if err != nil {
@@ -331,7 +343,7 @@ func (e *endurance) sampleHosts(ctx context.Context) {
 					continue
 				}
 				mu.Lock()
-				e.chronicle.Samples = append(e.chronicle.Samples, bench.Sample{At: time.Since(e.began), Host: i, Values: parseSample(out)})
+				e.report.Samples = append(e.report.Samples, bench.Sample{At: time.Since(e.began), Host: i, Values: parseSample(out)})
 				mu.Unlock()
 			}
 		})
@@ -339,7 +351,8 @@ func (e *endurance) sampleHosts(ctx context.Context) {
 	samplers.Wait()
 }
 
-// parseSample returns the numbers in the output of testdata/sample.sh, and skips its error messages.
+// parseSample extracts the values from the output of testdata/sample.sh,
+// skipping any error messages.
 func parseSample(text string) map[string]float64 {
 	values := map[string]float64{}
 	for line := range strings.Lines(text) {

@@ -1,7 +1,8 @@
 //go:build e2e
 
-// "No message is lost" means that users find it. This file has the senders, users and mail programs of an endurance run. They
-// record what Postfix and Dovecot have confirmed to them, and compare that with the mailboxes.
+// This file simulates the senders, users and mail clients of an endurance run.
+// A message is only safe if its user can find it, so we record everything that
+// Postfix and Dovecot acknowledge and compare that with the mailboxes.
 
 package hosts
 
@@ -31,14 +32,15 @@ import (
 )
 
 const (
-	userCount         = 20
-	usersWithPrograms = 4
-	fetchEvery        = 30 * time.Second // for each user with mail programs
+	userCount        = 20
+	usersWithClients = 4
+	fetchEvery       = 30 * time.Second // per user with mail clients
 )
 
 var userFolders = []string{"INBOX", "Archive", "Sent"}
 
-// change is what a user does with a message. Each message is changed at most once, so a mailbox shows whether it has the change.
+// A change is something a user does to a message. Each message is changed at
+// most once, so its state in the mailbox shows whether the change survived.
 type change string
 
 const (
@@ -49,51 +51,51 @@ const (
 	isSaved   change = "saved in Sent"
 )
 
-// letter is a message that a user has received or sent.
-type letter struct {
-	number     int // in its Message-ID
+// A trackedMessage is a message that a user has received or sent.
+type trackedMessage struct {
+	number     int // appears in the Message-ID
 	user       *user
 	body       [sha256.Size]byte
-	attempts   int  // that have reached the final dot; a sender repeats a message if a power cut destroys its 250
+	attempts   int  // attempts that reached the final dot; the sender retries if a power failure loses the 250 reply
 	isAccepted bool // by Postfix
-	isReserved bool // for a fault, so the user leaves it alone
+	isReserved bool // set aside for fault injection, so the user leaves it alone
 	firstSeen  time.Time
 	change     change
-	confirmed  time.Time // when Dovecot has confirmed the change; zero if the user cannot know whether it was made
+	confirmed  time.Time // when Dovecot confirmed the change; zero if the outcome is unknown
 }
 
-// users are all users of the site, and the record of their mail.
+// users holds all of the site's users and the record of their mail.
 type users struct {
 	t            *testing.T
 	all          []*user
-	certificates string        // file with those of both servers
-	letterEvery  time.Duration // for all users together
-	changeEvery  time.Duration // for each user
+	certificates string        // file containing both servers' certificates
+	messageEvery time.Duration // across all users
+	changeEvery  time.Duration // per user
 
-	mu      sync.Mutex
-	letters []*letter        // by number
-	history mailuser.History // allows no new UIDVALIDITY, because mbsync would fail then
+	mu       sync.Mutex
+	messages []*trackedMessage // indexed by number
+	history  mailuser.History  // forbids UIDVALIDITY changes, which would make mbsync fail
 }
 
 type user struct {
 	address  string
-	programs string // directory with the caches of mbsync and mpop, or empty if the user has none
+	cacheDir string // cache directory for mbsync and mpop, or empty if the user doesn't run them
 }
 
 func newUsers(t *testing.T) *users {
 	s := &users{t: t, certificates: filepath.Join(t.TempDir(), "servers.pem")}
-	s.letterEvery, s.changeEvery = 500*time.Millisecond, 10*time.Second
+	s.messageEvery, s.changeEvery = 500*time.Millisecond, 10*time.Second
 	for i := range userCount {
 		u := &user{address: fmt.Sprintf("user%d@example.org", i)}
-		if i < usersWithPrograms {
-			u.programs = t.TempDir()
+		if i < usersWithClients {
+			u.cacheDir = t.TempDir()
 		}
 		s.all = append(s.all, u)
 	}
 	return s
 }
 
-// trust lets mbsync accept the certificate that a server has signed itself.
+// trust makes mbsync accept a server's self-signed certificate.
 func (s *users) trust(certificate string) {
 	known, _ := os.ReadFile(s.certificates) // missing at first
 	if err := os.WriteFile(s.certificates, append(known, certificate...), 0o600); err != nil {
@@ -115,7 +117,7 @@ func (s *users) createFolders() {
 	}
 }
 
-// work sends mail and lets all users work, until ctx ends.
+// work sends mail and simulates user activity until ctx is done.
 func (s *users) work(ctx context.Context) {
 	var running sync.WaitGroup
 	for i, u := range s.all {
@@ -123,21 +125,21 @@ func (s *users) work(ctx context.Context) {
 			time.Sleep(s.changeEvery * time.Duration(i) / time.Duration(len(s.all)))
 			s.useMailbox(ctx, u)
 		})
-		if u.programs != "" {
+		if u.cacheDir != "" {
 			running.Go(func() {
 				for range tick(ctx, fetchEvery) {
-					_ = s.runPrograms(u) // they fail during a failover; auditEverything runs them once more
+					_ = s.runClients(u) // they fail during a failover; auditEverything runs them once more
 				}
 			})
 		}
 	}
-	for range tick(ctx, s.letterEvery) {
+	for range tick(ctx, s.messageEvery) {
 		running.Go(func() { s.send(s.all[rand.IntN(len(s.all))]) })
 	}
 	running.Wait()
 }
 
-// tick yields at each interval until ctx ends.
+// tick yields once per interval until ctx is done.
 func tick(ctx context.Context, interval time.Duration) iter.Seq[time.Time] {
 	return func(yield func(time.Time) bool) {
 		for ticks := time.Tick(interval); ; {
@@ -153,13 +155,13 @@ func tick(ctx context.Context, interval time.Duration) iter.Seq[time.Time] {
 	}
 }
 
-// writeLetter records a new letter, and returns its text.
-func (s *users) writeLetter(u *user, c change) (*letter, []byte) {
+// newMessage records a new message and returns it along with its text.
+func (s *users) newMessage(u *user, c change) (*trackedMessage, []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	text := bench.RealMail(len(s.letters))
-	l := &letter{number: len(s.letters), user: u, body: hashBody(text), change: c}
-	s.letters = append(s.letters, l)
+	text := bench.RealMail(len(s.messages))
+	l := &trackedMessage{number: len(s.messages), user: u, body: hashBody(text), change: c}
+	s.messages = append(s.messages, l)
 	return l, text
 }
 
@@ -168,16 +170,16 @@ func hashBody(text []byte) [sha256.Size]byte {
 	return sha256.Sum256(body)
 }
 
-// update changes or reads the record under its lock.
+// update calls f with the lock held.
 func (s *users) update(f func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f()
 }
 
-// send sends a new letter to a user. Like a mail server, it tries the other MX after a failure.
+// send sends u a new message. Like a real MTA, it tries the other MX after a failure.
 func (s *users) send(u *user) {
-	l, text := s.writeLetter(u, unchanged)
+	l, text := s.newMessage(u, unchanged)
 	var err error
 	for attempt := range 100 {
 		if err = s.sendTo(servers[(l.number+attempt)%2].host, l, text); err == nil {
@@ -189,7 +191,7 @@ func (s *users) send(u *user) {
 	s.t.Errorf("no server accepts #%d: %v", l.number, err)
 }
 
-func (s *users) sendTo(host string, l *letter, text []byte) error {
+func (s *users) sendTo(host string, l *trackedMessage, text []byte) error {
 	conn, err := net.DialTimeout("tcp", net.JoinHostPort(host, "25"), 3*time.Second)
 	if err != nil {
 		return err
@@ -218,9 +220,10 @@ func (s *users) sendTo(host string, l *letter, text []byte) error {
 	return nil
 }
 
-// logIn connects to the HAProxy of either server, as a mail program does with a name that has both addresses.
+// logIn connects to a random server's HAProxy, like a mail client whose server
+// name resolves to both addresses.
 func (u *user) logIn() (*mailuser.Session, error) {
-	server := reachIMAP(servers[rand.IntN(2)].host)
+	server := imapServer(servers[rand.IntN(2)].host)
 	server.ConnectTimeout, server.LoginTimeout = 3*time.Second, 20*time.Second
 	return server.LogIn(u.address)
 }
@@ -235,7 +238,8 @@ func (u *user) inSession(f func(*mailuser.Session) error) error {
 	return f(c)
 }
 
-// useMailbox keeps a session open, and changes one message at each interval, until ctx ends.
+// useMailbox keeps a session open and changes one message per interval, until
+// ctx is done.
 func (s *users) useMailbox(ctx context.Context, u *user) {
 	var c *mailuser.Session
 	for range tick(ctx, s.changeEvery) {
@@ -264,11 +268,11 @@ func (s *users) changeOne(c *mailuser.Session, u *user) error {
 		return err
 	}
 	kind := []change{isRead, isMoved, isDeleted, isSaved}[rand.IntN(4)]
-	l, uid := s.claimLetter(inbox, kind)
+	l, uid := s.claimMessage(inbox, kind)
 	switch {
 	case l == nil:
 		var text []byte
-		l, text = s.writeLetter(u, isSaved)
+		l, text = s.newMessage(u, isSaved)
 		err = c.Save("Sent", text)
 	case kind == isRead:
 		err = c.AddFlag(imap.FlagSeen, uid)
@@ -283,12 +287,13 @@ func (s *users) changeOne(c *mailuser.Session, u *user) error {
 	return err
 }
 
-// claimLetter records that the newest unchanged message gets a change. It returns nil if there is none, or for isSaved.
-func (s *users) claimLetter(inbox mailuser.Folder, kind change) (*letter, imap.UID) {
+// claimMessage assigns a change to the newest unchanged message. It returns nil
+// if there is none, or if kind is isSaved.
+func (s *users) claimMessage(inbox mailuser.Folder, kind change) (*trackedMessage, imap.UID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, m := range slices.Backward(inbox.Messages) {
-		if l := s.letters[m.Number]; kind != isSaved && l.isFree() {
+		if l := s.messages[m.Number]; kind != isSaved && l.isFree() {
 			l.change = kind
 			return l, m.UID
 		}
@@ -296,28 +301,30 @@ func (s *users) claimLetter(inbox mailuser.Folder, kind change) (*letter, imap.U
 	return nil, 0
 }
 
-// isFree reports whether the user has the letter exactly once, and may still change it.
-func (l *letter) isFree() bool {
+// isFree reports whether the user has exactly one copy of the message and may
+// still change it.
+func (l *trackedMessage) isFree() bool {
 	return l.change == unchanged && !l.isReserved && l.isAccepted && l.attempts == 1 && !l.firstSeen.IsZero()
 }
 
-// reserveLetter waits for a letter in a user's inbox that will stay there, and returns its number.
-func (s *users) reserveLetter(u *user) (number int) {
+// reserveMessage waits for a message in u's inbox, keeps the user from changing
+// it, and returns its number.
+func (s *users) reserveMessage(u *user) (number int) {
 	retry(s.t, func() error {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		number = slices.IndexFunc(s.letters, func(l *letter) bool { return l.user == u && l.isFree() })
+		number = slices.IndexFunc(s.messages, func(l *trackedMessage) bool { return l.user == u && l.isFree() })
 		if number < 0 {
 			return fmt.Errorf("%s has no unchanged message", u.address)
 		}
-		s.letters[number].isReserved = true
+		s.messages[number].isReserved = true
 		return nil
 	})
 	return number
 }
 
-// listFolder selects a folder, and returns it. It fails the test if a UID has named another message before, or if
-// the folder has a message twice.
+// listFolder selects a folder and returns its contents. It fails the test if a
+// UID has been reused or the folder contains a duplicate.
 func (s *users) listFolder(c *mailuser.Session, u *user, name string, options mailuser.ReadOptions) (mailuser.Folder, error) {
 	folder, err := c.ReadFolder(name, options)
 	switch {
@@ -336,7 +343,7 @@ func (s *users) listFolder(c *mailuser.Session, u *user, name string, options ma
 
 	counts := map[int]int{}
 	for _, m := range folder.Messages {
-		l := s.letters[m.Number]
+		l := s.messages[m.Number]
 		if counts[m.Number]++; counts[m.Number] > max(l.attempts, 1) || l.user != u {
 			s.t.Errorf("%s sees #%d of %s %d times in %s", u.address, m.Number, l.user.address, counts[m.Number], name)
 		}
@@ -350,7 +357,7 @@ func (s *users) listFolder(c *mailuser.Session, u *user, name string, options ma
 	return folder, nil
 }
 
-// read returns the folders of a user on the active server. It waits until the user can log in.
+// read returns u's folders on the active server, waiting until the user can log in.
 func (s *users) read(u *user, options mailuser.ReadOptions) (mailbox mailuser.Mailbox) {
 	retry(s.t, func() error {
 		return u.inSession(func(c *mailuser.Session) (err error) {
@@ -372,10 +379,11 @@ func (s *users) list(c *mailuser.Session, u *user, options mailuser.ReadOptions)
 	return mailbox, nil
 }
 
-// expectMail returns the record of a user, with the expectation of each letter. The caller must hold the lock.
-func (s *users) expectMail(u *user, expect func(*letter) mailuser.Expectation) mailuser.Record {
+// expectMail builds u's record by calling expect for each of the user's
+// messages. The caller must hold the lock.
+func (s *users) expectMail(u *user, expect func(*trackedMessage) mailuser.Expectation) mailuser.Record {
 	record := mailuser.Record{}
-	for _, l := range s.letters {
+	for _, l := range s.messages {
 		if l.user == u {
 			record[l.number] = expect(l)
 		}
@@ -383,16 +391,18 @@ func (s *users) expectMail(u *user, expect func(*letter) mailuser.Expectation) m
 	return record
 }
 
-// audit compares the active server with all that users had seen or done before a time, and describes the changes that it lacks.
-// It fails the test if a message is gone that its user has left in the inbox. Users may go on working meanwhile.
+// audit compares the active server with everything that users had seen or done
+// before the given time, and describes the changes that are missing. It fails
+// the test if a message that its user left in the inbox is gone. Users can keep
+// working during the audit.
 func (s *users) audit(before time.Time) (missing []string) {
 	for _, u := range s.all {
 		mailbox := s.read(u, mailuser.ReadOptions{})
 
 		s.mu.Lock()
-		record := s.expectMail(u, func(l *letter) mailuser.Expectation { return l.expectAt(before) })
+		record := s.expectMail(u, func(l *trackedMessage) mailuser.Expectation { return l.expectAt(before) })
 		for _, d := range mailuser.Audit(mailbox, record) {
-			l := s.letters[d.Number]
+			l := s.messages[d.Number]
 			if d.Fault == mailuser.Foreign || d.Fault == mailuser.Missing && l.staysInInbox() {
 				s.t.Error(u.address, d)
 				continue
@@ -405,7 +415,7 @@ func (s *users) audit(before time.Time) (missing []string) {
 	return missing
 }
 
-// afterChange says where a message is after each change.
+// afterChange gives a message's expected location after each kind of change.
 var afterChange = map[change]mailuser.Expectation{
 	isRead:    {Places: []mailuser.Place{{Folder: "INBOX", IsRead: true}}},
 	isMoved:   {Match: mailuser.AnyFlags, Places: mailuser.In("Archive")},
@@ -413,8 +423,8 @@ var afterChange = map[change]mailuser.Expectation{
 	isDeleted: {},
 }
 
-// expectAt returns what the user knew about the letter before a time.
-func (l *letter) expectAt(before time.Time) mailuser.Expectation {
+// expectAt returns what the user knew about the message before the given time.
+func (l *trackedMessage) expectAt(before time.Time) mailuser.Expectation {
 	wasSeen := !l.firstSeen.IsZero() && l.firstSeen.Before(before)
 	wasChanged := !l.confirmed.IsZero() && l.confirmed.Before(before)
 	switch {
@@ -426,17 +436,19 @@ func (l *letter) expectAt(before time.Time) mailuser.Expectation {
 	return mailuser.Expectation{Match: mailuser.Unknown}
 }
 
-func (l *letter) staysInInbox() bool { return l.change == unchanged || l.change == isRead }
+func (l *trackedMessage) staysInInbox() bool { return l.change == unchanged || l.change == isRead }
 
-// expectIfAccepted demands a letter that Postfix has accepted and that the user has not deleted, even if the user has never seen it.
-func (l *letter) expectIfAccepted() mailuser.Expectation {
+// expectIfAccepted requires the message to exist if Postfix accepted it and the
+// user hasn't deleted it, even if the user never saw it.
+func (l *trackedMessage) expectIfAccepted() mailuser.Expectation {
 	if l.isAccepted && l.change != isDeleted {
 		return mailuser.Expectation{Match: mailuser.Somewhere}
 	}
 	return mailuser.Expectation{Match: mailuser.Unknown}
 }
 
-// auditEverything checks the mailboxes byte for byte, and the caches of the mail programs. No mail may be on its way.
+// auditEverything checks the message bodies byte for byte, as well as the mail
+// clients' caches. No mail may be in transit.
 func (s *users) auditEverything() {
 	if missing := s.audit(time.Now()); missing != nil {
 		s.t.Errorf("these changes are missing at the end: %q", missing)
@@ -445,12 +457,12 @@ func (s *users) auditEverything() {
 	for _, u := range s.all {
 		mailbox := s.read(u, mailuser.ReadOptions{WithText: true})
 		s.update(func() {
-			for _, d := range mailuser.Audit(mailbox.Without("Sent"), s.expectMail(u, (*letter).expectIfAccepted)) {
+			for _, d := range mailuser.Audit(mailbox.Without("Sent"), s.expectMail(u, (*trackedMessage).expectIfAccepted)) {
 				s.t.Errorf("%s %v; Postfix has accepted it", u.address, d)
 			}
 		})
-		if u.programs != "" {
-			s.checkPrograms(u, mailbox)
+		if u.cacheDir != "" {
+			s.checkClients(u, mailbox)
 		}
 	}
 }
@@ -476,8 +488,9 @@ Expunge Near
 SyncState *
 `
 
-// runPrograms lets mbsync and mpop fetch a user's mail from either server. They trust that a UID always names the same message.
-func (s *users) runPrograms(u *user) error {
+// runClients fetches u's mail from a random server with mbsync and mpop. Both
+// rely on UIDs never being reused.
+func (s *users) runClients(u *user) error {
 	host := servers[rand.IntN(2)].host
 	// mpop 1.4.18 writes without end if its session is closed in the middle of a message, as in a switch.
 	// It keeps a list of UIDs for each host, so the list is renamed. Its path is absolute, because mpop changes its directory.
@@ -487,18 +500,19 @@ func (s *users) runPrograms(u *user) error {
 		mpop --half-quiet --host=$0 --user=$1 --tls=on --tls-starttls=off --tls-certcheck=off --timeout=20 --auth=user \
 			--passwordeval='echo secret' --keep=on --only-new=on --uidls-file=$PWD/uidls --delivery=maildir,$PWD/pop`
 	cmd := exec.Command("sh", "-c", script, host, u.address)
-	cmd.Dir = u.programs
-	cmd.Stdin = bytes.NewReader(fmt.Appendf(nil, mbsyncSettings, host, u.address, s.certificates, u.programs))
+	cmd.Dir = u.cacheDir
+	cmd.Stdin = bytes.NewReader(fmt.Appendf(nil, mbsyncSettings, host, u.address, s.certificates, u.cacheDir))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("the mail programs of %s: %w\n%s", u.address, err, out)
 	}
 	return nil
 }
 
-// checkPrograms checks that mbsync has exactly what the server has, and that mpop has missed nothing in the inbox.
-func (s *users) checkPrograms(u *user, mailbox mailuser.Mailbox) {
-	retry(s.t, func() error { return s.runPrograms(u) })
-	fetched := mailuser.ListMaildir(filepath.Join(u.programs, "pop"))
+// checkClients checks that mbsync's cache matches the server exactly, and that
+// mpop hasn't missed anything in the inbox.
+func (s *users) checkClients(u *user, mailbox mailuser.Mailbox) {
+	retry(s.t, func() error { return s.runClients(u) })
+	fetched := mailuser.ListMaildir(filepath.Join(u.cacheDir, "pop"))
 
 	for _, folder := range mailbox {
 		stored, cached := map[int]int{}, map[int]int{}
@@ -509,7 +523,7 @@ func (s *users) checkPrograms(u *user, mailbox mailuser.Mailbox) {
 			}
 		}
 
-		for number, files := range mailuser.ListMaildir(filepath.Join(u.programs, "imap", folder.Name)) {
+		for number, files := range mailuser.ListMaildir(filepath.Join(u.cacheDir, "imap", folder.Name)) {
 			cached[number] = len(files)
 		}
 		if !maps.Equal(cached, stored) {
@@ -518,11 +532,12 @@ func (s *users) checkPrograms(u *user, mailbox mailuser.Mailbox) {
 	}
 }
 
-// count returns how many messages Postfix has accepted, and how many changes Dovecot has confirmed.
+// count returns how many messages Postfix has accepted, and how many changes
+// Dovecot has confirmed.
 func (s *users) count() (accepted, changes int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, l := range s.letters {
+	for _, l := range s.messages {
 		if l.isAccepted {
 			accepted++
 		}
@@ -533,11 +548,12 @@ func (s *users) count() (accepted, changes int) {
 	return accepted, changes
 }
 
-// countChanges returns how many changes Dovecot has confirmed in the minute before a time.
+// countChanges returns how many changes Dovecot confirmed in the minute before
+// the given time.
 func (s *users) countChanges(before time.Time) (n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, l := range s.letters {
+	for _, l := range s.messages {
 		if l.confirmed.Before(before) && before.Sub(l.confirmed) < time.Minute {
 			n++
 		}

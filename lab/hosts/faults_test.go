@@ -10,14 +10,17 @@ import (
 	"mailraft/admin/api"
 )
 
-// A site that fails over after seconds must not do so without need, and must survive a failover from a server that was not dead.
-// Users receive, save and change mail during each fault, and their mailboxes are audited afterwards.
+// These tests check that a site tuned to fail over within seconds doesn't do so
+// unnecessarily, and that it survives a failover from a server that wasn't
+// really dead. Users receive, save and change mail during each fault, and their
+// mailboxes are audited afterwards.
 func TestFaultsOnDebian12(t *testing.T) { injectFaults(t, "bookworm") }
 func TestFaultsOnDebian13(t *testing.T) { injectFaults(t, "trixie") }
 
 const witnessHost = "host3"
 
-// hostFault is a fault and its repair. The active server leads when it begins.
+// A hostFault injects a fault and then clears it. The active server is the
+// leader when it starts.
 type hostFault struct {
 	name      string
 	failovers int
@@ -64,10 +67,10 @@ var hostFaults = []hostFault{
 
 const (
 	outlastDetector = 15 * time.Second // well beyond host-failover-after
-	workTime        = 4 * time.Second  // in which each user changes the mailbox
+	workTime        = 4 * time.Second  // long enough for every user to make a change
 )
 
-// faultySite is the site of an endurance run, with fewer users and the default parameters.
+// faultySite is an endurance site with fewer users and default parameters.
 type faultySite struct{ *endurance }
 
 func injectFaults(t *testing.T, release string) {
@@ -78,8 +81,8 @@ func injectFaults(t *testing.T, release string) {
 	}
 
 	f := &faultySite{&endurance{site: newSite(t), users: newUsers(t)}}
-	f.users.all = f.users.all[usersWithPrograms-1:][:3] // the first of these has mail programs
-	f.users.letterEvery, f.users.changeEvery = 3*time.Second, 3*time.Second
+	f.users.all = f.users.all[usersWithClients-1:][:3] // the first of these has mail programs
+	f.users.messageEvery, f.users.changeEvery = 3*time.Second, 3*time.Second
 	f.install(packages + "/this")
 	f.users.createFolders()
 
@@ -88,7 +91,8 @@ func injectFaults(t *testing.T, release string) {
 	}
 }
 
-// survive injects a fault while the users work, and then counts the failovers and audits both servers.
+// survive injects a fault while the users work, and then counts the failovers
+// and audits both servers.
 func (f *faultySite) survive(fault hostFault) {
 	f.users.t = f.t
 	f.makeLeader(f.activeHost())
@@ -118,8 +122,8 @@ func (f *faultySite) survive(fault hostFault) {
 func (f *faultySite) activeHost() string  { return servers[f.active].host }
 func (f *faultySite) passiveHost() string { return servers[1-f.active].host }
 
-// awaitFastFailover waits until a dead host would be left within seconds. It notes the active server, and returns the number of
-// its activation.
+// awaitFastFailover waits until losing the active host would trigger a failover
+// within seconds. It updates f.active and returns the activation number.
 func (f *faultySite) awaitFastFailover() uint64 {
 	d := f.awaitStatus("two healthy copies in sync", func(st api.Status) bool {
 		d := st.Databases[0]
@@ -137,7 +141,7 @@ func (f *faultySite) awaitFailover() {
 	f.active = 1 - f.active
 }
 
-// suspendActive runs the command "freeze" or "pause" of debian-hosts.
+// suspendActive runs the debian-hosts command "freeze" or "pause" on the active server.
 func (f *faultySite) suspendActive(command string, seconds int) {
 	debianHosts(f.t, "", command, f.activeHost(), fmt.Sprint(seconds))
 }
@@ -148,7 +152,8 @@ func (f *faultySite) partition(server string, others ...string) {
 	heal()
 }
 
-// cutNetwork lets the active server go first and return last, which is the order that makes it look most like a dead one.
+// cutNetwork disconnects all hosts. The active server goes first and returns
+// last, which makes it look as much like a dead host as possible.
 func (f *faultySite) cutNetwork() {
 	for _, host := range []string{f.activeHost(), f.passiveHost(), witnessHost} {
 		debianHosts(f.t, "", "cut", host)
@@ -159,7 +164,7 @@ func (f *faultySite) cutNetwork() {
 	}
 }
 
-// reinstallPackages replaces and restarts the programs, as an update does.
+// reinstallPackages replaces and restarts the services, as an update would.
 func (f *faultySite) reinstallPackages() {
 	f.typeCommand(f.activeHost(), "DEBIAN_FRONTEND=noninteractive apt-get install --reinstall dovecot-core haproxy postfix")
 	for _, host := range allHosts {
@@ -170,7 +175,8 @@ func (f *faultySite) reinstallPackages() {
 	}
 }
 
-// cutPowerTenTimes waits only until the other server can take over, and not for the mail that is sent again.
+// cutPowerTenTimes causes ten failovers in a row. Between them, it only waits
+// until the other server can take over, not for resubmissions to finish.
 func (f *faultySite) cutPowerTenTimes() {
 	for range 10 {
 		f.awaitFastFailover()

@@ -14,26 +14,27 @@ import (
 	"mailraft/lab/page"
 )
 
-// These tests check when a server gives up its users and when it does not, and that Postfix resumes after an outage.
+// These tests check when a server should and shouldn't hand over its users, and
+// that Postfix resumes delivery after an outage.
 func TestHandoverOnDebian12(t *testing.T) { runOnSite(t, "bookworm", checkHandoverRules) }
 func TestHandoverOnDebian13(t *testing.T) { runOnSite(t, "trixie", checkHandoverRules) }
 
 func checkHandoverRules(s *site) {
-	s.step("the witness tells only the active copy", s.askWitness)
+	s.step("the witness tells only the active copy", s.queryWitness)
 	s.step("restarted services cause no failover", s.restartServices)
-	s.step("Postfix resumes", s.cutOffPostfix)
+	s.step("Postfix resumes", s.isolatePostfix)
 	s.step("a cut link leaves one active server", s.cutLinkToLeader)
 	s.step("users return after a reboot", s.rebootActiveServer)
 	s.step("two reboots in a row", s.rebootBothInARow)
-	s.step("a full disk gets no users", s.rebootBesideFullDisk)
+	s.step("a full disk gets no users", s.rebootWithFullPeerDisk)
 	s.step("an administrator ends the wait", s.endWaitForReboot)
 	s.step("a lone server keeps its users", s.restartProxyWithoutQuorum)
 	s.step("a boot keeps a suspension", s.rebootSuspendedServer)
-	s.step("a hanging server gets no users", s.rebootBesideHangingServer)
+	s.step("a hanging server gets no users", s.rebootWithHungPeer)
 	s.step("all hosts shut down", s.shutDownAllHosts)
 }
 
-func (s *site) askWitness() {
+func (s *site) queryWitness() {
 	const ask = "curl -so /dev/null -w '%{http_code} ' http://192.0.2.13:8125/"
 	path := "active/DB1/" + copyOn(s.findServer(true))
 	if got := s.runScript("host1", "for path in "+path+" metrics readyz v1/status; do "+ask+"$path; done"); got != "200 404 404 404" {
@@ -42,7 +43,7 @@ func (s *site) askWitness() {
 	s.typeCommand("client", "! "+ask+path)
 }
 
-// showDatabase returns DB1 as the witness knows it.
+// showDatabase returns the witness's view of DB1.
 func (s *site) showDatabase() (found api.Database) {
 	s.awaitDatabase("the witness answers", func(db api.Database) bool { found = db; return true })
 	return found
@@ -68,8 +69,10 @@ func (s *site) restartServices() {
 	}
 }
 
-// cutOffPostfix lets the Postfix of the passive server give up on both members. By itself, it would retry after five minutes.
-func (s *site) cutOffPostfix() {
+// isolatePostfix partitions the passive server until its Postfix gives up on
+// both members. Delivery must resume once the partition heals, although Postfix
+// wouldn't normally retry for five minutes.
+func (s *site) isolatePostfix() {
 	active, passive := s.awaitStandby()
 	s.makeLeader(active)
 	s.typeCommand(passive, "echo | sendmail outgoing@example.net") // the relay does not run
@@ -90,7 +93,8 @@ func (s *site) cutOffPostfix() {
 	s.typeCommand(passive, "postsuper -d ALL")
 }
 
-// cutLinkToLeader causes a failover of which only the witness can tell the replaced server.
+// cutLinkToLeader causes a failover that the previously active server can only
+// learn about from the witness.
 func (s *site) cutLinkToLeader() {
 	active, passive := s.awaitStandby()
 	s.makeLeader(passive)
@@ -112,7 +116,8 @@ func (s *site) cutLinkToLeader() {
 	s.awaitLogin(passive)
 }
 
-// expectHandover checks the log of a server's last shutdown.
+// expectHandover checks whether host logged a completed switchover during its
+// last shutdown.
 func (s *site) expectHandover(host string, want bool) {
 	s.t.Helper()
 	log := s.typeCommand(host, "journalctl --no-pager -o short-precise --boot=-1 -u mailraft-handover")
@@ -121,14 +126,15 @@ func (s *site) expectHandover(host string, want bool) {
 	}
 }
 
-// reboot shuts a host down, and boots it when the other hosts have given it up.
+// reboot shuts host down, and boots it once the other hosts consider it dead.
 func (s *site) reboot(host string) {
 	debianHosts(s.t, "", "stop", host)
-	s.awaitDatabase("the copy is dead", func(db api.Database) bool { return db.FindCopy(copyOn(host)).IsDead() })
+	s.awaitDatabase("the copy is dead", func(db api.Database) bool { return db.LookupCopy(copyOn(host)).IsDead() })
 	debianHosts(s.t, "", "start", host)
 }
 
-// expectActiveAfterCheck waits as the guide tells a script to do, and checks where the users are then.
+// expectActiveAfterCheck runs the wait loop that the guide recommends for
+// scripts, then checks that host is active.
 func (s *site) expectActiveAfterCheck(host string) {
 	s.t.Helper()
 	s.runScript(host, "timeout 600 sh -c '"+page.Read(s.t, "operations/upgrades").Block("until mailraft check")+"'")
@@ -147,7 +153,8 @@ func (s *site) rebootActiveServer() {
 	s.awaitEachOnce(active, stopWriting())
 }
 
-// rebootBothInARow acts like a script that only waits until the first server has booted.
+// rebootBothInARow imitates a script that reboots the second server as soon as
+// the first has booted.
 func (s *site) rebootBothInARow() {
 	first, second := s.awaitStandby()
 	s.reboot(first)
@@ -156,7 +163,7 @@ func (s *site) rebootBothInARow() {
 	s.expectActiveAfterCheck(first)
 }
 
-func (s *site) rebootBesideFullDisk() {
+func (s *site) rebootWithFullPeerDisk() {
 	active, passive := s.awaitStandby()
 	before := s.showDatabase().Activation
 	s.typeCommand(passive, "mount -t tmpfs -o size=100M none /mnt && cp -a /var/vmail/. /mnt && mount --bind /mnt /var/vmail && "+
@@ -176,7 +183,9 @@ func (s *site) rebootBesideFullDisk() {
 		"umount /mnt && rm -f /var/lib/dovecot/mailraft/disks.json && systemctl start dovecot mailraft-host")
 }
 
-// endWaitForReboot lets one mailbox fail just before a shutdown, so that only the handover finds it.
+// endWaitForReboot breaks one mailbox just before a shutdown, so that the
+// handover is the first to notice. The administrator then runs the suggested
+// command to stop waiting for the reboot.
 func (s *site) endWaitForReboot() {
 	const home = "/var/vmail/" + writingUser
 	active, passive := s.awaitStandby()
@@ -186,7 +195,7 @@ func (s *site) endWaitForReboot() {
 	}
 	debianHosts(s.t, "", "stop", active)
 
-	isDead := func(st api.Status) bool { return st.Databases[0].FindCopy(copyOn(active)).IsDead() }
+	isDead := func(st api.Status) bool { return st.Databases[0].LookupCopy(copyOn(active)).IsDead() }
 	st := s.awaitStatus("users who wait", isDead)
 	i := slices.IndexFunc(st.Actions, func(a api.Action) bool { return strings.HasPrefix(a.Label, "To stop waiting") })
 	if i < 0 {
@@ -228,28 +237,31 @@ func (s *site) rebootSuspendedServer() {
 	s.awaitStatus("a report after the boot", func(st api.Status) bool {
 		return st.Servers[0].Reported.Std().After(booted) && st.Servers[1].Reported.Std().After(booted)
 	})
-	s.awaitComplete(copyOn(passive))
-	if db := s.showDatabase(); db.FindCopy(copyOn(passive)).Suspended == nil {
+	s.awaitInSync(copyOn(passive))
+	if db := s.showDatabase(); db.LookupCopy(copyOn(passive)).Suspended == nil {
 		s.t.Error("the boot has ended the suspension of the administrator")
 	}
 	s.typeCommand(passive, "mailraft database resume-activation DB1 --copy "+copyOn(passive))
 }
 
-// rebootBesideHangingServer lets the handover begin, but not end. Whether a failover follows depends on how soon the
-// synchronization reports the fault. The users must be back in any case.
-func (s *site) rebootBesideHangingServer() {
+// rebootWithHungPeer reboots the active server while the passive one hangs, so
+// the handover starts but can't finish. Whether a failover follows depends on
+// how soon replication reports the problem. Either way, users must end up back
+// on the original server.
+func (s *site) rebootWithHungPeer() {
 	active, passive := s.awaitStandby()
 	s.typeCommand(passive, "systemctl kill --signal=STOP dovecot mailraft-host")
 	debianHosts(s.t, "", "stop", active)
 	s.typeCommand(passive, "systemctl kill --signal=CONT dovecot mailraft-host")
 
-	s.awaitDatabase("the copy is dead", func(db api.Database) bool { return db.FindCopy(copyOn(active)).IsDead() })
+	s.awaitDatabase("the copy is dead", func(db api.Database) bool { return db.LookupCopy(copyOn(active)).IsDead() })
 	debianHosts(s.t, "", "start", active)
 	s.expectHandover(active, false)
 	s.expectActiveAfterCheck(active)
 }
 
-// shutDownAllHosts lets each host be the first one, and then shuts all down at once.
+// shutDownAllHosts shuts the site down four times: once with each host going
+// first, then with all hosts simultaneously.
 func (s *site) shutDownAllHosts() {
 	const active, passive, witness = "active", "passive", "witness"
 	for _, order := range [][][]string{

@@ -21,18 +21,20 @@ import (
 	"mailraft/lab/page"
 )
 
-// installer describes a site of docs/install/installers.md. testdata/installers has its settings.
+// An installer describes one of the setups in docs/install/installers.md. Its
+// configuration is in testdata/installers.
 type installer struct {
 	name     string
 	packages []string
-	failures []string // a part of each one that the first command must name
-	changes  []string // by hand, on each server, before the installation
+	failures []string // substrings of the failures that "host init" must report
+	changes  []string // manual changes to make on each server before installing
 
-	hasFilter      bool // it needs a further change by hand, after the installation
+	hasFilter      bool // has a content filter, which needs another manual change after installing
 	trainsFilter   bool // moving mail into or out of Junk trains the spam filter
-	hasSystemUsers bool // they have no quota, and no rule for spam
+	hasSystemUsers bool // system users have no quota or spam rule
 
-	// tryFeature tries what is special about the site. It runs after the installation, and after the failover.
+	// tryFeature tests whatever is specific to this setup. It runs after the
+	// installation and again after the failover.
 	tryFeature func(s *installedSite, active string)
 }
 
@@ -55,7 +57,7 @@ func listInstallers(guide *page.Page) []installer {
 		},
 		{
 			name: "Mail-in-a-Box", packages: []string{"spampd", "ufw", "dovecot-antispam"},
-			hasFilter: true, trainsFilter: true, tryFeature: (*installedSite).takeFilterPort,
+			hasFilter: true, trainsFilter: true, tryFeature: (*installedSite).hijackFilterPort,
 			changes:  []string{"for n in 11 12 13; do " + strings.Replace(allow, ".11", ".$n", 1) + "; done", guide.Block("chown -R root")},
 			failures: []string{"another account can modify /etc/dovecot"},
 		},
@@ -73,8 +75,9 @@ func listInstallers(guide *page.Page) []installer {
 	}
 }
 
-// An administrator adds mailraft to each site of docs/install/installers.md, loses the first server for a while, and goes back.
-// Anna must always find each message once, and where it belongs.
+// TestInstallers adds mailraft to each setup in docs/install/installers.md,
+// takes the first server down for a while, and then uninstalls. Throughout,
+// Anna must have each message exactly once, in the right folder.
 func TestInstallers(t *testing.T) {
 	packages := runOnHosts(t, 3, "this")
 	if packages == "" {
@@ -92,12 +95,12 @@ func TestInstallers(t *testing.T) {
 			s.expectMatchingFiles()
 			s.loseFirstServer()
 			s.expectMatchingFiles()
-			s.leave()
+			s.uninstall()
 		})
 	}
 }
 
-// saveEmptyServers installs the programs that all sites have, and saves the disks.
+// saveEmptyServers installs the packages that all setups share and snapshots the disks.
 func (s *site) saveEmptyServers(packageDir string) {
 	s.writeNames()
 	copyPackage(s.t, packageDir, allHosts...)
@@ -112,7 +115,9 @@ func (s *site) saveEmptyServers(packageDir string) {
 	}
 }
 
-// keepOriginalTo checks that a field of the local agent stays, also when "host connect" no longer finds that agent.
+// keepOriginalTo checks that the X-Original-To header from Postfix's local
+// delivery agent is still added, even after rerunning "host connect" when that
+// agent is no longer in use.
 func (s *installedSite) keepOriginalTo(active string) {
 	s.typeCommand(active, "mailraft host connect && postconf -M mailraft/unix | grep flags=O")
 	s.awaitHealthy()
@@ -120,15 +125,15 @@ func (s *installedSite) keepOriginalTo(active string) {
 	s.typeCommand(active, "doveadm search -u anna header X-Mailraft-Id '' header X-Original-To anna | grep .")
 }
 
-var passiveBeside = map[string]string{"host1": "host2", "host2": "host1"}
+var passiveFor = map[string]string{"host1": "host2", "host2": "host1"}
 
-// installedSite is a site with the settings of an installer.
+// installedSite is a site configured the way an installer would leave it.
 type installedSite struct {
 	*site
 	installer
 	guide    *page.Page
-	settings string   // before the installation
-	mail     []string // that Anna should have, as "FOLDER SUBJECT"
+	settings string   // as they were before the installation
+	mail     []string // messages that Anna should have, as "FOLDER SUBJECT"
 }
 
 func (s *installedSite) buildFromSavedServers() {
@@ -152,7 +157,8 @@ func (s *installedSite) buildFromSavedServers() {
 	s.use("host1", "before")
 }
 
-// passPreflight makes the changes by hand, and compares their number with the guide.
+// passPreflight makes the manual changes, and checks that the guide gives the
+// right number of them.
 func (s *installedSite) passPreflight() {
 	if len(s.failures) > 0 {
 		out := s.typeCommand("host1", "! "+s.Block("mailraft host init"))
@@ -183,7 +189,7 @@ func (s *installedSite) install() {
 			s.typeOnServers(s.guide.Block("DESTPORT"))
 		}
 	}
-	s.followPage()
+	s.followInstallGuide()
 	s.typeOnServers("truncate -s 0 " + errorLog) // the installation has restarted Dovecot
 
 	s.use("host2", "passive")
@@ -193,9 +199,10 @@ func (s *installedSite) install() {
 	}
 }
 
-// loseFirstServer cuts the power just after a delivery. The members send the mail of the last minutes again.
+// loseFirstServer powers off the first server just after a delivery, so the
+// members resubmit the last few minutes of mail.
 func (s *installedSite) loseFirstServer() {
-	s.awaitComplete("b")
+	s.awaitInSync("b")
 	s.receive("host1", "last")
 	s.expectNoErrors()
 
@@ -207,7 +214,7 @@ func (s *installedSite) loseFirstServer() {
 	s.use("host2", "cut")
 
 	debianHosts(s.t, "", "start", "host1")
-	s.awaitComplete("a")
+	s.awaitInSync("a")
 	s.awaitHealthy()
 	if s.tryFeature != nil {
 		s.tryFeature(s, "host2")
@@ -216,11 +223,11 @@ func (s *installedSite) loseFirstServer() {
 	s.expectNoErrors()
 }
 
-func (s *installedSite) leave() {
+func (s *installedSite) uninstall() {
 	if !s.hasSystemUsers { // the way back refuses while an account is disabled
 		s.typeOnServers(`sqlite3 -cmd ".timeout 60000" /etc/mail.db "update users set is_active = 1"`)
 		s.awaitDatabase("the enabled account is copied", func(db api.Database) bool {
-			return db.FindCopy("a").Replication.Exceptions == nil
+			return db.LookupCopy("a").Replication.Exceptions == nil
 		})
 	}
 
@@ -236,10 +243,11 @@ func (s *installedSite) leave() {
 	s.use("host2", "back")
 }
 
-// updatePanel lets the panel write its settings anew. Mail that arrives meanwhile must wait for the one command.
-// It does so on the passive server, because the active one would fail over.
+// updatePanel has the control panel regenerate its configuration. Mail that
+// arrives afterwards must stay queued until "host connect" is rerun. It uses
+// the passive server, because the active one would fail over.
 func (s *installedSite) updatePanel(active string) {
-	host := passiveBeside[active]
+	host := passiveFor[active]
 	s.expectNoErrors()
 	s.typeCommand(host, "sh update")
 	s.typeCommand(host, "echo Subject: update-of-"+host+" | sendmail anna@example.org") // port 25 defers, because it asks Dovecot
@@ -260,13 +268,14 @@ func (s *installedSite) checkLoginScript(host string) {
 	}
 }
 
-// takeFilterPort lets a hacked webmail hold the port of the stopped filter while the administrator renews the firewall.
-func (s *installedSite) takeFilterPort(host string) {
+// hijackFilterPort has a compromised webmail listen on the stopped filter's
+// port while the administrator regenerates the firewall rules.
+func (s *installedSite) hijackFilterPort(host string) {
 	out := s.runScript(host, `
 		systemctl stop spampd
 		coproc `+asWebmail+`perl -MIO::Socket -e '$| = 1; $s = IO::Socket::INET->new(LocalAddr => "127.0.0.1:10025", Listen => 5,
 			ReuseAddr => 1) or die; print "ready\n"; <STDIN>'
-		read ready <&${COPROC[0]} && mailraft host firewall && `+asWebmail+knock("127.0.0.1")+`
+		read ready <&${COPROC[0]} && mailraft host firewall && `+asWebmail+scanPorts("127.0.0.1")+`
 		echo >&${COPROC[1]}; wait; systemctl start spampd
 		timeout 120 sh -c 'until ss -ltnH sport = :10025 | grep -q .; do sleep 1; done'`) // Postfix would defer mail for minutes
 
@@ -278,9 +287,10 @@ func (s *installedSite) takeFilterPort(host string) {
 	}
 }
 
-// addDomain adds a domain as the panel does. Its mail enters at the passive server, and must reach the active one by mailraft.
+// addDomain adds a domain the way the control panel does. Mail for it arrives
+// at the passive server and must reach the active one through mailraft.
 func (s *installedSite) addDomain(active string) {
-	passive := passiveBeside[active]
+	passive := passiveFor[active]
 	address := "dora@" + active + ".example"
 	rows := fmt.Sprintf("insert into domains (name) values ('%s.example'); insert into users (name) values ('%s')", active, address)
 	s.typeOnServers(`sqlite3 -cmd ".timeout 60000" /etc/mail.db "` + rows + `"`)
@@ -297,8 +307,9 @@ func (s *installedSite) addDomain(active string) {
 	s.expectMail(active)
 }
 
-// sendToList sends 1 MB to 120 new users, and to two folders of Anna. The members must store the message once,
-// and each user must get one Delivered-To, with the own address.
+// sendToList sends a 1 MB message to 120 new users and two of Anna's folders.
+// The members must store it only once, and each user's copy must have a single
+// Delivered-To header with that user's address.
 func (s *installedSite) sendToList(active string) {
 	const users = 120
 	subject := "list-for-" + active
@@ -307,7 +318,7 @@ func (s *installedSite) sendToList(active string) {
 
 	// A repeated command restores the limit, and keeps a setting of the administrator.
 	s.typeCommand(active, "mailraft directory next-hop set lmtp://192.0.2.11:924 --messages-max 50 --recipients-max 0")
-	s.typeCommand(passiveBeside[active], "mailraft host connect")
+	s.typeCommand(passiveFor[active], "mailraft host connect")
 	s.typeCommand(active, "mailraft directory next-hop list lmtp://192.0.2.11:924 | grep 'recipients-max=1 messages-max=50'")
 	s.awaitHealthy()
 	s.typeOnServers("truncate -s 0 " + errorLog) // the command has restarted Dovecot
@@ -330,7 +341,8 @@ func (s *installedSite) sendToList(active string) {
 	}
 }
 
-// use does what senders and Anna do on an ordinary day. The tag marks the mail.
+// use simulates an ordinary day for Anna and her senders. The messages are
+// marked with tag.
 func (s *installedSite) use(host, tag string) {
 	s.t.Helper()
 	var refusal *textproto.Error
@@ -357,7 +369,8 @@ func (s *installedSite) use(host, tag string) {
 	})
 }
 
-// receive sends a message and a spam, and waits for them. The Mail-in-a-Box marks the spam itself.
+// receive sends one legitimate message and one spam message, and waits for
+// both. Mail-in-a-Box flags the spam with its own filter.
 func (s *installedSite) receive(host, tag string) {
 	s.t.Helper()
 	s.send(host, "anna@example.org", tag, "INBOX")
@@ -396,7 +409,7 @@ func sendText(host, to, text string) error {
 	return errors.Join(err, w.Close())
 }
 
-// tidyInbox moves one message to a new folder, and deletes another one after it has been there too.
+// tidyInbox moves two messages to a new folder and then deletes one of them.
 func (s *installedSite) tidyInbox(host, tag string) {
 	s.t.Helper()
 	err := s.runAsAnna(host, func(c *mailuser.Session) error {
@@ -438,7 +451,7 @@ func (s *installedSite) sortJunk(host, tag string) {
 	}
 	active := host
 	if tag == "passive" {
-		active = passiveBeside[host]
+		active = passiveFor[host]
 	}
 	if got, want := s.typeCommand(active, "grep "+tag+" /var/log/training"), "spam "+tag+"\nham "+tag+"\n"; got != want {
 		s.t.Errorf("the filter learned %q, want %q", got, want)
@@ -456,7 +469,8 @@ func (s *installedSite) expectQuotaIgnoresDeletedMail(active string) {
 	}
 }
 
-// expectMail waits until Anna has exactly the mail that she should have. She sees Expunged only after the way back.
+// expectMail waits until Anna has exactly the expected mail. It ignores
+// Expunged, which she only sees after mailraft is uninstalled.
 func (s *installedSite) expectMail(host string) {
 	s.t.Helper()
 	retry(s.t, func() error {
@@ -484,7 +498,7 @@ func (s *installedSite) expectMail(host string) {
 	})
 }
 
-// readUIDs selects a folder, and returns the UIDs of its messages by their subjects.
+// readUIDs selects a folder and returns its messages' UIDs, keyed by subject.
 func readUIDs(c *mailuser.Session, folder string) (map[string][]imap.UID, error) {
 	selected, err := c.Select(folder, nil).Wait()
 	if err != nil || selected.NumMessages == 0 {
@@ -505,7 +519,7 @@ func (s *installedSite) runAsAnna(host string, run func(*mailuser.Session) error
 		name = "anna"
 	}
 
-	c, err := reachIMAP(host).LogIn(name)
+	c, err := imapServer(host).LogIn(name)
 	if err != nil {
 		return err
 	}
@@ -513,7 +527,7 @@ func (s *installedSite) runAsAnna(host string, run func(*mailuser.Session) error
 	return run(c)
 }
 
-// errorLog has Dovecot's warnings and errors. common.sh names it.
+// errorLog is where Dovecot logs warnings and errors, as configured in common.sh.
 const errorLog = "/var/log/dovecot-errors"
 
 var loggedError = regexp.MustCompile(`.*(Error|Fatal|Panic): .*`)

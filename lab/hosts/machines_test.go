@@ -18,9 +18,10 @@ import (
 	"mailraft/lab/build"
 )
 
-// runOnHosts starts n fresh machines, and repeats the test in their network. It returns the
-// directory with the packages of the named releases in the repeated run, and "" in the original one,
-// which must then return.
+// runOnHosts starts n fresh machines and reruns the current test in a child
+// process on their network. In the child, it returns the directory containing
+// the named releases' packages. In the parent, it returns "", and the test
+// should then return.
 func runOnHosts(t *testing.T, n int, names ...string) (packages string) {
 	t.Helper()
 	const mark = "MAILRAFT_HOSTS_PACKAGES"
@@ -56,18 +57,18 @@ func runOnHosts(t *testing.T, n int, names ...string) (packages string) {
 	return ""
 }
 
-// releases are the packages that a test can ask for.
+// releases lists the packages that a test can request.
 var releases = map[string]struct {
 	version string
 	edits   []build.Edit
 }{
 	"this":  {version: "0.1.0"},
 	"next":  {version: "0.2.0", edits: build.NextRelease},
-	"other": {version: "0.2.0", edits: build.OtherFiles},
+	"other": {version: "0.2.0", edits: build.ChangedHostFiles},
 	"quick": {version: "0.1.0", edits: build.QuickErasure},
 }
 
-// buildPackages writes the Debian package of each of the named releases to DIR/NAME.
+// buildPackages builds a Debian package for each named release in DIR/NAME.
 func buildPackages(dir string, names []string) error {
 	// Each build empties bin/packages, so another test in this source tree must wait.
 	tree, err := os.Open("../..")
@@ -105,7 +106,7 @@ func buildPackages(dir string, names []string) error {
 	return nil
 }
 
-// debianHosts runs the program debian-hosts, and returns its output.
+// debianHosts runs the debian-hosts script and returns its output.
 func debianHosts(t *testing.T, stdin string, args ...string) string {
 	t.Helper()
 	out, err := tryDebianHosts(stdin, args...)

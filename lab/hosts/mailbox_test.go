@@ -17,7 +17,8 @@ import (
 	"mailraft/internal/ledger"
 )
 
-// mailboxServer is the mailbox server of the documents. It runs on the machine "client".
+// mailboxServer stands in for the mailbox server in the docs. It runs on the
+// "client" machine.
 type mailboxServer struct{ dir string }
 
 func startMailboxServer(t *testing.T) mailboxServer {
@@ -41,12 +42,12 @@ func (s mailboxServer) checkAnyMessage() error {
 	return nil
 }
 
-// send sends messages to all machines until the returned function is called. That function waits
-// until all accepted messages are in their mailbox.
+// send keeps sending messages to all machines until stop is called. stop waits
+// for every accepted message to reach its mailbox.
 func (s mailboxServer) send(t *testing.T) (stop func()) {
 	sender := &ledger.Sender{Ledger: ledger.New(), Targets: []string{"host1:25", "host2:25", "host3:25"}, From: "you@example.net", Sessions: 3,
 		Recipient: func(int) string { return "anna@example.org" }, Size: func(int) int { return 2000 },
-		Pause: 100 * time.Millisecond, Every: 300 * time.Millisecond}
+		RetryDelay: 100 * time.Millisecond, Interval: 300 * time.Millisecond}
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() { sender.Run(ctx); close(done) }()
@@ -56,13 +57,13 @@ func (s mailboxServer) send(t *testing.T) (stop func()) {
 		<-done
 		retry(t, func() error {
 			a, err := sender.Ledger.Audit(s.dir)
-			if err != nil || a.Accepted == 0 || len(a.Lost) > 0 || len(a.Damaged) > 0 {
-				return fmt.Errorf("%d messages were accepted, %d are missing, %d are damaged: %w", a.Accepted, len(a.Lost), len(a.Damaged), err)
+			if err != nil || a.Accepted == 0 || len(a.Lost) > 0 || len(a.Corrupted) > 0 {
+				return fmt.Errorf("%d messages were accepted, %d are missing, %d are damaged: %w", a.Accepted, len(a.Lost), len(a.Corrupted), err)
 			}
 			t.Logf("%d messages were accepted and delivered, %d of them more than once", a.Accepted, a.Duplicates)
 			return nil
 		})
-		if r := sender.Ledger.Refusals(); len(r) > 0 {
+		if r := sender.Ledger.Rejections(); len(r) > 0 {
 			t.Errorf("%d messages were refused permanently, such as: %s", len(r), r[0])
 		}
 	}

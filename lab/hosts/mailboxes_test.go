@@ -4,11 +4,13 @@ package hosts
 
 import "testing"
 
-// mostCommands is what docs/standalone/dovecot.md may need from two running Dovecots to a protected failover.
-const mostCommands = 10
+// maxPairCommands limits how many commands docs/standalone/dovecot.md may take
+// to get from two running Dovecot servers to a working failover.
+const maxPairCommands = 10
 
-// An administrator protects two running Dovecots with docs/standalone/dovecot.md. The active one loses its power while
-// the other one is behind, and returns. Then each of them loses its disk.
+// These tests follow docs/standalone/dovecot.md to pair two running Dovecot
+// servers. The active server loses power while the other is behind, and comes
+// back. Each server then loses its disk.
 func TestMailboxesOnDebian12(t *testing.T) { protectMailboxes(t, "bookworm", "2.3") }
 func TestMailboxesOnDebian13(t *testing.T) { protectMailboxes(t, "trixie", "2.4") }
 
@@ -26,16 +28,16 @@ func protectMailboxes(t *testing.T, release, version string) {
 
 	before := a.commands
 	m.setUpPair()
-	m.play("host1", m.Block("mailraft database add"))
+	m.runBlock("host1", m.Block("mailraft database add"))
 	t.Logf("the set-up took %d commands", a.commands-before)
-	if n := a.commands - before; n > mostCommands {
-		t.Errorf("the set-up took %d commands, want at most %d", n, mostCommands)
+	if n := a.commands - before; n > maxPairCommands {
+		t.Errorf("the set-up took %d commands, want at most %d", n, maxPairCommands)
 	}
 	a.typeCommand("host1", "mailraft directory mailbox add anna@example.org --database DB1")
-	m.checkRights()
+	m.checkPrivileges()
 	m.failOver()
-	m.goBack()
+	m.switchBack()
 	m.loseDisk(mbx2, "b")
-	m.play("host1", "mailraft database activate DB1 --copy b\n")
+	m.runBlock("host1", "mailraft database activate DB1 --copy b\n")
 	m.loseDisk(mbx1, "a")
 }

@@ -14,20 +14,20 @@ import (
 	"mailraft/lab/page"
 )
 
-// An administrator follows docs/install/debian-13.md while mail arrives and users work. The tests differ in what becomes of the old
-// server.
+// These tests follow docs/install/debian-13.md while mail arrives and users
+// work. They differ in what happens to the old server.
 func TestMoveAndUpgrade(t *testing.T) { moveToDebian13(t, (*movingSite).upgradeOldServer) }
 func TestMoveAndLeave(t *testing.T)   { moveToDebian13(t, func(*movingSite) {}) }
 
 const oldHost, newHost = "host1", "host2"
 
-// movingSite has one server with Debian 12, and one with Debian 13.
+// movingSite has one Debian 12 server and one Debian 13 server.
 type movingSite struct {
 	*endurance
 	guide  *page.Page
-	cached []string // the files of the messages that mbsync has fetched before mailraft came
+	cached []string // message files that mbsync fetched before mailraft was installed
 	posts  int      // number of messages in the public folder
-	filed  int      // number of messages for Carl, whose rule files them
+	filed  int      // number of messages sent to Carl, whose Sieve rule files them
 }
 
 func moveToDebian13(t *testing.T, giveUpDebian12 func(*movingSite)) {
@@ -43,7 +43,7 @@ func moveToDebian13(t *testing.T, giveUpDebian12 func(*movingSite)) {
 	stopWork := runInBackground(t, m.users.work)
 	defer stopWork()
 
-	m.findTraps()
+	m.checkPitfalls()
 	m.addMailraft()
 	m.expectMatchingFiles()
 	m.copyOtherMail()
@@ -65,18 +65,19 @@ func moveToDebian13(t *testing.T, giveUpDebian12 func(*movingSite)) {
 func newMovingSite(t *testing.T, packages string) *movingSite {
 	m := &movingSite{endurance: &endurance{site: newSite(t), users: newUsers(t), packages: packages}}
 	m.guide = page.Read(t, "install/debian-13").Replace("mbx2", newHost)
-	m.users.all = m.users.all[usersWithPrograms-1:][:3] // the first of these has mail programs
-	m.users.letterEvery, m.users.changeEvery = 4*time.Second, 12*time.Second
+	m.users.all = m.users.all[usersWithClients-1:][:3] // the first of these has mail programs
+	m.users.messageEvery, m.users.changeEvery = 4*time.Second, 12*time.Second
 	return m
 }
 
-// follow types a code block of the page on the old server.
+// follow runs one of the guide's code blocks on the old server.
 func (m *movingSite) follow(with string) string {
 	m.t.Helper()
 	return m.typeCommand(oldHost, "set -e; export DEBIAN_FRONTEND=noninteractive\n"+m.guide.Block(with))
 }
 
-// withdraw and publish stand for changes of DNS: senders and users reach only a published server.
+// withdraw and publish simulate DNS changes. Senders and users can only reach a
+// published server.
 func (m *movingSite) withdraw(host string) {
 	m.runScript("client", "ip route add unreachable "+addressOf(host))
 }
@@ -86,7 +87,7 @@ func (m *movingSite) publish(host string) {
 
 func (m *movingSite) buildServers() {
 	m.withdraw(newHost)
-	m.giveDebian13(newHost)
+	m.installDebian13(newHost)
 	m.build()
 
 	script, err := os.ReadFile("testdata/old-site.sh")
@@ -107,13 +108,14 @@ func (m *movingSite) buildServers() {
 	m.copyPostfixSettings()
 }
 
-func (s *site) giveDebian13(host string) {
+func (s *site) installDebian13(host string) {
 	s.t.Setenv("DEBIAN_RELEASE", "trixie")
 	debianHosts(s.t, "", "wipe", host)
 	debianHosts(s.t, "", "start", host)
 }
 
-// copyPostfixSettings gives the new server the files of the old one, because the releases write different defaults into them.
+// copyPostfixSettings copies the old server's Postfix configuration to the new
+// one, because the two releases install different defaults.
 func (s *site) copyPostfixSettings() {
 	for _, path := range []string{"/etc/postfix/main.cf", "/etc/postfix/master.cf"} {
 		s.writeFile(newHost, path, strings.ReplaceAll(s.runScript(oldHost, "cat "+path), oldHost, newHost)+"\n")
@@ -121,7 +123,7 @@ func (s *site) copyPostfixSettings() {
 	s.typeCommand(newHost, "systemctl restart postfix")
 }
 
-// storeOldMail fills the old server, and the cache of mbsync.
+// storeOldMail populates the old server's mailboxes and mbsync's cache.
 func (m *movingSite) storeOldMail() {
 	m.typeCommand(oldHost, `set -e
 		for user in former unlisted; do echo 'Subject: old' | doveadm save -u $user@example.org; done
@@ -137,20 +139,21 @@ func (m *movingSite) storeOldMail() {
 		m.users.send(reader)
 	}
 	m.awaitCount(oldHost, reader.address, "INBOX", oldLetters)
-	for _, l := range m.users.letters {
+	for _, l := range m.users.messages {
 		l.isReserved = true
 	}
 
-	retry(m.t, func() error { return m.users.runPrograms(reader) })
+	retry(m.t, func() error { return m.users.runClients(reader) })
 	if m.cached = m.listCached(); len(m.cached) != oldLetters {
 		m.t.Fatalf("mbsync has fetched %q, want %d messages", m.cached, oldLetters)
 	}
 }
 
-// listCached returns the names of the files in mbsync's inbox. Each fetch creates a new name. The flags are cut off, because POP3
-// marks messages as seen.
+// listCached returns the filenames in mbsync's inbox. Fetching a message again
+// would give it a new name. Flags are stripped, because POP3 marks messages as
+// seen.
 func (m *movingSite) listCached() (names []string) {
-	paths, _ := filepath.Glob(m.users.all[0].programs + "/imap/INBOX/*/*") // the pattern is valid
+	paths, _ := filepath.Glob(m.users.all[0].cacheDir + "/imap/INBOX/*/*") // the pattern is valid
 	for _, path := range paths {
 		name, _, _ := strings.Cut(filepath.Base(path), ":")
 		names = append(names, name)
@@ -182,8 +185,9 @@ func (m *movingSite) awaitCount(host, user, folder string, want int) {
 
 const closePort2000 = "service managesieve-login {\ninet_listener sieve_deprecated {\nport = 0\n}\n}"
 
-// findTraps checks that each command of the page finds its trap, and is silent after the remedy.
-func (m *movingSite) findTraps() {
+// checkPitfalls checks that each of the guide's diagnostic commands detects its
+// problem, and prints nothing once that's fixed.
+func (m *movingSite) checkPitfalls() {
 	set := func(lines string) string { return "echo '" + lines + "' >>local.conf" }
 	const learnInJunk = `sed -i -e '1i mailbox Junk {' -e '1a cause = copy' -e '$a }' conf.d/99-learn.conf`
 
@@ -212,12 +216,12 @@ func (m *movingSite) findTraps() {
 func (m *movingSite) addMailraft() {
 	copyPackage(m.t, m.packages, allHosts...)
 	install := m.Section("Install")
-	m.play(oldHost, install[0])
-	m.play(oldHost, strings.Replace(install[1], "#", "--confirm public #", 1))
-	m.play(oldHost, install[2])
+	m.runBlock(oldHost, install[0])
+	m.runBlock(oldHost, strings.Replace(install[1], "#", "--confirm public #", 1))
+	m.runBlock(oldHost, install[2])
 	m.token = m.lastToken
-	m.play(oldHost, install[3])
-	m.play(oldHost, install[4])
+	m.runBlock(oldHost, install[3])
+	m.runBlock(oldHost, install[4])
 	m.publish(newHost)
 
 	if !strings.Contains(m.follow("host compare"), "different versions") {
@@ -233,7 +237,7 @@ func (m *movingSite) copyOtherMail() {
 	m.expectOtherMail("former@example.org", "public")
 }
 
-// expectOtherMail checks which directories in /var/vmail the page finds.
+// expectOtherMail checks which directories in /var/vmail the guide's command finds.
 func (m *movingSite) expectOtherMail(want ...string) {
 	var found []string
 	for line := range strings.Lines(m.follow("find /var/vmail")) {
@@ -247,7 +251,7 @@ func (m *movingSite) expectOtherMail(want ...string) {
 	}
 }
 
-// moveUsers activates the passive server, and checks what users find there.
+// moveUsers activates the passive server and checks what users see there.
 func (m *movingSite) moveUsers() {
 	m.settle()
 	m.post(servers[m.active].host)
@@ -260,7 +264,8 @@ func (m *movingSite) moveUsers() {
 	m.checkOldFeatures(servers[m.active].host)
 }
 
-// checkOldFeatures tries the rule, the weak password, the account that was unlisted, and the public folder on the active server.
+// checkOldFeatures tests the Sieve rule, the weak password scheme, the
+// previously unlisted account and the public folder on the active server.
 func (m *movingSite) checkOldFeatures(host string) {
 	m.filed++
 	m.typeCommand("client", "swaks --silent 2 --server "+host+" --from you@example.net --to carl@example.org")
@@ -271,12 +276,13 @@ func (m *movingSite) checkOldFeatures(host string) {
 	m.awaitCount(host, "bert@example.org", "Public/News", m.posts)
 }
 
-// recoverIntoFullMailbox lets the service on the old server override the quota on the new one, where that setting has another name.
+// recoverIntoFullMailbox checks that the old server's service can override the
+// quota on the new server, where the setting has a different name.
 func (m *movingSite) recoverIntoFullMailbox() {
 	const user = "full@example.org"
 	const save = "(echo Subject: $RANDOM; echo; seq 150) | doveadm -o quota_ignore=yes save -u " + user // more than half of the quota
 	m.typeCommand(newHost, save)
-	m.awaitComplete("a")
+	m.awaitInSync("a")
 
 	m.typeCommand(newHost, "rm $(grep -rl ^Subject /var/vmail/"+user+"/Maildir/{cur,new})")
 	m.awaitCount(newHost, user, "INBOX", 0) // in an idle mailbox, Dovecot would notice the loss only in the hourly check
@@ -316,7 +322,7 @@ func (m *movingSite) upgradeOldServer() {
 
 func (m *movingSite) removeMailraft() {
 	m.withdraw(oldHost)
-	m.passOnQueue()
+	m.transferQueue()
 	if out := m.typeCommand(oldHost, "! mailraft host disconnect"); !strings.Contains(out, "former@example.org") {
 		m.t.Error("the refusal does not name the disabled account")
 	}
@@ -325,15 +331,16 @@ func (m *movingSite) removeMailraft() {
 	deleteFolder, _, _ = strings.Cut(deleteFolder, "\n")
 
 	for _, host := range allHosts {
-		m.play(host, m.Section("Go back to one server")[1])
+		m.runBlock(host, m.Section("Go back to one server")[1])
 	}
 	m.typeCommand(newHost, "doveadm mailbox list -A | grep Expunged")
 	m.typeCommand(newHost, deleteFolder+"; ! doveadm mailbox list -A | grep Expunged")
 	m.typeCommand(newHost, "! find /var/vmail -name '*DOVECOT-TRASHED' | grep .")
 }
 
-// passOnQueue gives the old server a message that it holds, and one that it cannot deliver. The new server must deliver each once.
-func (m *movingSite) passOnQueue() {
+// transferQueue queues one held and one deferred message on the old server, and
+// transfers them. The new server must deliver each exactly once.
+func (m *movingSite) transferQueue() {
 	const user = "dora@example.com"
 	const send = "echo | sendmail " + user + " && timeout 60 sh -c 'until postqueue -j | grep deferred.*" + user + "; do sleep 1; done'"
 	transport := m.runScript(oldHost, "postconf virtual_transport")
@@ -343,7 +350,7 @@ func (m *movingSite) passOnQueue() {
 	if out := m.typeCommand(oldHost, "! mailraft host disconnect"); !strings.Contains(out, "Transfer the Postfix queue") {
 		m.t.Error("the refusal does not name the way to pass on the queue")
 	}
-	m.play(oldHost, strings.NewReplacer("mbx1", "mbx2", "mbx2", "mbx1").Replace(m.Section("Transfer the Postfix queue")[0]))
+	m.runBlock(oldHost, strings.NewReplacer("mbx1", "mbx2", "mbx2", "mbx1").Replace(m.Section("Transfer the Postfix queue")[0]))
 	m.typeCommand(oldHost, "! postqueue -j | grep "+user+" && postconf -e '"+transport+"'")
 
 	m.awaitCount(newHost, user, "INBOX", 1)

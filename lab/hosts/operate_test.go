@@ -12,13 +12,14 @@ import (
 	"mailraft/lab/page"
 )
 
-// commandsMax is the number of commands that docs/standalone/bootstrap.md may need from the installation of the
-// package to a delivered test message.
-const commandsMax = 11
+// maxCommands limits how many commands docs/standalone/bootstrap.md may take to
+// get from installing the package to a delivered test message.
+const maxCommands = 11
 
-// An administrator installs the package on three machines with docs/standalone/bootstrap.md. While mail arrives,
-// one machine loses its power, another one its disk, and all are upgraded. Removing the package
-// must keep the data, and leave a Dovecot that admits its users.
+// TestPackage follows docs/standalone/bootstrap.md to install the package on
+// three machines. While mail arrives, one machine loses power, another loses
+// its disk, and all three are upgraded. Removing the package must keep the data
+// and leave users able to log in to Dovecot.
 func TestPackage(t *testing.T) {
 	packages := runOnHosts(t, 3, "this", "next")
 	if packages == "" {
@@ -33,19 +34,19 @@ func TestPackage(t *testing.T) {
 	copyPackage(t, packages+"/this", allHosts...)
 	began := time.Now()
 	for _, host := range allHosts {
-		a.play(host, install.Section("Install the package")[0])
+		a.runBlock(host, install.Section("Install the package")[0])
 	}
 	create := install.Section("Create the cluster")
-	a.play("host1", create[0])
+	a.runBlock("host1", create[0])
 	for _, host := range allHosts[1:] {
-		a.play(host, create[1])
+		a.runBlock(host, create[1])
 	}
-	a.play("host1", install.Section("Add a database, a domain and a mailbox")[0])
-	a.play("host1", install.Section("Send a test message")[0])
+	a.runBlock("host1", install.Section("Add a database, a domain and a mailbox")[0])
+	a.runBlock("host1", install.Section("Send a test message")[0])
 	retry(t, server.checkAnyMessage)
 	t.Logf("installed with %d commands in %.0f seconds", a.commands, time.Since(began).Seconds())
-	if a.commands > commandsMax {
-		t.Errorf("docs/standalone/bootstrap.md needs %d commands, and may need %d", a.commands, commandsMax)
+	if a.commands > maxCommands {
+		t.Errorf("docs/standalone/bootstrap.md needs %d commands, and may need %d", a.commands, maxCommands)
 	}
 	a.awaitHealthy()
 	a.startFrontend("host1")
@@ -61,15 +62,15 @@ func TestPackage(t *testing.T) {
 	debianHosts(t, "", "wipe", "host2")
 	debianHosts(t, "", "start", "host2")
 	copyPackage(t, packages+"/this", "host2")
-	a.play("host2", install.Section("Install the package")[0])
+	a.runBlock("host2", install.Section("Install the package")[0])
 	for _, block := range operate.Section("Replace a failed member") {
-		a.play("host2", block)
+		a.runBlock("host2", block)
 	}
 	a.awaitHealthy()
 
 	copyPackage(t, packages+"/next", allHosts...)
 	for _, host := range allHosts { // in the same minute, as unattended upgrades do
-		a.play(host, install.Section("Install the package")[0])
+		a.runBlock(host, install.Section("Install the package")[0])
 	}
 	for _, host := range allHosts {
 		retry(t, func() error {
@@ -106,7 +107,8 @@ func TestPackage(t *testing.T) {
 	a.typeCommand("host3", "systemctl restart dovecot && "+selectInbox)
 }
 
-// setUpDovecot prepares a single Dovecot whose user Anna is in Dovecot's own group, as the user of a webmail can be.
+// setUpDovecot sets up a single Dovecot server. The user Anna is in Dovecot's
+// own group, as a webmail's user might be.
 func (a *administrator) setUpDovecot(host string) {
 	a.installPackages(host, "dovecot-imapd", "dovecot-lmtpd", "dovecot-sieve")
 	a.typeCommand(host, "useradd --create-home --groups dovecot,mail anna && echo anna:secret | chpasswd")
@@ -118,11 +120,12 @@ func (a *administrator) setUpDovecot(host string) {
 	}
 }
 
-// selectInbox succeeds if Anna gets a session.
+// selectInbox succeeds if Anna can log in and select her inbox.
 const selectInbox = `exec 3<>/dev/tcp/127.0.0.1/143 &&
 	printf '%s\r\n' 'a LOGIN anna secret' 'b SELECT INBOX' 'c LOGOUT' >&3 && grep '^b OK' <&3`
 
-// startFrontend sets a front end up on the machine of a member, with docs/standalone/frontend.md.
+// startFrontend follows docs/standalone/frontend.md to set up a frontend on a
+// member's machine.
 func (a *administrator) startFrontend(host string) {
 	p := page.Read(a.t, "standalone/frontend").Replace("192.0.2.25:25", "127.0.0.1:2525", "192.0.2.25:465", "127.0.0.1:2465",
 		"10.0.0.11:25", "127.0.0.1:2526", "10.0.0.11", "127.0.0.1", "10.0.0.5", "127.0.0.1")
@@ -133,19 +136,20 @@ func (a *administrator) startFrontend(host string) {
 	a.awaitHealthy()
 
 	debianHosts(a.t, p.Block("[[listener]]"), "run", host, "--", "tee", "/etc/mailraft-frontend/frontend.toml")
-	a.play(host, p.Block("systemctl enable"))
+	a.runBlock(host, p.Block("systemctl enable"))
 	retry(a.t, func() error {
-		_, err := tryDebianHosts("", "run", host, "--", "bash", "-c", askFrontend)
+		_, err := tryDebianHosts("", "run", host, "--", "bash", "-c", probeFrontend)
 		return err
 	})
 }
 
-// askFrontend succeeds if the front end has found a member that accepts mail.
-const askFrontend = `exec 3<>/dev/tcp/127.0.0.1/8126 && printf 'GET /readyz HTTP/1.0\r\n\r\n' >&3 && grep -q '200 OK' <&3`
+// probeFrontend succeeds if the frontend has found a member that accepts mail.
+const probeFrontend = `exec 3<>/dev/tcp/127.0.0.1/8126 && printf 'GET /readyz HTTP/1.0\r\n\r\n' >&3 && grep -q '200 OK' <&3`
 
 var allHosts = []string{"host1", "host2", "host3"}
 
-// copyPackage copies the package in a directory to the home directory of root, where commands are typed.
+// copyPackage copies the package in dir to root's home directory, where
+// commands are run.
 func copyPackage(t *testing.T, dir string, hosts ...string) {
 	t.Helper()
 	files, err := filepath.Glob(dir + "/*.deb")
@@ -158,7 +162,7 @@ func copyPackage(t *testing.T, dir string, hosts ...string) {
 	}
 }
 
-// printLogs prints the end of each machine's log if the test has failed.
+// printLogs prints the tail of each machine's log if the test has failed.
 func (a *administrator) printLogs() {
 	for _, host := range allHosts {
 		if a.t.Failed() {

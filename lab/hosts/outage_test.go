@@ -1,6 +1,6 @@
 //go:build e2e
 
-// This file has the outages that tests cause on a site, and the users who log in meanwhile.
+// This file contains helpers for causing outages and for logging users in during them.
 
 package hosts
 
@@ -16,10 +16,12 @@ import (
 	"mailraft/lab/mailuser"
 )
 
-// cutPower ends a host at once. It sends no further packet, so its connections stay open for the other hosts.
+// cutPower kills a host instantly. It sends no more packets, so its connections
+// still look open to the other hosts.
 func (s *site) cutPower(host string) { debianHosts(s.t, "", "kill", host) }
 
-// cutLink drops all packets between a server and some other hosts, until heal is called. Users still reach all hosts.
+// cutLink drops all packets between server and others until heal is called.
+// Users can still reach every host.
 func (s *site) cutLink(server string, others ...string) (heal func()) {
 	var addrs []string
 	for _, host := range others {
@@ -35,7 +37,8 @@ func (s *site) cutLink(server string, others ...string) (heal func()) {
 
 func addressOf(host string) string { return "192.0.2.1" + strings.TrimPrefix(host, "host") }
 
-// makeLeader returns when the member of a host leads.
+// makeLeader transfers leadership to the member on host and waits for it to
+// take effect.
 func (s *site) makeLeader(host string) {
 	retry(s.t, func() error {
 		st, err := s.readStatus()
@@ -49,29 +52,30 @@ func (s *site) makeLeader(host string) {
 	})
 }
 
-// loginPatience is how long a mail program waits for a login.
-const loginPatience = time.Minute
+// loginTimeout is how long a mail client waits for a login.
+const loginTimeout = time.Minute
 
-// steadyUsers are users of testdata/site.sh.
+// steadyUsers are created by testdata/site.sh.
 var steadyUsers = []string{"anna@example.org", "bert@example.org", "carl@example.org", "moved@example.org", "away@example.org"}
 
-// allowManySessions lets each user stand for many, whose held logins all arrive at once.
+// allowManySessions raises Dovecot's per-user connection limit. Each test user
+// represents many real ones, and their held logins all arrive simultaneously.
 func (s *site) allowManySessions() {
 	for _, host := range s.mailboxHosts() {
 		s.typeCommand(host, "echo 'mail_max_userip_connections = 200' >/etc/dovecot/conf.d/99-many.conf && doveadm reload")
 	}
 }
 
-// reachIMAP returns the IMAP port of a host.
-func reachIMAP(host string) mailuser.Server {
+// imapServer returns the settings for connecting to host over IMAPS.
+func imapServer(host string) mailuser.Server {
 	addr := net.JoinHostPort(host, "993")
-	return mailuser.Server{Addr: addr, UsesTLS: true, Password: "secret", ConnectTimeout: loginPatience, LoginTimeout: loginPatience}
+	return mailuser.Server{Addr: addr, UsesTLS: true, Password: "secret", ConnectTimeout: loginTimeout, LoginTimeout: loginTimeout}
 }
 
-// openInbox logs a user in, and selects the inbox.
+// openInbox logs user in and selects the inbox.
 func openInbox(host, user string) (*mailuser.Session, error) {
-	deadline := time.Now().Add(loginPatience)
-	c, err := reachIMAP(host).LogIn(user)
+	deadline := time.Now().Add(loginTimeout)
+	c, err := imapServer(host).LogIn(user)
 	if err != nil {
 		return nil, err
 	}
@@ -84,17 +88,17 @@ func openInbox(host, user string) (*mailuser.Session, error) {
 	return c, nil
 }
 
-// loginAttempt is one call of openInbox.
+// A loginAttempt records one call to openInbox.
 type loginAttempt struct {
 	began, ended time.Time
 	err          error
 }
 
-// loginAttempts are in the order of their ends.
+// loginAttempts are ordered by completion time.
 type loginAttempts []loginAttempt
 
-// logInSteadily begins a login at each interval, and none waits for another. stop waits for the logins in flight.
-// The site needs allowManySessions.
+// logInSteadily starts a login every interval, without waiting for earlier ones
+// to finish. stop waits for those in flight. Call allowManySessions first.
 func (s *site) logInSteadily(host string, interval time.Duration) (stop func() loginAttempts) {
 	var mu sync.Mutex
 	var attempts loginAttempts
@@ -124,13 +128,13 @@ func (s *site) logInSteadily(host string, interval time.Duration) (stop func() l
 	return func() loginAttempts { end(); return attempts }
 }
 
-// listFailed returns the attempts that have failed.
-func (all loginAttempts) listFailed() loginAttempts {
+// failures returns the attempts that failed.
+func (all loginAttempts) failures() loginAttempts {
 	return slices.DeleteFunc(slices.Clone(all), func(a loginAttempt) bool { return a.err == nil })
 }
 
-// findLongestGap returns the longest time between two successful logins.
-func (all loginAttempts) findLongestGap() (gap time.Duration) {
+// longestGap returns the longest time between two successful logins.
+func (all loginAttempts) longestGap() (gap time.Duration) {
 	good := slices.DeleteFunc(slices.Clone(all), func(a loginAttempt) bool { return a.err != nil })
 	for i := 1; i < len(good); i++ {
 		gap = max(gap, good[i].ended.Sub(good[i-1].ended))

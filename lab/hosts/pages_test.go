@@ -14,15 +14,17 @@ import (
 	"mailraft/lab/page"
 )
 
-// Machines beside the members, by their names in the documents.
+// The machines that aren't members, named as in the docs.
 const (
 	mbx1       = "host4"
 	mbx2       = "host5"
 	oldPostfix = "host6"
 )
 
-// An administrator moves a domain from Postfix to mailraft with docs/standalone/migrate-from-postfix.md, and adds a second
-// Dovecot with docs/standalone/dovecot.md. All programs come from Debian packages, and run on their own machines.
+// TestPages follows docs/standalone/migrate-from-postfix.md to move a domain
+// from Postfix to mailraft, then docs/standalone/dovecot.md to add a second
+// Dovecot server. Each service is installed from its Debian package and runs on
+// its own machine.
 func TestPages(t *testing.T) {
 	packages := runOnHosts(t, 6, "this")
 	if packages == "" {
@@ -36,37 +38,38 @@ func TestPages(t *testing.T) {
 	a.nameMachines()
 	a.createBoundary(packages + "/this")
 
-	m.play(mbx1, m.Section("Set up one server")[0])
-	a.play("host1", page.Read(t, "standalone/bootstrap").Section("Add a database, a domain and a mailbox")[0])
+	m.runBlock(mbx1, m.Section("Set up one server")[0])
+	a.runBlock("host1", page.Read(t, "standalone/bootstrap").Section("Add a database, a domain and a mailbox")[0])
 	a.typeCommand("host1", "mailraft directory mailbox remove anna@example.org") // docs/standalone/migrate-from-postfix.md imports the mailboxes
 	moveFromPostfix(a, m)
 	m.setUpPair()
-	m.play("host1", m.Block("mailraft database copy add DB1 b="))
+	m.runBlock("host1", m.Block("mailraft database copy add DB1 b="))
 	m.followWithHAProxy()
 	m.failOver()
-	m.goBack()
+	m.switchBack()
 	m.update()
 	m.useOwnReplication()
 	m.Block("mailraft database add") // protectMailboxes runs it
 	m.CheckComplete("Redirect IMAP clients with HAProxy")
 }
 
-// createBoundary installs the package on three machines, and makes them members, as docs/standalone/bootstrap.md says.
+// createBoundary follows docs/standalone/bootstrap.md to install the package on
+// three machines and form a cluster.
 func (a *administrator) createBoundary(packageDir string) {
 	a.t.Helper()
 	copyPackage(a.t, packageDir, allHosts...)
 	install := page.Read(a.t, "install/package", "standalone/bootstrap")
 	for _, host := range allHosts {
-		a.play(host, install.Section("Install the package")[0])
+		a.runBlock(host, install.Section("Install the package")[0])
 	}
 	create := install.Section("Create the cluster")
 	if a.hasWitness {
 		create[0] = strings.Replace(create[0], "# for two servers and a witness, add", "", 1)
 	}
-	a.play("host1", create[0])
-	a.play("host2", create[1])
+	a.runBlock("host1", create[0])
+	a.runBlock("host2", create[1])
 	a.token = a.lastToken
-	a.play("host3", create[1])
+	a.runBlock("host3", create[1])
 	a.awaitHealthy()
 }
 
@@ -77,8 +80,9 @@ func (a *administrator) installPackages(host string, packages ...string) {
 	a.typeCommand(host, "DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends "+strings.Join(packages, " "))
 }
 
-// nameMachines gives all machines the names and addresses that they have in the documents. A name
-// server answers too, because Postfix does not look up next hops in /etc/hosts.
+// nameMachines gives all machines the hostnames and addresses used in the docs.
+// It also starts a DNS server, because Postfix doesn't look up next hops in
+// /etc/hosts.
 func (a *administrator) nameMachines() {
 	a.t.Helper()
 	a.typeCommand(oldPostfix, "sed -i s/192.0.2.16/192.0.2.9/ /etc/network/interfaces.d/host0; ip address flush dev host0; ip address add 192.0.2.9/24 dev host0")
@@ -100,7 +104,8 @@ func (a *administrator) nameMachines() {
 	a.t.Cleanup(func() { _ = cmd.Process.Signal(syscall.SIGTERM); _ = cmd.Wait() })
 }
 
-// writeNames writes the names of the documents to /etc/hosts of the members and of other machines, and returns that file.
+// writeNames writes the hostnames used in the docs to /etc/hosts on the members
+// and on others. It returns the file's contents.
 func (a *administrator) writeNames(others ...string) string {
 	a.t.Helper()
 	names := "127.0.0.1 localhost\n192.0.2.1 client relay.example.net\n192.0.2.9 postfix.example.org host6.example.org host6\n" +
@@ -123,7 +128,7 @@ func (a *administrator) writeFile(host, path, text string) {
 	debianHosts(a.t, text, "run", host, "--", "sh", "-c", `mkdir -p "$(dirname "$0")" && cat >"$0"`, path)
 }
 
-// writeBlock writes a code block to the file that its first comment names.
+// writeBlock writes a code block to the file named in its first comment.
 func (a *administrator) writeBlock(host, block string) {
 	a.t.Helper()
 	path, isAddition := page.FileName(block)

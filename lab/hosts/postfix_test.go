@@ -18,8 +18,9 @@ postmap /etc/postfix/relay_recipients /etc/postfix/virtual
 newaliases
 systemctl restart postfix`
 
-// moveFromPostfix executes docs/standalone/migrate-from-postfix.md. Postfix has mail in its queue, because neither Dovecot nor
-// the relay answers.
+// moveFromPostfix follows docs/standalone/migrate-from-postfix.md. Postfix
+// starts out with queued mail, because neither Dovecot nor the relay is
+// responding.
 func moveFromPostfix(a *administrator, m *mailboxes) {
 	a.t.Helper()
 	p := page.Read(a.t, "standalone/migrate-from-postfix")
@@ -47,14 +48,14 @@ func moveFromPostfix(a *administrator, m *mailboxes) {
 	a.typeCommand(mbx1, "systemctl start dovecot")
 
 	a.typeCommand("host1", "mailraft directory domain remove example.org") // both pages add it
-	a.play("host1", p.Section("Add the domain and its recipients")[0])
+	a.runBlock("host1", p.Section("Add the domain and its recipients")[0])
 	for _, block := range p.Section("Migrate one domain") {
-		a.play(oldPostfix, block)
+		a.runBlock(oldPostfix, block)
 	}
 	m.awaitMail(mbx1, "anna", 1)
 	a.allowRelaying(p.Block("relay-networks"))
-	a.play("host1", page.Read(a.t, "standalone/bootstrap").Section("Before you receive real mail")[0])
-	a.play(oldPostfix, p.Section("Complete the migration")[0])
+	a.runBlock("host1", page.Read(a.t, "standalone/bootstrap").Section("Before you receive real mail")[0])
+	a.runBlock(oldPostfix, p.Section("Complete the migration")[0])
 	retry(a.t, func() error {
 		if list := a.listOldQueue(); !strings.Contains(list, "Mail queue is empty") {
 			return errors.New(list)
@@ -69,7 +70,7 @@ func moveFromPostfix(a *administrator, m *mailboxes) {
 	a.typeCommand(oldPostfix, "! ss -Hltn | grep ':25 ' && echo 'Subject: cron' | sendmail -f you@example.net bert@example.org")
 	m.awaitMail(mbx1, "bert", 1)
 
-	a.play(oldPostfix, p.Section("Roll back to Postfix")[0])
+	a.runBlock(oldPostfix, p.Section("Roll back to Postfix")[0])
 	a.sendThroughPostfix("anna@example.org")
 	m.awaitMail(mbx1, "anna", 2)
 	a.filterWithPostfix(p, m)
@@ -80,7 +81,7 @@ func moveFromPostfix(a *administrator, m *mailboxes) {
 func (a *administrator) filterWithPostfix(p *page.Page, m *mailboxes) {
 	a.t.Helper()
 	a.typeCommand(oldPostfix, "postconf -e 'mynetworks = 127.0.0.0/8'") // otherwise, the client may send to any address
-	a.play(oldPostfix, p.Section("Keep Postfix in front as a filter")[0])
+	a.runBlock(oldPostfix, p.Section("Keep Postfix in front as a filter")[0])
 	if out, err := tryDebianHosts("", "run", "client", "--", "swaks", "--server", "192.0.2.9", "--from", "you@example.net", "--to", "nobody@example.org"); err == nil || !strings.Contains(out, "550 5.1.1") {
 		a.t.Errorf("Postfix accepted mail to an unknown recipient: %v\n%s", err, out)
 	}
@@ -98,7 +99,7 @@ func (a *administrator) listOldQueue() string {
 	return debianHosts(a.t, "", "run", oldPostfix, "--", "postqueue", "-p")
 }
 
-// allowRelaying replaces the listener of each member with the one of the page.
+// allowRelaying replaces each member's listener with the one from the guide.
 func (a *administrator) allowRelaying(listener string) {
 	a.t.Helper()
 	const path = "/etc/mailraft/mailraft.toml"

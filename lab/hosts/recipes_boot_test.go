@@ -35,7 +35,7 @@ func (r *recipes) bootWithoutOwnAddress(host string) {
 // checkIsolated checks that a host has no route to the tunnel's addresses, and
 // hasn't held the floating address since it booted.
 func (r *recipes) checkIsolated(host string) {
-	time.Sleep(3 * tryInterval)
+	time.Sleep(3 * keepalivedInterval)
 	r.typeCommand(host, `test -z "$(wg show all peers)" && ! ip route get 10.25.0.12`)
 	r.typeCommand(host, "! journalctl --boot --unit keepalived | grep 'Entering MASTER'")
 }
@@ -60,7 +60,7 @@ func (r *recipes) rebootWithLateAddress() {
 	r.awaitReplication()
 	r.awaitHolder("host2")
 
-	r.awaitComplete("a")
+	r.awaitInSync("a")
 	r.awaitActive("a")
 	r.awaitHolder("host1")
 	r.awaitReadingAndSending()

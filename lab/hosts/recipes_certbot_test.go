@@ -11,10 +11,12 @@ import (
 	"strings"
 )
 
-// Each server must renew its certificate wherever the common name leads. This file follows the recipe for certbot.
+// This file follows the certbot recipe. Each server must be able to renew its
+// certificate, whichever server the shared hostname points to.
 
-// startAuthority runs pebble on the witness. It checks each name at each order.
-func (r *recipes) startAuthority() {
+// startCA runs the Pebble ACME server on the witness, configured to revalidate
+// every name on every order.
+func (r *recipes) startCA() {
 	r.installPackages("host3", "pebble", "openssl")
 	r.writeFile("host3", "/root/pebble.json", `{"pebble": {"listenAddress": ":14000", "managementListenAddress": ":15000",
 		"certificate": "/root/pebble.pem", "privateKey": "/root/pebble.key", "httpPort": 80, "tlsPort": 443}}`)
@@ -24,7 +26,7 @@ func (r *recipes) startAuthority() {
 	r.awaitCommand("client", "curl -ksS https://host3:14000/dir")
 }
 
-func (r *recipes) readAuthority() string {
+func (r *recipes) readRootCertificate() string {
 	return debianHosts(r.t, "", "run", "client", "--", "curl", "-ksSf", "https://host3:15000/roots/0")
 }
 
@@ -32,7 +34,7 @@ func (r *recipes) obtainCertificates() {
 	const answers = "server = https://host3:14000/dir\nno-verify-ssl = true\n" +
 		"non-interactive = true\nagree-tos = true\nregister-unsafely-without-email = true\n"
 	const chain, key = certificateDir + "/fullchain.pem", certificateDir + "/privkey.pem"
-	r.startAuthority()
+	r.startCA()
 
 	blocks := r.guide.Section(certificateRecipe)
 	r.apply(r.mailboxHosts(), blocks[:3]...)
@@ -71,11 +73,12 @@ func (r *recipes) readSerial(host string) string {
 	return strings.TrimLeft(strings.TrimSpace(strings.TrimPrefix(out, "serial=")), "0")
 }
 
-// awaitCertificate waits until a port shows the newest certificate of its server, which must be valid for the common name.
+// awaitCertificate waits until a service on host presents that server's latest
+// certificate, which must be valid for commonName.
 func (r *recipes) awaitCertificate(host string, read func(string, *tls.Config) (*x509.Certificate, error)) {
 	r.t.Helper()
 	config := &tls.Config{ServerName: commonName, RootCAs: x509.NewCertPool()}
-	config.RootCAs.AppendCertsFromPEM([]byte(r.readAuthority()))
+	config.RootCAs.AppendCertsFromPEM([]byte(r.readRootCertificate()))
 	want := r.readSerial(host)
 
 	retry(r.t, func() error {

@@ -10,9 +10,11 @@ import (
 	"testing"
 )
 
-// Users must keep their newest password whichever server fails. This file follows the recipe for MariaDB, and breaks its replication.
+// This file follows the MariaDB recipe and breaks its replication in various
+// ways. Users must keep their latest password, whichever server fails.
 
-// During a move, the first server has Debian 12, and the second one Debian 13.
+// TestRecipesBetweenReleases runs with Debian 12 on the first server and Debian
+// 13 on the second, as during a migration.
 func TestRecipesBetweenReleases(t *testing.T) {
 	t.Setenv("DEBIAN_RELEASE", "bookworm")
 	packages := runOnHosts(t, 3, "this")
@@ -21,7 +23,7 @@ func TestRecipesBetweenReleases(t *testing.T) {
 	}
 
 	r := newRecipes(t)
-	r.giveDebian13(newHost)
+	r.installDebian13(newHost)
 	r.buildWithMariaDB()
 	r.copyPostfixSettings()
 	r.typeCommand(newHost, "echo '"+closePort2000+"' >>/etc/dovecot/local.conf && systemctl restart dovecot")
@@ -31,12 +33,12 @@ func TestRecipesBetweenReleases(t *testing.T) {
 	r.checkBothDirections()
 
 	copyPackage(t, packages+"/this", allHosts...)
-	r.followPage()
-	r.quickenChecks()
+	r.followInstallGuide()
+	r.speedUpChecks()
 
 	r.step("the replication breaks", r.breakReplication)
 	r.step("the replication is stopped", r.stopReplication)
-	r.step("the new server demands TLS", r.demandTLS)
+	r.step("the new server demands TLS", r.requireTLS)
 	r.step("the old server is replaced", r.replaceKeyAndDatabase)
 
 	r.typeCommand(oldHost, "mailraft host disconnect")
@@ -56,7 +58,8 @@ func (r *recipes) replicateDatabases() {
 	r.awaitSQL("host2", "select password from mail.users where name = 'carl@example.org'", "only-on-mbx1")
 }
 
-// copyDatabases overwrites the databases of the other server, and starts the replication in both directions.
+// copyDatabases overwrites the other server's databases and starts replication
+// in both directions.
 func (r *recipes) copyDatabases(from string) {
 	blocks := r.guide.Section(databaseRecipe)
 	r.apply([]string{from}, blocks[2])
@@ -88,8 +91,9 @@ func (r *recipes) awaitSQL(host, query, want string) {
 	})
 }
 
-// writeAsPrograms writes the rows that Dovecot and a webmail write on each server, with the same keys on both.
-func (r *recipes) writeAsPrograms(host string) {
+// writeAsApplications writes the rows that Dovecot and a webmail would write on
+// each server, using the same keys on both.
+func (r *recipes) writeAsApplications(host string) {
 	r.runSQL(host, `
 		insert into mail.quota values ('anna@example.org', 10) on duplicate key update bytes = bytes + 10;
 		insert into mail.last_login values ('bert@example.org', unix_timestamp()) on duplicate key update time = unix_timestamp();
@@ -103,14 +107,16 @@ func (r *recipes) setPassword(host, password string) {
 	r.runSQL(host, "update mail.users set password = '"+password+"' where name = 'bert@example.org'")
 }
 
-// awaitPassword logs in by submission, because each Postfix asks the database of its own server.
+// awaitPassword waits until password works on host. It logs in via the
+// submission port, because each Postfix authenticates against its own server's
+// database.
 func (r *recipes) awaitPassword(host, password string) {
 	r.t.Helper()
 	r.awaitSQL(host, "select password from mail.users where name = 'bert@example.org'", password)
 	r.awaitCommand("client", fmt.Sprintf("curl -ksS --ssl-reqd --user bert@example.org:%s -X NOOP smtp://%s:587", password, host))
 }
 
-// breakReplication changes a table on both servers, as an upgrade of a webmail can.
+// breakReplication alters the same table on both servers, as a webmail upgrade might.
 func (r *recipes) breakReplication() {
 	const change = "alter table roundcube.contacts add phone text"
 	r.runSQL("host2", "set sql_log_bin = 0; "+change)
@@ -125,7 +131,8 @@ func (r *recipes) breakReplication() {
 	r.checkBothDirections()
 }
 
-// awaitStaleUsers waits until the status names the replication of a server, and returns the commands that it advises.
+// awaitStaleUsers waits until the status reports a MariaDB replication problem
+// on host, and returns the suggested commands.
 func (r *recipes) awaitStaleUsers(host, detail string) (remedies []string) {
 	r.t.Helper()
 	for _, a := range r.awaitProblem(host + ": MariaDB is not replicating.*" + detail).Actions {
@@ -134,11 +141,12 @@ func (r *recipes) awaitStaleUsers(host, detail string) (remedies []string) {
 	return remedies
 }
 
-// demandTLS gives Debian 13 its default, with which it cannot connect to Debian 12. A crash must still cause a failover.
-func (r *recipes) demandTLS() {
+// requireTLS restores Debian 13's default of requiring TLS, which keeps it from
+// replicating from Debian 12. A crash must still trigger a failover.
+func (r *recipes) requireTLS() {
 	r.runSQL(newHost, "stop slave; change master to master_ssl=1; start slave")
 	r.awaitStaleUsers(newHost, "unable to connect to 10.25.0.11")
-	r.awaitComplete("b")
+	r.awaitInSync("b")
 
 	debianHosts(r.t, "", "kill", oldHost)
 	r.awaitActive("b")
@@ -152,7 +160,8 @@ func (r *recipes) demandTLS() {
 	r.checkBothDirections()
 }
 
-// stopReplication stops the replication of Debian 12 by hand. A MariaDB that does not let root in raises no alarm.
+// stopReplication manually stops replication on the Debian 12 server. It also
+// checks that no alert is raised while MariaDB denies root access.
 func (r *recipes) stopReplication() {
 	r.runSQL(oldHost, "stop slave")
 	remedies := r.awaitStaleUsers(oldHost, "stopped or")
@@ -163,7 +172,8 @@ func (r *recipes) stopReplication() {
 	r.typeCommand(oldHost, remedies[1])
 }
 
-// endReplication lets the administrator drop the databases of the server that is given up.
+// endReplication tears down replication, so that the administrator can safely
+// drop the decommissioned server's databases.
 func (r *recipes) endReplication() {
 	r.apply(r.mailboxHosts(), r.guide.Block("drop user"))
 	r.runSQL("host1", "drop database mail")
@@ -173,7 +183,8 @@ func (r *recipes) endReplication() {
 	r.awaitPassword("host2", "alone")
 }
 
-// replaceKeyAndDatabase gives the passive first server what a new one has: another key, and an empty MariaDB.
+// replaceKeyAndDatabase makes host1, which is passive, look like a replacement
+// server by giving it a new WireGuard key and an empty MariaDB.
 func (r *recipes) replaceKeyAndDatabase() {
 	old := strings.TrimSpace(r.typeCommand("host1", "wg show wg0 public-key"))
 	r.typeCommand("host1", `sed -i "s|^PrivateKey.*|PrivateKey = $(wg genkey)|" /etc/wireguard/wg0.conf && systemctl restart wg-quick@wg0`)

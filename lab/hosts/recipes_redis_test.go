@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// TestRspamdRecipe follows the Redis recipe with real Rspamd, and then reboots
-// and replaces the servers. The recipe needs the tunnel, but not mailraft.
+// These tests follow the Redis recipe with real Rspamd, and then reboot and
+// replace the servers. The recipe needs the tunnel, but not mailraft.
 func TestRspamdRecipeOnDebian12(t *testing.T) { followRspamdRecipe(t, "bookworm") }
 func TestRspamdRecipeOnDebian13(t *testing.T) { followRspamdRecipe(t, "trixie") }
 
@@ -94,14 +94,14 @@ func (r *recipes) promoteRedis(host string) (password string) {
 	if match == nil {
 		r.t.Fatal("no replication password was printed")
 	}
-	r.play(host, restart)
+	r.runBlock(host, restart)
 	return match[1]
 }
 
 func (r *recipes) attachRedisReplica(host, password string) {
 	role := adapt(otherServer(host), r.guide.Block("replicaof")) // the guide shows this file for mbx2
 	r.writeFile(host, "/var/lib/redis/role.conf", strings.ReplaceAll(role, "REPLICATION_PASSWORD", password))
-	r.play(host, r.guide.Block("dump.rdb.old"))
+	r.runBlock(host, r.guide.Block("dump.rdb.old"))
 	r.awaitRedisReplica(host)
 }
 
@@ -149,7 +149,7 @@ func (r *recipes) checkGreylisting(host, sender, wantAction string) {
 	}
 }
 
-// The actions that rspamc reports for a sender who has to wait, and who has waited.
+// The actions that rspamc reports before and after the greylisting delay.
 const greylistDeferred, greylistPassed = "soft reject", "no action"
 
 func (r *recipes) shareGreylisting() {

@@ -23,7 +23,8 @@ import (
 	"mailraft/lab/page"
 )
 
-// An administrator follows docs/install/second-server.md on one site, whose servers then fail.
+// These tests follow docs/install/second-server.md on a single site, then make
+// its servers fail.
 func TestRecipesOnDebian12(t *testing.T) { followRecipes(t, "bookworm") }
 func TestRecipesOnDebian13(t *testing.T) { followRecipes(t, "trixie") }
 
@@ -34,11 +35,11 @@ const (
 	redisRecipe       = "Share Rspamd's training data"
 	certificateRecipe = "Get TLS certificates with certbot"
 
-	commonName     = "mail.example.org" // has the address that keepalived moves
-	twoAddressName = "both.example.org" // has the addresses of both servers
+	commonName     = "mail.example.org" // resolves to the floating IP
+	twoAddressName = "both.example.org" // resolves to both servers
 	certificateDir = "/etc/letsencrypt/live/mail"
 
-	tryInterval = 5 * time.Second // of keepalived
+	keepalivedInterval = 5 * time.Second // keepalived's check interval
 )
 
 func followRecipes(t *testing.T, release string) {
@@ -55,15 +56,15 @@ func followRecipes(t *testing.T, release string) {
 	r.replicateDatabases()
 
 	copyPackage(t, packages+"/this", allHosts...)
-	r.followPage()
+	r.followInstallGuide()
 
 	r.step("keepalived and certbot are set up", func() { r.shareAddress(); r.obtainCertificates() })
-	r.step("the network shows no secret", r.listenToNetwork)
+	r.step("the network shows no secret", r.sniffNetwork)
 	r.step("the address moves under an idle client", r.moveAddressUnderIdleClient)
 	r.step("the address follows switchovers", r.followSwitchovers)
 	r.step("a clone boots", r.bootClone)
 	r.step("the active server reboots with a late address", r.rebootWithLateAddress)
-	r.step("programs stop", r.stopPrograms)
+	r.step("programs stop", r.stopServices)
 	r.step("the servers lose each other", r.separateServers)
 	r.step("the active server dies", r.loseActiveServer)
 	r.step("the replication breaks", r.breakReplication)
@@ -74,7 +75,7 @@ func followRecipes(t *testing.T, release string) {
 	r.guide.CheckComplete("")
 }
 
-// recipes is a site whose administrator also reads docs/install/second-server.md.
+// recipes is a site that also follows docs/install/second-server.md.
 type recipes struct {
 	*site
 	guide *page.Page
@@ -86,7 +87,8 @@ func newRecipes(t *testing.T) *recipes {
 	return &recipes{site: s, guide: page.Read(t, "install/second-server").Replace("eth0", "host0")}
 }
 
-// prepareHosts gives the machines what real ones get from the Internet.
+// prepareHosts provides the hostnames and packages that real machines would get
+// from the Internet.
 func (r *recipes) prepareHosts() {
 	const common = "192.0.2.10 " + commonName + "\n"
 	for _, host := range allHosts {
@@ -104,7 +106,8 @@ func (r *recipes) prepareHosts() {
 
 var secondValue = regexp.MustCompile(`= 1 +# 2 on mbx2`)
 
-// adapt changes a block for mbx1 into one for any host, as the page tells its reader to.
+// adapt rewrites a block written for mbx1 to suit host, as the guide tells the
+// reader to.
 func adapt(host, block string) string {
 	switch host {
 	case "host2":
@@ -116,7 +119,8 @@ func adapt(host, block string) string {
 	return block
 }
 
-// apply writes the blocks that are files, and types the others, on one host after the other.
+// apply goes through the hosts in turn, writing the blocks that are files and
+// running the rest.
 func (r *recipes) apply(hosts []string, blocks ...string) {
 	r.t.Helper()
 	for _, host := range hosts {
@@ -124,13 +128,13 @@ func (r *recipes) apply(hosts []string, blocks ...string) {
 			if path, _ := page.FileName(block); path != "" {
 				r.writeFile(host, path, adapt(host, block))
 			} else {
-				r.play(host, adapt(host, block))
+				r.runBlock(host, adapt(host, block))
 			}
 		}
 	}
 }
 
-// awaitCommand repeats a command until it succeeds.
+// awaitCommand reruns a command until it succeeds.
 func (r *recipes) awaitCommand(host, command string) {
 	r.t.Helper()
 	retry(r.t, func() error {
@@ -145,7 +149,7 @@ func (r *recipes) buildTunnel() {
 
 	var keys []string
 	for host, name := range map[string]string{"host1": "mbx1", "host2": "mbx2", "host3": "witness"} {
-		r.play(host, install+" wireguard-go")
+		r.runBlock(host, install+" wireguard-go")
 		printed := strings.Fields(r.typeCommand(host, generate))
 		keys = append(keys, "PRIVATE_KEY_OF_"+name, printed[0], "PUBLIC_KEY_OF_"+name, printed[1])
 	}
@@ -163,8 +167,9 @@ func (r *recipes) buildTunnel() {
 	}
 }
 
-// listenToNetwork uses the passive server as a webmail does, and searches all packets for the password and the mail.
-func (r *recipes) listenToNetwork() {
+// sniffNetwork uses the passive server the way a webmail would, and checks that
+// neither the password nor the mail shows up in captured packets.
+func (r *recipes) sniffNetwork() {
 	const password, text, unprotected = "password-of-bert", "text-of-a-letter", "sent-beside-the-tunnel"
 	stop := r.capturePackets()
 
@@ -172,7 +177,7 @@ func (r *recipes) listenToNetwork() {
 	r.awaitPassword("host2", password)
 	r.typeCommand("host2", "echo Subject: "+text+" | sendmail bert@example.org")
 	r.awaitCommand("host2", "curl -sS --user bert@example.org:"+password+" 'imap://127.0.0.1/INBOX;MAILINDEX=1' | grep "+text)
-	r.awaitComplete("b")
+	r.awaitInSync("b")
 	r.typeCommand("host2", "curl -sS -X NOOP smtp://192.0.2.11/"+unprotected)
 
 	packets := stop()
@@ -190,7 +195,7 @@ func (r *recipes) listenToNetwork() {
 	r.typeCommand("host3", "ip route delete default && systemctl start wg-quick@wg0")
 }
 
-// capturePackets reads all ports of the bridge until the returned function is called.
+// capturePackets captures traffic on all bridge ports until stop is called.
 func (r *recipes) capturePackets() (stop func() []byte) {
 	allProtocols := binary.NativeEndian.Uint16([]byte{0, syscall.ETH_P_ALL})
 	fd, err := syscall.Socket(syscall.AF_PACKET, syscall.SOCK_RAW|syscall.SOCK_NONBLOCK|syscall.SOCK_CLOEXEC, int(allProtocols))
@@ -224,7 +229,7 @@ func (r *recipes) shareAddress() {
 	r.awaitLogin(commonName)
 }
 
-// checkHolder returns nil if one server alone has the common address.
+// checkHolder returns nil if want is the only server with the floating IP.
 func (r *recipes) checkHolder(want string) error {
 	var holders []string
 	for _, host := range r.mailboxHosts() {
@@ -244,7 +249,8 @@ func (r *recipes) awaitHolder(want string) {
 	retry(r.t, func() error { return r.checkHolder(want) })
 }
 
-// awaitReadingAndSending waits until a mail program works with the common name.
+// awaitReadingAndSending waits until a mail client can log in and send mail via
+// commonName.
 func (r *recipes) awaitReadingAndSending() {
 	r.t.Helper()
 	r.awaitLogin(commonName)
@@ -269,7 +275,7 @@ func (r *recipes) moveAddressTo(host string) (restore func()) {
 func (r *recipes) followSwitchovers() {
 	r.awaitStandby()
 	for i, host := range []string{"host2", "host1"} {
-		r.play("host1", r.Section("Test a failover")[i])
+		r.runBlock("host1", r.Section("Test a failover")[i])
 		r.awaitHolder(host)
 		r.awaitReadingAndSending()
 		r.typeCommand(host, "ip route get 192.0.2.1 | grep -w 'src "+addressOf(host)+"'")
@@ -302,8 +308,9 @@ func otherServer(host string) string {
 	return map[string]string{"host1": "host2", "host2": "host1"}[host]
 }
 
-// stopPrograms stops each program of the passive server while that server has the address.
-func (r *recipes) stopPrograms() {
+// stopServices stops each of the passive server's services in turn while it
+// holds the floating IP.
+func (r *recipes) stopServices() {
 	restore := r.moveAddressTo("host2")
 	for _, unit := range []string{"mailraft-haproxy", "postfix", "mariadb"} {
 		r.typeCommand("host2", "systemctl stop "+unit)
@@ -322,15 +329,16 @@ func (r *recipes) stopPrograms() {
 
 	// Users can still read if neither server can send.
 	r.typeCommand("host2", "systemctl stop postfix")
-	time.Sleep(4 * tryInterval)
+	time.Sleep(4 * keepalivedInterval)
 	r.awaitLogin(commonName)
 	for _, host := range r.mailboxHosts() {
 		r.typeCommand(host, "systemctl start postfix")
 	}
 }
 
-// separateServers lets both servers reach the users and the witness, but not each other. The passive server leads, so it
-// becomes the active one, while the other Dovecot still runs and does not know that.
+// separateServers partitions the servers from each other, while both can still
+// reach the users and the witness. The passive server is the leader, so it
+// becomes active while the other Dovecot keeps running, unaware of the change.
 func (r *recipes) separateServers() {
 	r.typeCommand("host1", "systemctl restart mailraft") // it hands the leadership over
 	r.awaitHealthy()
@@ -343,18 +351,19 @@ func (r *recipes) separateServers() {
 
 	heal()
 	r.awaitHealthy()
-	r.play("host1", r.Section("Test a failover")[1])
+	r.runBlock("host1", r.Section("Test a failover")[1])
 }
 
-// loseActiveServer cuts the power of the server that has the users and the address, and later that of the survivor too.
+// loseActiveServer powers off the server that's active and holds the floating
+// IP, and later the survivor too.
 func (r *recipes) loseActiveServer() {
 	r.awaitHolder("host1")
 	r.awaitReplication()
 	r.runSQL("host2", "stop slave") // the last writes of the dying server do not arrive in time
-	r.writeAsPrograms("host1")
-	r.awaitComplete("b")
+	r.writeAsApplications("host1")
+	r.awaitInSync("b")
 
-	r.timeMailPrograms(func() { r.cutPower("host1") })
+	r.timeMailClients(func() { r.cutPower("host1") })
 	r.awaitReadingAndSending()
 	r.renewCertificate("host2")
 	r.awaitCertificate("host2", readIMAPCertificate)
@@ -364,7 +373,7 @@ func (r *recipes) loseActiveServer() {
 	r.boot("host2")
 	r.awaitReadingAndSending()
 	r.setPassword("host2", "after-the-failover")
-	r.writeAsPrograms("host2")
+	r.writeAsApplications("host2")
 
 	r.boot("host1")
 	r.awaitReplication()
@@ -377,16 +386,18 @@ func (r *recipes) loseActiveServer() {
 	r.awaitSQL("host2", "select bytes from mail.quota", "10")
 }
 
-// boot starts a server. No program may fail because the tunnel's address is still missing, and MariaDB must not be public.
+// boot starts a server. It checks that no service failed because the tunnel's
+// address wasn't up yet, and that MariaDB isn't publicly reachable.
 func (r *recipes) boot(host string) {
 	debianHosts(r.t, "", "start", host)
 	r.typeCommand(host, "! journalctl --boot | grep -i 'cannot [a]ssign requested address'")
 	r.typeCommand("client", "! (exec 3<>/dev/tcp/"+host+"/3306)")
 }
 
-// timeMailPrograms prints the figures in docs/development/measurements.md: when mbsync works again after a fault, with each
-// of the two names.
-func (r *recipes) timeMailPrograms(fault func()) {
+// timeMailClients measures how long mbsync takes to work again after fault, for
+// each of the two hostnames. It prints the figures for
+// docs/development/measurements.md.
+func (r *recipes) timeMailClients(fault func()) {
 	// Users are behind a router, so they get no answer from a dead server, instead of "no route to host".
 	mac := strings.TrimSpace(r.typeCommand("host1", "cat /sys/class/net/host0/address"))
 	r.typeCommand("client", "ip neighbour replace 192.0.2.11 dev hosts nud permanent lladdr "+mac)
@@ -419,10 +430,10 @@ func (r *recipes) timeMailPrograms(fault func()) {
 	wg.Wait()
 }
 
-// setUpMbsync returns a function that synchronizes Anna's mail once.
+// setUpMbsync returns a function that syncs Anna's mail once.
 func (r *recipes) setUpMbsync(name string) (run func() error) {
 	dir := r.t.TempDir()
-	trusted := r.readAuthority()
+	trusted := r.readRootCertificate()
 	for _, host := range r.mailboxHosts() { // they lack twoAddressName
 		trusted += debianHosts(r.t, "", "run", host, "--", "cat", certificateDir+"/cert.pem")
 	}

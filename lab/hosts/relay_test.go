@@ -10,8 +10,10 @@ import (
 	"testing"
 )
 
-// relay is the relay host of a site. It keeps the messages by recipient. It rejects recipients that begin with "unknown".
-// While it is closed, it defers those with "later", and never answers a message for one with "hang".
+// relay is a fake relay host that stores messages by recipient. It rejects
+// recipients that start with "unknown". While closed, it defers recipients that
+// start with "later", and never replies to a message for one that starts with
+// "hang".
 type relay struct {
 	mu       sync.Mutex
 	isOpen   bool

@@ -11,12 +11,14 @@ import (
 	"mailraft/admin/api"
 )
 
-// replaceCommandsMax is what docs/operations/failover.md may need to replace a server.
-const replaceCommandsMax = 5
+// maxReplaceCommands limits how many commands docs/operations/failover.md may
+// take to replace a server.
+const maxReplaceCommands = 5
 
-// An administrator installs a site, and then loses both of its servers, one after the other. The first one is replaced by a
-// server with another name and address, and with the settings of the survivor. The second one keeps its name and address.
-// With Debian 12, each command is first killed several times.
+// These tests install a site and then replace both servers, one at a time. The
+// first replacement has a new name and address, and a copy of the survivor's
+// configuration. The second keeps the old name and address. On Debian 12, each
+// install command is killed several times before it's allowed to finish.
 func TestInterruptedReplacementOnDebian12(t *testing.T) { replaceServers(t, "bookworm", true) }
 func TestSiteReplacesServersOnDebian13(t *testing.T)    { replaceServers(t, "trixie", false) }
 
@@ -36,14 +38,14 @@ func replaceServers(t *testing.T, release string, killsCommands bool) {
 	s.checkPreflight()
 	s.checkMistakes()
 	s.killsCommands = killsCommands
-	s.followPage()
+	s.followInstallGuide()
 	s.killsCommands = false
 	s.checkWitnessIsHarmless()
 
 	s.replaceFirstServer(packages+"/this", killsCommands)
 	s.replaceSecondServer(packages + "/this")
 
-	s.play("host2", "mailraft database activate --away-from 192.0.2.14\n")
+	s.runBlock("host2", "mailraft database activate --away-from 192.0.2.14\n")
 	s.typeCommand("host4", "mailraft host disconnect && apt purge mailraft")
 	s.typeCommand("host2", "mailraft host disconnect && apt purge mailraft")
 	if now := s.readSettingsOf("host2"); now != settings {
@@ -53,7 +55,8 @@ func replaceServers(t *testing.T, release string, killsCommands bool) {
 	s.probe("host2", "back")
 }
 
-// checkPreflight checks that one run names all failures, and changes nothing.
+// checkPreflight checks that a single run reports all preflight failures and
+// changes nothing.
 func (s *site) checkPreflight() {
 	s.typeCommand("host1", "apt install ./mailraft_*_amd64.deb")
 	s.typeCommand("host1", "ip address add 1.2.3.4/24 dev host0 && echo 'doveadm_password = short' >/etc/dovecot/conf.d/99-short.conf")
@@ -72,7 +75,8 @@ func (s *site) checkPreflight() {
 	s.typeCommand("host1", "ip address delete 1.2.3.4/24 dev host0 && rm /etc/dovecot/conf.d/99-short.conf")
 }
 
-// checkMistakes begins on the empty server, pastes wrong tokens, and gives up. It leaves the hosts without the package.
+// checkMistakes starts the installation on the empty server, pastes the wrong
+// tokens, and gives up. It leaves the package uninstalled on both servers.
 func (s *site) checkMistakes() {
 	for _, host := range s.mailboxHosts() {
 		s.typeCommand(host, "apt install ./mailraft_*_amd64.deb dovecot-lmtpd dovecot-sieve haproxy nftables")
@@ -95,7 +99,8 @@ func (s *site) checkMistakes() {
 	}
 }
 
-// checkWitnessIsHarmless checks that the boundary lacks the secret of the pair, and that its witness cannot lead users elsewhere.
+// checkWitnessIsHarmless checks that the cluster doesn't store the pair's
+// secret, and that the witness can't redirect users to another host.
 func (s *site) checkWitnessIsHarmless() {
 	secret := strings.TrimSpace(s.typeCommand("host1", `cut -d '"' -f 2 /etc/dovecot/mailraft/secret.conf`))
 	for _, host := range allHosts {
@@ -105,10 +110,11 @@ func (s *site) checkWitnessIsHarmless() {
 	s.typeCommand("host3", "mailraft database copy set DB1 b --address lmtp://192.0.2.13:24")
 	s.typeCommand("host1", "! mailraft host connect && ! grep 192.0.2.13:+ /etc/mailraft/haproxy.cfg")
 	s.typeCommand("host3", "mailraft database copy set DB1 b --address lmtp://192.0.2.12:24")
-	s.awaitComplete("b")
+	s.awaitInSync("b")
 }
 
-// replaceFirstServer loses the active server, which runs the synchronization.
+// replaceFirstServer kills and replaces the active server, which also runs the
+// replication service.
 func (s *site) replaceFirstServer(packages string, killsCommands bool) {
 	debianHosts(s.t, "", "kill", "host1")
 	s.awaitActive("b")
@@ -128,13 +134,14 @@ func (s *site) useNewFirstServer(packages string, killsCommands bool) {
 	s.typeCommand("host2", `! grep -r '192\.0\.2\.11\b' /etc/mailraft /etc/postfix/main.cf /etc/dovecot/mailraft`)
 
 	s.probe("host4", "new-passive")
-	s.play("host2", "mailraft database activate --away-from 192.0.2.12\n")
+	s.runBlock("host2", "mailraft database activate --away-from 192.0.2.12\n")
 	s.awaitLogin("host2")
 	s.probe("host2", "new-active")
-	s.awaitComplete("b")
+	s.awaitInSync("b")
 }
 
-// replaceSecondServer loses the passive server. The new one has the old name and address, and only the site's own settings.
+// replaceSecondServer wipes and replaces the passive server. The replacement
+// has the same name and address, but only the site's own configuration.
 func (s *site) replaceSecondServer(packages string) {
 	s.typeCommand("host4", "! mailraft host replace 192.0.2.12") // that server still runs
 
@@ -146,30 +153,30 @@ func (s *site) replaceSecondServer(packages string) {
 	s.probe("host2", "second")
 }
 
-// replace types the commands of the page, counts them, and waits until a failover would work.
+// replace runs and counts the guide's commands, then waits until a failover would work.
 func (s *site) replace(survivor, server, copy, packages string) {
 	copyPackage(s.t, packages, server)
 	blocks := s.Section("Replace a failed server")
 	const readPIDs = "cat /run/dovecot/master.pid /var/spool/postfix/pid/master.pid"
 	before, pids := s.commands, s.runScript(survivor, readPIDs)
 
-	s.play(survivor, strings.ReplaceAll(blocks[0], "192.0.2.14", "192.0.2.1"+strings.TrimPrefix(server, "host")))
+	s.runBlock(survivor, strings.ReplaceAll(blocks[0], "192.0.2.14", "192.0.2.1"+strings.TrimPrefix(server, "host")))
 	if s.runScript(survivor, readPIDs) != pids {
 		s.t.Error("the survivor has restarted Dovecot or Postfix")
 	}
-	s.awaitDatabase("the new server cannot be activated", func(db api.Database) bool { return db.FindCopy(copy).Replication.Unseeded })
-	s.play(server, blocks[1])
+	s.awaitDatabase("the new server cannot be activated", func(db api.Database) bool { return db.LookupCopy(copy).Replication.Unseeded })
+	s.runBlock(server, blocks[1])
 	if unused := s.runScript(survivor, "mailraft boundary tokens -o json"); strings.Contains(unused, `"member"`) {
 		s.t.Errorf("tokens for members are still valid:\n%s", unused)
 	}
 
 	n := s.commands - before
 	s.t.Logf("the replacement took %d commands", n)
-	if n > replaceCommandsMax {
-		s.t.Errorf("the replacement took %d commands, want at most %d", n, replaceCommandsMax)
+	if n > maxReplaceCommands {
+		s.t.Errorf("the replacement took %d commands, want at most %d", n, maxReplaceCommands)
 	}
 
-	s.awaitComplete(copy)
+	s.awaitInSync(copy)
 	retry(s.t, func() error {
 		_, err := tryDebianHosts("", "run", server, "--", "mailraft", "check")
 		return err
@@ -178,7 +185,8 @@ func (s *site) replace(survivor, server, copy, packages string) {
 
 var installingCommand = regexp.MustCompile(`^mailraft host (init|join|connect|replace)\b`)
 
-// killCommand starts a command again and again, and kills it later each time, until it ends by itself.
+// killCommand repeatedly starts a command and kills it, a little later each
+// time, until it runs to completion.
 func (a *administrator) killCommand(host, command, input string) {
 	for tenths := 2; tenths < 600; tenths += tenths/2 + 1 {
 		script := fmt.Sprintf("timeout -s KILL %d.%d %s; echo \"exit $?\"", tenths/10, tenths%10, command)

@@ -6,7 +6,7 @@ import "fmt"
 
 const replicatorFile = "/etc/dovecot/replicator.conf"
 
-// replicatorSettings are the usual ones for Dovecot 2.3.
+// replicatorSettings is a typical replicator configuration for Dovecot 2.3.
 const replicatorSettings = `mail_plugins = $mail_plugins notify replication
 doveadm_password = secret
 doveadm_port = 12345
@@ -35,9 +35,11 @@ plugin {
 }
 `
 
-// leaveReplicator lets Dovecot's replicator fill the second server, and stops it as the guide says. Anna then deletes so much mail
-// that a loss would suspend her mailbox. The returned function checks the second server after the installation.
-func (s *site) leaveReplicator() (check func()) {
+// migrateFromReplicator populates the second server using Dovecot's replicator,
+// then disables it as the guide describes. Anna then deletes enough mail to get
+// her mailbox suspended if that were mistaken for data loss. Call check after
+// the installation to verify the second server.
+func (s *site) migrateFromReplicator() (check func()) {
 	const anna = " -u anna@example.org "
 	s.typeCommand("host1", "doveadm mailbox create"+anna+"Old && for name in kept $(seq -f deleted%g 30); "+
 		"do echo Subject: $name | doveadm save"+anna+"-m Old; done")

@@ -16,12 +16,13 @@ func TestRevertOnDebian13(t *testing.T) {
 	})
 }
 
-// saveMessage stores a message that the Safety Net doesn't have, and waits until it is replicated.
+// saveMessage stores a message that the Safety Net doesn't have, and waits
+// until it is replicated.
 func (s *site) saveMessage(active, subject string) {
 	retry(s.t, func() error {
 		return appendToInbox(active, writingUser, []byte("Subject: "+subject+"\r\n\r\nHello\r\n"))
 	})
-	s.awaitComplete(copyOn(otherServer(active)))
+	s.awaitInSync(copyOn(otherServer(active)))
 }
 
 func (s *site) revertSafely() {
@@ -36,15 +37,16 @@ func (s *site) revertSafely() {
 	debianHosts(s.t, "", "stop", first)
 	debianHosts(s.t, "", "restore", first)
 	debianHosts(s.t, "", "start", first)
-	s.awaitComplete(copyOn(first))
-	s.awaitDatabase("the copy is healthy", func(db api.Database) bool { return db.FindCopy(copyOn(first)).IsHealthy() })
+	s.awaitInSync(copyOn(first))
+	s.awaitDatabase("the copy is healthy", func(db api.Database) bool { return db.LookupCopy(copyOn(first)).IsHealthy() })
 
 	s.typeCommand(second, "mailraft database activate --back-to "+addressOf(first))
 	s.awaitActive(copyOn(first))
 	s.awaitEachOnce(first, []string{"old", "new"})
 }
 
-// revertActiveServer reuses the snapshot of revertSafely. The suspension keeps the shutdown from moving the users.
+// revertActiveServer reuses the snapshot from revertSafely. It suspends
+// activation so that the shutdown doesn't trigger a switchover.
 func (s *site) revertActiveServer() {
 	active, passive := s.awaitStandby()
 	s.saveMessage(active, "last")

@@ -15,7 +15,7 @@ import (
 	"mailraft/lab/page"
 )
 
-// wantedResults is what testdata/probes.py prints for a site that works.
+// wantedResults is what testdata/probes.py prints for a working site.
 const wantedResults = `mailbox: 250 1
 its header: True ['anna@example.org'] None None
 mail from before mailraft: 1
@@ -43,8 +43,10 @@ IMAP by IPv6: 1
 webmail without TLS: 0
 `
 
-// An administrator adds mailraft to a running site with docs/install/behind-postfix.md. The site must work as before: afterwards,
-// after a power cut of the first server, and after the way back.
+// These tests follow docs/install/behind-postfix.md to add mailraft to a
+// running site. The site must behave as it did before after each of three
+// events: the installation, a power failure on the first server, and
+// uninstalling.
 func TestSiteOnDebian12(t *testing.T) { addToSite(t, "bookworm", "host2") }
 func TestSiteOnDebian13(t *testing.T) { addToSite(t, "trixie", "host1") }
 
@@ -61,11 +63,11 @@ func addToSite(t *testing.T, release, keptHost string) {
 
 	checkReplica := func() {}
 	if release == "bookworm" { // Dovecot 2.4 has no replicator
-		checkReplica = s.leaveReplicator()
+		checkReplica = s.migrateFromReplicator()
 	}
 
 	copyPackage(t, packages+"/this", allHosts...)
-	s.followPage()
+	s.followInstallGuide()
 	checkReplica()
 	s.typeCommand("host2", "mailraft dovecot quarantine | grep '^No mailbox' && mailraft dovecot purged-folders Junk")
 	s.typeCommand("host1", "mailraft dovecot purged-folders | grep Junk")
@@ -82,9 +84,9 @@ func addToSite(t *testing.T, release, keptHost string) {
 	s.checkAddressesOfUsers()
 	s.checkSearch()
 	s.typeCommand("host1", "systemctl restart nftables && sleep 2") // it deletes all tables
-	s.checkStranger("host1", "host2")
+	s.checkInternalPorts("host1", "host2")
 	if release == "bookworm" { // these steps are slow
-		s.keepPaths()
+		s.checkFirewallKeepsConnectivity()
 		s.guessThroughOtherServer()
 	}
 
@@ -94,9 +96,9 @@ func addToSite(t *testing.T, release, keptHost string) {
 	s.probe("host2", "cut")
 	debianHosts(t, "", "start", "host1")
 	s.addIPv6("host1")
-	s.checkStranger("host1")
-	s.knockAsWebmail("host1")
-	s.awaitComplete("a")
+	s.checkInternalPorts("host1")
+	s.scanAsWebmail("host1")
+	s.awaitInSync("a")
 	s.awaitHealthy()
 
 	s.goBackTo(keptHost)
@@ -109,10 +111,10 @@ func addToSite(t *testing.T, release, keptHost string) {
 	}
 }
 
-// site is two servers with Postfix and Dovecot.
+// A site is two servers running Postfix and Dovecot.
 type site struct {
 	*mailboxes
-	afterConnect func() // makes the changes by hand that must wait until both servers are connected; may be nil
+	afterConnect func() // makes manual changes that have to wait until both servers are connected; may be nil
 }
 
 func newSite(t *testing.T) *site {
@@ -121,7 +123,7 @@ func newSite(t *testing.T) *site {
 	return &site{mailboxes: &mailboxes{administrator: a, Page: readSitePages(t)}}
 }
 
-// readSitePages reads the documents whose commands the administrator of a site types.
+// readSitePages reads the guides that a site's administrator follows.
 func readSitePages(t *testing.T) *page.Page {
 	return page.Read(t, "install/behind-postfix", "install/uninstall", "operations/failover", "operations/restore-mail",
 		"operations/routine-tasks", "operations/monitoring", "operations/upgrades")
@@ -138,7 +140,7 @@ func (s *site) build() {
 
 const aptSettings, assumeYes = "/etc/apt/apt.conf.d/yes", `APT::Get::Assume-Yes "true";` + "\n"
 
-// buildServer gives a fresh machine the programs and the settings of the site.
+// buildServer installs the site's packages and configuration on a fresh machine.
 func (s *site) buildServer(host string) {
 	script, err := os.ReadFile("testdata/site.sh")
 	if err != nil {
@@ -162,59 +164,62 @@ func (s *site) addIPv6(host string) {
 	s.typeCommand(host, "ip address add "+address+"/64 dev "+device+" nodad")
 }
 
-// followPage types the commands up to the tested failover.
-func (s *site) followPage() {
+// followInstallGuide runs the guide's commands, up to and including the failover test.
+func (s *site) followInstallGuide() {
 	install := s.Section("Install")
-	s.play("host1", install[0])
-	s.play("host1", install[1])
-	s.play("host1", install[2])
+	s.runBlock("host1", install[0])
+	s.runBlock("host1", install[1])
+	s.runBlock("host1", install[2])
 	s.token = s.lastToken
-	s.play("host1", install[3])
+	s.runBlock("host1", install[3])
 	retry(s.t, func() error {
 		_, err := tryDebianHosts("", "run", "host2", "--", "sh", "-c", "mailraft status | grep 'host1 is not connected'")
 		return err
 	})
-	s.play("host1", install[4])
+	s.runBlock("host1", install[4])
 	if s.afterConnect != nil {
 		s.afterConnect()
 	}
-	s.awaitComplete("b")
+	s.awaitInSync("b")
 	s.awaitHealthy()
-	s.play("host1", s.Section("Test an account")[0])
+	s.runBlock("host1", s.Section("Test an account")[0])
 	for i, block := range s.Section("Test a failover") {
-		s.play("host1", block)
+		s.runBlock("host1", block)
 		s.awaitActive([]string{"b", "a"}[i])
 		s.awaitLogin("host1")
 	}
-	s.awaitComplete("b")
+	s.awaitInSync("b")
 	s.awaitLogin("host2")
 	s.typeCommand("host2", "journalctl --rotate && sleep 1 && journalctl --quiet --vacuum-time=1s") // for checkPassiveUnused
 }
 
-// changeSecret follows "Compromised Dovecot server or doveadm secret" in docs/operations/security.md.
+// changeSecret follows "Compromised Dovecot server or doveadm secret" in
+// docs/operations/security.md.
 func (s *site) changeSecret() {
 	for _, host := range s.mailboxHosts() {
 		s.typeCommand(host, "echo 'doveadm_password = \"0123456789abcdef\"' >/etc/dovecot/mailraft/secret.conf && "+
 			"systemctl restart dovecot mailraft-host")
 	}
-	s.awaitComplete("b")
+	s.awaitInSync("b")
 }
 
-// killSync ends both ends of the synchronization, as the kernel does at the memory limit. The rest of the service must go on.
+// killSync kills the replication processes on both servers, as the OOM killer
+// would. The rest of mailraft-host must keep running.
 func (s *site) killSync() {
 	const children = `$(grep -la 'dovecot.[s]ync' /proc/[0-9]*/cmdline | cut -d/ -f3)`
 	for _, host := range []string{"host2", "host1"} {
 		s.typeCommand(host, "kill -KILL "+children)
 	}
 
-	s.awaitComplete("b")
+	s.awaitInSync("b")
 	for _, host := range s.mailboxHosts() {
 		s.typeCommand(host, "systemctl show --property=NRestarts mailraft-host | grep =0")
 	}
 }
 
-// failToConnectAgain gives Dovecot a port that HAProxy cannot get. Users must go on as before, also after
-// a further run that succeeds.
+// failToConnectAgain makes "host connect" fail by giving Dovecot a port that
+// HAProxy can't bind. Users must still be able to log in, both then and after a
+// successful rerun.
 func (s *site) failToConnectAgain() {
 	const listener = "service imap-login {\n inet_listener taken {\n port = 587\n }\n}\n"
 	s.writeFile("host1", "/etc/dovecot/conf.d/99-taken.conf", listener)
@@ -267,7 +272,7 @@ func (s *site) checkAddressesOfUsers() {
 	}
 }
 
-// checkSearch finds a message by the queue id that Postfix has given to the sender.
+// checkSearch looks up a message by the queue ID that Postfix returned to the sender.
 func (s *site) checkSearch() {
 	out := s.typeCommand("client", "swaks --server host2 --from you@example.net --to anna@example.org")
 	_, id, _ := strings.Cut(out, "queued as ")
@@ -283,8 +288,8 @@ func (s *site) checkSearch() {
 	})
 }
 
-// checkStranger checks that only the servers reach the inner ports.
-func (s *site) checkStranger(hosts ...string) {
+// checkInternalPorts checks that only the servers can reach the internal ports.
+func (s *site) checkInternalPorts(hosts ...string) {
 	for _, host := range hosts {
 		other := map[string]string{"host1": "host2", "host2": "host1"}[host]
 		ports := []string{"24", "2525", "8125", "12345", "12346", "10110", "10143", "10993", "10995", "14190", "20143", "20993"}
@@ -300,20 +305,21 @@ func (s *site) checkStranger(hosts ...string) {
 				}
 			}
 		}
-		if open := s.runScript("host3", knock(host)); open != "" {
+		if open := s.runScript("host3", scanPorts(host)); open != "" {
 			s.t.Errorf("the witness reaches %s", open)
 		}
 		s.typeCommand("host2", "curl -ksS -X CAPABILITY imaps://"+host+":20993/ | grep IMAP4") // as a member asks a copy
 	}
 }
 
-// goBackTo follows the way back. The second server is active.
+// goBackTo uninstalls mailraft, leaving kept as the only server. The second
+// server must be active when it's called.
 func (s *site) goBackTo(kept string) {
 	block := s.Section("Go back to one server")[0]
 	if kept == "host2" {
 		block = strings.NewReplacer("mbx1", "mbx2", "mbx2", "mbx1").Replace(block)
 	} else {
-		s.play("host1", s.Section("Test a failover")[1])
+		s.runBlock("host1", s.Section("Test a failover")[1])
 	}
 	other := map[string]string{"host1": "host2", "host2": "host1"}[kept]
 	s.typeCommand(other, "systemctl stop mailraft") // a server that is only down must not count as disconnected
@@ -321,13 +327,14 @@ func (s *site) goBackTo(kept string) {
 		s.t.Fatalf("the active server was disconnected first:\n%s", out)
 	}
 	s.typeCommand(other, "systemctl start mailraft")
-	s.play("host1", block)
+	s.runBlock("host1", block)
 	for _, host := range allHosts {
-		s.play(host, s.Section("Go back to one server")[1])
+		s.runBlock(host, s.Section("Go back to one server")[1])
 	}
 }
 
-// readSettings returns all that mailraft must not leave behind on the servers.
+// readSettings returns the parts of both servers' state that uninstalling
+// mailraft must restore.
 func (s *site) readSettings() string { return s.readSettingsOf("host1") + s.readSettingsOf("host2") }
 
 func (s *site) readSettingsOf(host string) string {

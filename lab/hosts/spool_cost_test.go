@@ -13,9 +13,9 @@ import (
 
 const (
 	deferredMessages = 5000
-	idleShareMax     = 0.1  // of a processor
-	rateLossMax      = 0.05 // of Postfix's rate for ordinary mail
-	rateErrorMax     = 0.02 // a larger standard error could hide that loss
+	maxIdleShare     = 0.1  // fraction of one CPU
+	maxRateLoss      = 0.05 // fraction of Postfix's throughput for ordinary mail
+	maxRateError     = 0.02 // a larger standard error could hide that loss
 	ratePairs        = 30
 	rateMessages     = 1000
 
@@ -23,7 +23,8 @@ const (
 	postfixUnit = "postfix@-"
 )
 
-// The mirror must cost little while much mail is deferred. This test needs a calm machine.
+// TestSpoolCost checks that the queue mirror has little overhead when a lot of
+// mail is deferred. It needs an otherwise idle machine.
 func TestSpoolCost(t *testing.T) {
 	packages := runOnHosts(t, 3, "this")
 	if packages == "" {
@@ -36,8 +37,8 @@ func TestSpoolCost(t *testing.T) {
 	s.compareRates()
 }
 
-// pour sends messages of 10 KB without a signature to host1, in five sessions.
-func (s *spoolSite) pour(messages int, to string) {
+// sendBulk sends unsigned 10 KB messages to host1 over five sessions.
+func (s *spoolSite) sendBulk(messages int, to string) {
 	const command = "smtp-source -d -s 5 -l 10000 -m %d -f anna@example.org -t %s 127.0.0.1:2527"
 	debianHosts(s.t, "", "run", "host1", "--", "sh", "-c", fmt.Sprintf(command, messages, to))
 }
@@ -45,7 +46,7 @@ func (s *spoolSite) pour(messages int, to string) {
 func (s *spoolSite) measureIdleService() {
 	// A retry of all deferred mail would fall into only one of two measurements.
 	s.typeCommand("host1", "postconf -e minimal_backoff_time=1h && postfix reload")
-	s.pour(deferredMessages, "later@example.net")
+	s.sendBulk(deferredMessages, "later@example.net")
 	s.awaitOnHost("host1", fmt.Sprintf("test $(find /var/spool/postfix/deferred -type f | wc -l) = %d", deferredMessages))
 	s.awaitQueue("host1", deferredMessages, 0)
 
@@ -55,13 +56,14 @@ func (s *spoolSite) measureIdleService() {
 	for host, used := range before {
 		share := float64(s.readUnitTime(host, hostUnit)-used) / float64(span)
 		s.t.Logf("the idle service on %s takes %.1f %% of a processor", host, 100*share)
-		if share > idleShareMax {
-			s.t.Errorf("want at most %.0f %%", 100*idleShareMax)
+		if share > maxIdleShare {
+			s.t.Errorf("want at most %.0f %%", 100*maxIdleShare)
 		}
 	}
 }
 
-// readUnitTime returns the processor time of a unit of systemd, with all programs that it has run.
+// readUnitTime returns the CPU time used by a systemd unit, including all the
+// processes it has run.
 func (s *spoolSite) readUnitTime(host, unit string) time.Duration {
 	out := debianHosts(s.t, "", "run", host, "--", "systemctl", "show", "--value", "--property=CPUUsageNSec", unit)
 	nanoseconds, err := strconv.ParseInt(strings.TrimSpace(out), 10, 64)
@@ -71,22 +73,24 @@ func (s *spoolSite) readUnitTime(host, unit string) time.Duration {
 	return time.Duration(nanoseconds)
 }
 
-// compareRates measures Postfix with both services running and frozen, in turns.
+// compareRates measures Postfix's throughput with mailraft-host alternately
+// running and frozen on both servers.
 //
-// The speed of a shared machine changes by a sixth from one measurement to the next, which would hide the loss. But Postfix does
-// the same work each time, so its own processor time shows that speed. The corrected ratio divides it out, and so keeps only the
-// time in which Postfix has waited, for a processor or for the disk.
+// A shared machine's speed varies by about a sixth between measurements, which
+// would mask the overhead. Postfix does the same work every time, though, so
+// its own CPU time tracks that speed. The corrected ratio divides it out,
+// leaving only the time that Postfix spent waiting for a CPU or the disk.
 func (s *spoolSite) compareRates() {
 	var plain, corrected ratios
 	for pair := range ratePairs {
-		runs := map[string]relaying{}
+		runs := map[string]relayTimes{}
 		for _, signal := range [][]string{{"CONT", "STOP"}, {"STOP", "CONT"}}[pair%2] {
 			runs[signal] = s.timeRelaying(signal, fmt.Sprintf("%s%d@example.net", signal, pair))
 		}
 
 		with, without := runs["CONT"], runs["STOP"]
 		plain = append(plain, without.seconds/with.seconds)
-		corrected = append(corrected, plain[pair]*with.processorSeconds/without.processorSeconds)
+		corrected = append(corrected, plain[pair]*with.cpuSeconds/without.cpuSeconds)
 		s.t.Logf("%.0f messages per second with the service, %.0f without: %.3f, corrected %.3f",
 			rateMessages/with.seconds, rateMessages/without.seconds, plain[pair], corrected[pair])
 	}
@@ -94,24 +98,25 @@ func (s *spoolSite) compareRates() {
 	// The correction would hide a service that makes the work of Postfix itself more expensive.
 	mean, standardError := plain.summarize()
 	s.t.Logf("the plain ratio of the rates is %.3f, with a standard error of %.3f", mean, standardError)
-	if mean+2*standardError < 1-rateLossMax {
-		s.t.Errorf("it is clearly below %.2f", 1-rateLossMax)
+	if mean+2*standardError < 1-maxRateLoss {
+		s.t.Errorf("it is clearly below %.2f", 1-maxRateLoss)
 	}
 
 	mean, standardError = corrected.summarize()
 	s.t.Logf("the corrected ratio of the rates is %.3f, with a standard error of %.3f", mean, standardError)
 	switch {
-	case standardError > rateErrorMax:
+	case standardError > maxRateError:
 		s.t.Error("this proves nothing; repeat it on a calm machine")
-	case mean < 1-rateLossMax:
-		s.t.Errorf("want at least %.2f", 1-rateLossMax)
+	case mean < 1-maxRateLoss:
+		s.t.Errorf("want at least %.2f", 1-maxRateLoss)
 	}
 }
 
 type ratios []float64
 
-// summarize returns the geometric mean and its relative standard error. The arithmetic mean of noisy ratios is too high,
-// because a ratio can rise further than it can fall.
+// summarize returns the geometric mean and its relative standard error. An
+// arithmetic mean of noisy ratios would be biased upwards, because a ratio can
+// rise further than it can fall.
 func (r ratios) summarize() (mean, standardError float64) {
 	var sum, squares float64
 	for _, ratio := range r {
@@ -123,11 +128,12 @@ func (r ratios) summarize() (mean, standardError float64) {
 	return math.Exp(sum / n), math.Sqrt((squares/n - sum*sum/(n*n)) / (n - 1))
 }
 
-// relaying is what Postfix has needed to pass some mail on to the relay.
-type relaying struct{ seconds, processorSeconds float64 }
+// relayTimes holds the wall-clock and CPU time that Postfix took to relay a
+// batch of mail.
+type relayTimes struct{ seconds, cpuSeconds float64 }
 
-// timeRelaying sends a signal to both services, and then measures Postfix.
-func (s *spoolSite) timeRelaying(signal, to string) relaying {
+// timeRelaying sends signal to mailraft-host on both servers, then times Postfix.
+func (s *spoolSite) timeRelaying(signal, to string) relayTimes {
 	for _, host := range s.mailboxHosts() {
 		debianHosts(s.t, "", "run", host, "--", "systemctl", "kill", "--kill-who=main", "--signal="+signal, hostUnit)
 	}
@@ -135,7 +141,7 @@ func (s *spoolSite) timeRelaying(signal, to string) relaying {
 
 	used := s.readUnitTime("host1", postfixUnit)
 	began := time.Now()
-	s.pour(rateMessages, to)
+	s.sendBulk(rateMessages, to)
 	for len(s.relay.list(to)) < rateMessages {
 		if time.Since(began) > 3*time.Minute {
 			s.t.Fatalf("only %d messages have arrived", len(s.relay.list(to)))
@@ -144,5 +150,5 @@ func (s *spoolSite) timeRelaying(signal, to string) relaying {
 	}
 
 	took := time.Since(began)
-	return relaying{seconds: took.Seconds(), processorSeconds: (s.readUnitTime("host1", postfixUnit) - used).Seconds()}
+	return relayTimes{seconds: took.Seconds(), cpuSeconds: (s.readUnitTime("host1", postfixUnit) - used).Seconds()}
 }

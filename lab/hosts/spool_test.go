@@ -20,8 +20,9 @@ import (
 	"mailraft/admin/api"
 )
 
-// A server fails while all kinds of mail wait in its Postfix. Each final receiver must get its message once, with a valid
-// signature: when the server returns after the takeover, and when it is lost for good.
+// In these tests, a server fails with many kinds of mail in its Postfix queue.
+// Every final recipient must get the message exactly once, with a valid DKIM
+// signature, whether the server returns after the takeover or is lost for good.
 func TestSpoolIsTakenOverOnDebian12(t *testing.T) {
 	loseSpool(t, "bookworm", (*spoolSite).awaitAutomaticTakeover)
 }
@@ -47,8 +48,8 @@ type spoolSite struct {
 	relay *relay
 }
 
-// waitingMessages is the number of messages that fillQueue leaves in Postfix.
-const waitingMessages = 5
+// queuedMessages is the number of messages that fillQueue leaves in Postfix.
+const queuedMessages = 5
 
 func newSpoolSite(t *testing.T) *spoolSite { return &spoolSite{site: newSite(t), relay: startRelay(t)} }
 
@@ -71,10 +72,11 @@ func (s *spoolSite) install(packages string) {
 		debianHosts(s.t, string(script), "run", host, "--", "sh")
 	}
 	copyPackage(s.t, packages, allHosts...)
-	s.followPage()
+	s.followInstallGuide()
 }
 
-// fillQueue leaves mail in the Postfix of host1. The tag is in all its subjects and outside addresses.
+// fillQueue leaves mail in host1's Postfix queue. Every subject and external
+// address contains tag.
 func (s *spoolSite) fillQueue(tag string) {
 	s.relay.setOpen(false)
 	s.typeCommand("host1", fmt.Sprintf(`touch /run/slow-filter && sqlite3 /etc/mail.db "insert into aliases values
@@ -96,7 +98,7 @@ func (s *spoolSite) fillQueue(tag string) {
 	s.awaitOnHost("host1", "test $(find /var/spool/postfix/deferred -type f | wc -l) = 4 -a -s /var/spool/postfix/bounce/"+owing)
 	s.awaitOnHost("host2", "ls "+copiesOfOtherServer+held+" "+copiesOfOtherServer+deleted)
 	s.typeCommand("host1", "postsuper -h "+held+" && postsuper -d "+deleted)
-	s.awaitQueue("host1", waitingMessages, 0)
+	s.awaitQueue("host1", queuedMessages, 0)
 	s.awaitOnHost("host2", "! ls "+copiesOfOtherServer+deleted)
 }
 
@@ -110,7 +112,7 @@ func (s *site) awaitOnHost(host, command string) {
 	})
 }
 
-// awaitQueue waits until the status has the numbers of a server.
+// awaitQueue waits until the status reports the given queue counts for host.
 func (s *site) awaitQueue(host string, queued, uncopied int) {
 	s.t.Helper()
 	s.awaitStatus(fmt.Sprintf("%d messages in Postfix on %s, %d without a copy", queued, host, uncopied), func(st api.Status) bool {
@@ -120,7 +122,8 @@ func (s *site) awaitQueue(host string, queued, uncopied int) {
 	})
 }
 
-// deliverAll lets a server send the mail of fillQueue. The held message must still be held.
+// deliverAll has host deliver the mail from fillQueue, checking that the held
+// message stays on hold until it's released.
 func (s *spoolSite) deliverAll(host, tag string) {
 	s.awaitOnHost(host, `postqueue -f; sleep 2; test "$(postqueue -j | cut -d '"' -f 4)" = hold`)
 	if len(s.relay.list("later-held-"+tag+"@example.net")) > 0 {
@@ -135,7 +138,8 @@ func (s *site) awaitEmptyPostfix(host string) {
 	s.awaitOnHost(host, `postqueue -f && sleep 1 && test -z "$(postqueue -j)"`)
 }
 
-// countAtReceivers checks the mail of fillQueue at the relay, and in the mailboxes on host2, which must be active.
+// countAtReceivers checks that the mail from fillQueue arrived exactly once, at
+// the relay and in the mailboxes on host2, which must be active.
 func (s *spoolSite) countAtReceivers(tag string) {
 	s.awaitDelivery()
 	received := map[string][]string{}
@@ -182,18 +186,21 @@ func (s *spoolSite) verifySignature(receiver, text string) {
 	}
 }
 
-// ageCopies makes the copies on host2 look as if host1 had been silent for some time. The tests cannot set the clock.
-// They then seem older than the member of host1, so only a command can take them over.
+// ageCopies backdates the mirrored messages on host2, as if host1 had been
+// silent for age. The tests can't set the clock. The mirror then looks older
+// than the last sign of life from host1's member, so only a manual takeover is
+// possible.
 func (s *spoolSite) ageCopies(age string) {
 	s.typeCommand("host2", "touch -d '"+age+" ago' "+copiesOfOtherServer+".current")
 }
 
-// setLostAfter changes the time for which host2 waits for a dead server.
+// setLostAfter sets how long host2 waits before it considers a dead server lost.
 func (s *spoolSite) setLostAfter(duration string) {
 	s.typeCommand("host2", "echo OPTIONS=--lost-after="+duration+" >/etc/mailraft/host.env && systemctl restart mailraft-host")
 }
 
-// disturbRunningServer does things that must cause no takeover, and turns the mirror off and on.
+// disturbRunningServer causes disruptions that must not trigger a takeover, and
+// turns the mirror off and on.
 func (s *spoolSite) disturbRunningServer() {
 	s.relay.setOpen(false)
 	s.typeCommand("host1", "echo | sendmail later-stays@example.net")
@@ -218,7 +225,7 @@ func (s *spoolSite) disturbRunningServer() {
 	s.awaitQueue("host1", 1, 0)
 
 	mirror := s.Section("Take over the Postfix queue")
-	s.play("host2", mirror[1])
+	s.runBlock("host2", mirror[1])
 	s.awaitQueue("host1", 1, 1)
 	s.typeCommand("host2", "! ls "+copiesOfOtherServer+"* && ! systemctl is-enabled mailraft-fence")
 	s.typeCommand("host2", "mailraft host queue-mirror on")
@@ -228,7 +235,8 @@ func (s *spoolSite) disturbRunningServer() {
 	s.typeCommand("host1", "postsuper -d ALL")
 }
 
-// awaitStrandedMail waits until the status names the command for the mail of host1, and returns it.
+// awaitStrandedMail waits until the status suggests taking over host1's queue,
+// and returns that action.
 func (s *spoolSite) awaitStrandedMail() api.Action {
 	command := strings.TrimSpace(s.Section("Take over the Postfix queue")[0])
 	isTakeover := func(a api.Action) bool { return a.Command == command }
@@ -241,15 +249,15 @@ func (s *spoolSite) returnAfterTakeover() {
 	debianHosts(s.t, "", "kill", "host1")
 	s.relay.setOpen(true)
 	s.awaitActive("b")
-	s.applyRemedy(s.awaitStrandedMail(), "host2")
+	s.applyFix(s.awaitStrandedMail(), "host2")
 	s.deliverAll("host2", "comeback")
 	s.countAtReceivers("comeback")
 
 	debianHosts(s.t, "", "start", "host1")
-	s.typeCommand("host1", fmt.Sprintf(`test $(ls /var/spool/postfix/mailraft/aside/*/ | grep -vc '\.') = %d`, waitingMessages))
+	s.typeCommand("host1", fmt.Sprintf(`test $(ls /var/spool/postfix/mailraft/aside/*/ | grep -vc '\.') = %d`, queuedMessages))
 	s.typeCommand("host1", "postsuper -H ALL")
 	s.awaitEmptyPostfix("host1")
-	s.awaitComplete("a")
+	s.awaitInSync("a")
 	s.countAtReceivers("comeback")
 }
 
@@ -278,5 +286,5 @@ func (s *spoolSite) awaitAutomaticTakeover() {
 
 func (s *spoolSite) replaceLostServer() {
 	s.ageCopies("30 minutes") // the copies were current at the failure, so their age needs no consent
-	s.play("host2", s.Section("Replace a failed server")[0])
+	s.runBlock("host2", s.Section("Replace a failed server")[0])
 }

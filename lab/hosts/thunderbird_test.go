@@ -59,7 +59,7 @@ func startThunderbird(t *testing.T, server string) *thunderbird {
 	tb.receive(new(any)) // the greeting
 
 	tb.call("WebDriver:NewSession", map[string]any{
-		"acceptInsecureCerts": true, "unhandledPromptBehavior": "ignore", "timeouts": map[string]any{"script": retryTime.Milliseconds()},
+		"acceptInsecureCerts": true, "unhandledPromptBehavior": "ignore", "timeouts": map[string]any{"script": retryTimeout.Milliseconds()},
 	})
 	tb.call("Marionette:SetContext", map[string]any{"value": "chrome"})
 	tb.run(fmt.Sprintf("await setUp(%q)", server))
@@ -114,7 +114,7 @@ func (tb *thunderbird) call(command string, params map[string]any) string {
 // receive decodes the next length-prefixed JSON message.
 func (tb *thunderbird) receive(into any) {
 	tb.t.Helper()
-	_ = tb.conn.SetReadDeadline(time.Now().Add(retryTime))
+	_ = tb.conn.SetReadDeadline(time.Now().Add(retryTimeout))
 
 	var size int64
 	_, err := fmt.Fscanf(tb.replies, "%d:", &size)

@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// An update must reach all that runs, or else the status must say so.
+// These tests check that an update reaches every running service, or that the
+// status reports those it missed.
 func TestUpdateOnDebian12(t *testing.T) { updateSite(t, "bookworm") }
 func TestUpdateOnDebian13(t *testing.T) { updateSite(t, "trixie") }
 
@@ -25,8 +26,8 @@ func updateSite(t *testing.T, release string) {
 	s.build()
 	s.probe("host1", "before")
 	copyPackage(t, packages+"/this", allHosts...)
-	s.followPage()
-	s.checkStranger("host1", "host2")
+	s.followInstallGuide()
+	s.checkInternalPorts("host1", "host2")
 
 	s.updateOtherPrograms()
 	copyPackage(t, packages+"/other", allHosts...)
@@ -47,7 +48,8 @@ func updateSite(t *testing.T, release string) {
 	s.updateSingleServer(packages)
 }
 
-// replaceFile returns a command that replaces a program as an update does, but restarts nothing.
+// replaceFile returns a command that replaces an executable as an update would,
+// without restarting anything.
 func replaceFile(path string) string {
 	return fmt.Sprintf("cp -p %s %[1]s.new && mv %[1]s.new %[1]s", path)
 }
@@ -64,7 +66,8 @@ func (s *site) updateOtherPrograms() {
 	s.awaitHealthy()
 }
 
-// updateWithRejectedFiles lets the checks of Dovecot and of HAProxy fail for the new files.
+// updateWithRejectedFiles makes Dovecot's and HAProxy's configuration checks
+// reject the updated files.
 func (s *site) updateWithRejectedFiles() {
 	s.writeFile("host2", "/usr/local/bin/haproxy", "#!/bin/sh\nexit 1\n")
 	s.writeFile("host2", "/usr/local/bin/doveconf",
@@ -75,7 +78,7 @@ func (s *site) updateWithRejectedFiles() {
 	s.awaitLogin("host2")
 
 	s.typeCommand("host2", "rm /usr/local/bin/* && mailraft host reconfigure")
-	s.checkRenewed("host2")
+	s.checkUpdated("host2")
 }
 
 func (s *site) updateWithoutPeer() {
@@ -85,11 +88,12 @@ func (s *site) updateWithoutPeer() {
 		return err
 	})
 	s.typeCommand("host1", installPackage)
-	s.checkRenewed("host1")
+	s.checkUpdated("host1")
 	debianHosts(s.t, "", "start", "host2")
 }
 
-// updateWithoutQuorum checks that users keep the only process that still knows the active server.
+// updateWithoutQuorum checks that HAProxy isn't replaced while there's no
+// quorum, since it's the only process that still knows which server is active.
 func (s *site) updateWithoutQuorum() {
 	for _, host := range allHosts {
 		s.typeCommand(host, "systemctl stop mailraft")
@@ -98,7 +102,8 @@ func (s *site) updateWithoutQuorum() {
 	s.awaitLogin("host1")
 }
 
-// updateSingleServer uses a host that only "dovecot setup" has prepared. It changes to the first package.
+// updateSingleServer tests a host that was only configured with "dovecot
+// setup", by downgrading it to the original package.
 func (s *site) updateSingleServer(packages string) {
 	s.installPackages("host3", "dovecot-imapd", "dovecot-lmtpd", "dovecot-sieve")
 	s.typeCommand("host3", "systemctl stop dovecot && mailraft dovecot setup >/dev/null && systemctl start dovecot")
@@ -108,8 +113,9 @@ func (s *site) updateSingleServer(packages string) {
 	s.typeCommand("host3", installPackage+" && ! grep -r renewed /etc/dovecot/mailraft")
 }
 
-// checkRenewed asks the running programs for the marks of build.OtherFiles.
-func (s *site) checkRenewed(host string) {
+// checkUpdated checks that the running services show the markers added by
+// build.ChangedHostFiles.
+func (s *site) checkUpdated(host string) {
 	s.awaitLogin(host)
 	s.typeCommand(host, `set -e
 		/etc/dovecot/mailraft/mailraft-hook 2>&1 | grep renewed

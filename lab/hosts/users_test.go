@@ -1,7 +1,8 @@
 //go:build e2e
 
-// Each program that the package starts, and each monitoring program, gets only the rights that it needs. This file
-// checks these rights on a machine that runs a member and a front end.
+// This file checks that the package's services and monitoring tools only have
+// the privileges they need, on a machine that runs both a member and a
+// frontend.
 
 package hosts
 
@@ -12,13 +13,13 @@ import (
 )
 
 const (
-	keyOfMember = "/etc/mailraft/mx.key"
-	secret      = "text-of-a-secret"
+	memberKeyFile = "/etc/mailraft/mx.key"
+	secret        = "text-of-a-secret"
 )
 
-// checkUsers checks what the user of the front end and the user of a monitoring program can do.
+// checkUsers checks what the frontend's user and a monitoring user are allowed to do.
 func (a *administrator) checkUsers(host string) {
-	a.typeCommand(host, "echo "+secret+" | install -m 640 -g mailraft /dev/stdin "+keyOfMember)
+	a.typeCommand(host, "echo "+secret+" | install -m 640 -g mailraft /dev/stdin "+memberKeyFile)
 	a.typeCommand(host, "useradd nagios")
 	a.typeCommand(host, "usermod -a -G mailraft-status nagios")
 	frontend := strings.TrimSpace(a.typeCommand(host, "stat -c %U /proc/$(systemctl show --property=MainPID --value mailraft-frontend)"))
@@ -27,7 +28,7 @@ func (a *administrator) checkUsers(host string) {
 		_, err := tryDebianHosts("", "run", host, "--", "runuser", "-u", user, "--", "sh", "-c", command)
 		return err == nil
 	}
-	for _, command := range []string{"head -c1 " + content, "cat " + keyOfMember, "mailraft message list"} {
+	for _, command := range []string{"head -c1 " + content, "cat " + memberKeyFile, "mailraft message list"} {
 		if !may("mailraft", command) {
 			a.t.Errorf("the user of the member cannot run: %s", command)
 		}
@@ -46,8 +47,9 @@ func (a *administrator) checkUsers(host string) {
 	}
 }
 
-// checkImportTimer imports a list with the unit of the timer. Then the list is replaced by links to secrets, which
-// must not appear in the journal.
+// checkImportTimer imports a list using the timer's service unit. It then
+// replaces the list with links to secrets, which must not leak into the
+// journal.
 func (a *administrator) checkImportTimer(host string, operate *page.Page) {
 	const list, unit = "/etc/postfix/relay_recipients", "mailraft-import@etc-postfix-relay_recipients.service"
 	a.typeCommand(host, "mkdir -p /etc/postfix && echo 'listed@example.org OK' >"+list)
@@ -56,9 +58,9 @@ func (a *administrator) checkImportTimer(host string, operate *page.Page) {
 	a.typeCommand(host, "systemctl start "+unit)
 	a.typeCommand(host, "mailraft directory mailbox list | grep listed@example.org")
 
-	a.typeCommand(host, "install -m 600 "+keyOfMember+" /etc/file-of-root")
-	a.typeCommand(host, "install -m 600 -o mailraft "+keyOfMember+" /var/lib/mailraft/file-of-member")
-	for _, target := range []string{"/etc/file-of-root", keyOfMember, "/var/lib/mailraft/file-of-member"} {
+	a.typeCommand(host, "install -m 600 "+memberKeyFile+" /etc/file-of-root")
+	a.typeCommand(host, "install -m 600 -o mailraft "+memberKeyFile+" /var/lib/mailraft/file-of-member")
+	for _, target := range []string{"/etc/file-of-root", memberKeyFile, "/var/lib/mailraft/file-of-member"} {
 		a.typeCommand(host, "ln -sf "+target+" "+list+" && systemctl reset-failed && ! systemctl start "+unit)
 	}
 	if out := a.typeCommand(host, "journalctl --sync && journalctl --no-pager -o cat -u "+unit); strings.Contains(out, secret) {

@@ -80,7 +80,7 @@ func (w *walkthrough) editAddresses(host string) {
 
 // cloneOriginal follows steps 1 to 3.
 func (w *walkthrough) cloneOriginal() {
-	w.play("host1", w.doc.Section("1. Install the package")[0])
+	w.runBlock("host1", w.doc.Section("1. Install the package")[0])
 	for _, subject := range []string{"old-1", "old-2", "old-3", "old-4"} {
 		w.deliver("host1", subject)
 	}
@@ -88,9 +88,9 @@ func (w *walkthrough) cloneOriginal() {
 	w.writeFile("host1", "/etc/cron.d/report", "@reboot root echo Subject: report | /usr/sbin/sendmail bert@example.org\n")
 
 	blocks := w.doc.Section("2. Clone your server")
-	w.play("host1", blocks[0])
+	w.runBlock("host1", blocks[0])
 	debianHosts(w.t, "", "clone", "host1", "host2")
-	w.play("host1", blocks[1])
+	w.runBlock("host1", blocks[1])
 	w.keepWorking("host1", "first")
 
 	w.prepareOffline("host2")
@@ -102,10 +102,10 @@ func (w *walkthrough) prepareOffline(clone string) {
 	debianHosts(w.t, "", "boot-offline", clone)
 	w.awaitCommand(clone, "systemctl is-active mariadb dovecot | grep -cx active | grep 2")
 
-	w.play(clone, forClone(clone, w.doc.Block("hostnamectl")))
+	w.runBlock(clone, forClone(clone, w.doc.Block("hostnamectl")))
 	w.editAddresses(clone)
 	w.typeCommand(clone, "postqueue -j | grep later-")
-	w.play(clone, w.doc.Block("mv maildrop"))
+	w.runBlock(clone, w.doc.Block("mv maildrop"))
 	w.typeCommand(clone, "grep -rl later- /var/spool/postfix.cloned.*")
 }
 
@@ -128,19 +128,19 @@ func (w *walkthrough) createPair() {
 	w.replicateRedis()
 
 	blocks := w.doc.Section("6. Set up mailraft")
-	w.play("host1", blocks[0])
-	w.play("host3", blocks[1])
+	w.runBlock("host1", blocks[0])
+	w.runBlock("host3", blocks[1])
 	w.token = w.lastToken
 	w.forgetToMoveQueue()
-	w.play("host2", blocks[2])
-	w.play("host1", blocks[3])
+	w.runBlock("host2", blocks[2])
+	w.runBlock("host1", blocks[3])
 	w.awaitCommand("host1", blocks[4])
 
 	blocks = w.doc.Section("7. Test a switchover")
-	w.play("host1", blocks[0])
+	w.runBlock("host1", blocks[0])
 	w.awaitActive("b")
 	w.checkCaughtUp("host2", "first")
-	w.play("host1", blocks[1])
+	w.runBlock("host1", blocks[1])
 	w.awaitActive("a")
 	w.checkSentOnce("first")
 }
@@ -162,7 +162,7 @@ func (w *walkthrough) followAdvice(host string, problems ...string) {
 	}
 	for line := range strings.Lines(out) {
 		if command, isCommand := strings.CutPrefix(line, "     "); isCommand {
-			w.play(host, command)
+			w.runBlock(host, command)
 		}
 	}
 }
@@ -170,7 +170,7 @@ func (w *walkthrough) followAdvice(host string, problems ...string) {
 // goLive follows steps 8 to 10.
 func (w *walkthrough) goLive() {
 	w.shareAddress()
-	w.startAuthority()
+	w.startCA()
 	certbot := w.guide.Section(certificateRecipe)
 	w.apply(w.mailboxHosts(), certbot[:3]...)
 
@@ -182,19 +182,19 @@ func (w *walkthrough) goLive() {
 
 		path, _ := page.FileName(blocks[0])
 		w.writeFile(host, path, w.runScript(host, "grep -Ev '^ssl_server_(cert|key)_file' "+path)+"\n"+blocks[0])
-		w.play(host, blocks[1])
+		w.runBlock(host, blocks[1])
 		w.awaitCertificate(host, readSubmissionCertificate)
 	}
 	w.awaitCertificate("host1", readIMAPCertificate)
 
-	w.play("host2", w.doc.Section("10. Go live")[0])
+	w.runBlock("host2", w.doc.Section("10. Go live")[0])
 	w.awaitCommand("host1", "mailraft host compare")
 	w.awaitHolder("host1")
 }
 
 func (w *walkthrough) loseOriginal() {
 	w.deliver("host2", "before-failover")
-	w.awaitComplete("b")
+	w.awaitInSync("b")
 	w.cutPower("host1")
 
 	w.awaitActive("b")
@@ -203,7 +203,7 @@ func (w *walkthrough) loseOriginal() {
 }
 
 func (w *walkthrough) cloneSurvivor() {
-	w.play("host2", w.doc.Block("mailraft host replace"))
+	w.runBlock("host2", w.doc.Block("mailraft host replace"))
 	w.queueMail("host2", "second")
 	debianHosts(w.t, "", "clone", "host2", "host1")
 	debianHosts(w.t, "", "save", "host1")
@@ -213,8 +213,8 @@ func (w *walkthrough) cloneSurvivor() {
 	debianHosts(w.t, "", "restore", "host1")
 
 	w.prepareOffline("host1")
-	w.play("host1", w.doc.Block("mv /var/vmail"))
-	w.play("host1", w.doc.Block("dpkg-reconfigure"))
+	w.runBlock("host1", w.doc.Block("mv /var/vmail"))
+	w.runBlock("host1", w.doc.Block("dpkg-reconfigure"))
 	w.bringOnline("host1")
 }
 
@@ -226,7 +226,7 @@ func (w *walkthrough) joinWithoutCleaningUp() {
 	w.typeCommand("host1", "ip address flush dev wg0 && ip address add 10.25.0.11/24 dev wg0")
 	w.followAdvice("host1", "cannot reach", "also named mbx2", "must never run here", "sent twice", "must start without mail")
 
-	w.play("host1", forClone("host1", w.doc.Block("hostnamectl")))
+	w.runBlock("host1", forClone("host1", w.doc.Block("hostnamectl")))
 	w.editAddresses("host1")
 	w.followAdvice("host1", "2 preflight checks failed", "cannot reach", "must start without mail")
 }
@@ -253,15 +253,15 @@ func (w *walkthrough) reconfigureClone() {
 
 func (w *walkthrough) joinReplacement() {
 	w.typeCommand("client", "! (exec 3<>/dev/tcp/host1/25)")
-	w.play("host1", w.doc.Block("enable --now dovecot"))
+	w.runBlock("host1", w.doc.Block("enable --now dovecot"))
 	w.apply([]string{"host1"}, w.guide.Block("vrrp_instance"))
 	w.apply([]string{"host1"}, w.guide.Section(certificateRecipe)[1:]...)
-	w.play("host1", w.doc.Block("postconf -X"))
-	w.awaitComplete("a")
+	w.runBlock("host1", w.doc.Block("postconf -X"))
+	w.awaitInSync("a")
 	w.awaitHealthy()
 	w.checkSentOnce("second")
 
-	w.play("host1", adapt("host2", w.doc.Block("--away-from")))
+	w.runBlock("host1", adapt("host2", w.doc.Block("--away-from")))
 	w.awaitActive("a")
 	w.awaitHolder("host1")
 	w.checkCaughtUp("host1", "second")
@@ -269,7 +269,7 @@ func (w *walkthrough) joinReplacement() {
 	w.deliver("host1", "after-replacement")
 	w.checkBothDirections()
 
-	w.play("host1", adapt("host2", w.doc.Block("--back-to")))
+	w.runBlock("host1", adapt("host2", w.doc.Block("--back-to")))
 	w.awaitActive("b")
 	w.awaitInbox("host2")
 }

@@ -20,12 +20,13 @@ import (
 	"mailraft/admin/api"
 )
 
-// The programs of a site with MariaDB and fail2ban break one at a time, on the active and on the passive server. The status
-// must name each fault once, and its remedy must end it.
+// These tests break the services of a site with MariaDB and fail2ban one at a
+// time, on both the active and the passive server. The status must report each
+// problem once, and its suggested fix must clear it.
 func TestWatchdogOnDebian12(t *testing.T) { watchSite(t, "bookworm") }
 func TestWatchdogOnDebian13(t *testing.T) { watchSite(t, "trixie") }
 
-// quickInterval replaces the minute between two checks, except in the first fault.
+// quickInterval replaces the default one-minute check interval after the first fault.
 const quickInterval = 6 * time.Second
 
 func watchSite(t *testing.T, release string) {
@@ -37,13 +38,13 @@ func watchSite(t *testing.T, release string) {
 	s := newSite(t)
 	s.buildWithMariaDB()
 	copyPackage(t, packages+"/this", allHosts...)
-	s.followPage()
+	s.followInstallGuide()
 
-	s.step("both servers stop Postfix and HAProxy", s.stopEntrances)
-	s.quickenChecks()
+	s.step("both servers stop Postfix and HAProxy", s.stopPublicServices)
+	s.speedUpChecks()
 	s.step("the probes log few lines", s.countLogLines)
-	s.step("no alarm", s.doOrdinaryThings)
-	s.step("the site refuses the probes", s.refuseProbes)
+	s.step("no alarm", s.doRoutineTasks)
+	s.step("the site refuses the probes", s.rejectProbes)
 	s.step("lookups are slow", s.delayLookups)
 	s.step("MariaDB stops on the active server", s.stopActiveDatabase)
 	s.step("a difference is accepted", s.acceptDifference)
@@ -52,9 +53,9 @@ func watchSite(t *testing.T, release string) {
 
 	s.moveMailToSmallDisks()
 	for _, f := range siteFaults {
-		s.step(f.name+" on the passive server", func() { s.provoke(f, s.findServer(false)) })
+		s.step(f.name+" on the passive server", func() { s.injectAndFix(f, s.findServer(false)) })
 		if !f.isOnlyPassive {
-			s.step(f.name+" on the active server", func() { s.provoke(f, s.findServer(true)) })
+			s.step(f.name+" on the active server", func() { s.injectAndFix(f, s.findServer(true)) })
 		}
 	}
 	s.step("the mailboxes are not copied", s.stopSyncService)
@@ -63,14 +64,14 @@ func watchSite(t *testing.T, release string) {
 
 // siteFault is one way to break a server.
 type siteFault struct {
-	name          string
-	cause         string                     // a command
-	causeFunc     func(s *site, host string) // replaces cause
-	problem       string                     // a regular expression; HOST stands for the server
-	repair        string                     // what the administrator must do before the printed remedy
-	repairFunc    func(s *site, host string) // replaces repair
-	endsByItself  bool
-	isOnlyPassive bool // the servers are alike in it, or another step covers the active one
+	name                string
+	cause               string                     // shell command
+	causeFunc           func(s *site, host string) // used instead of cause
+	problem             string                     // regular expression, with HOST standing for the server
+	repair              string                     // command to run before the suggested fix
+	repairFunc          func(s *site, host string) // used instead of repair
+	clearsAutomatically bool
+	isOnlyPassive       bool // both servers behave alike, or another step covers the active one
 }
 
 const (
@@ -110,7 +111,7 @@ var siteFaults = []siteFault{
 		causeFunc:  func(s *site, host string) { s.installCertificate(host, -day, sharedName); s.reloadPrograms(host) },
 		repairFunc: func(s *site, host string) { s.installCertificate(host, 89*day, sharedName) }},
 	{name: "the firewall is flushed", cause: "nft -f /etc/nftables.conf",
-		problem: "HOST: mailraft's nftables table .* missing", endsByItself: true},
+		problem: "HOST: mailraft's nftables table .* missing", clearsAutomatically: true},
 	{name: "the firewall cannot be loaded", cause: "echo broken >/etc/mailraft/firewall.nft && nft delete table inet mailraft",
 		problem: "HOST: mailraft's nftables table is missing"},
 	{name: "the disk is nearly full", cause: "fallocate -l $(($(df -B1 --output=avail /var/vmail | tail -n 1) - 2000000)) /var/vmail/filler",
@@ -142,7 +143,8 @@ var siteFaults = []siteFault{
 		problem: "HOST: Dovecot is missing mailraft's settings"},
 }
 
-// step runs a part of the test that begins and ends with a healthy site. After a failure, later parts would prove nothing.
+// step runs a subtest that starts and ends with a healthy site. A failure stops
+// the whole test, since later steps would be meaningless.
 func (s *site) step(name string, run func()) {
 	whole := s.t
 	isPassed := whole.Run(name, func(t *testing.T) {
@@ -175,10 +177,11 @@ func (s *site) buildWithMariaDB() {
 	s.typeCommand("host1", "echo Subject: old | sendmail anna@example.org")
 }
 
-// sharedName is the name that mail programs use for both servers.
+// sharedName is the hostname that mail clients use for both servers.
 const sharedName = "imap.example.org"
 
-// installCertificate gives Postfix and Dovecot a certificate for 90 days, of which some time is left.
+// installCertificate gives Postfix and Dovecot a 90-day certificate that
+// expires after left.
 func (s *site) installCertificate(host string, left time.Duration, names ...string) {
 	key, _ := ecdsa.GenerateKey(elliptic.P256(), rand.Reader) // fails only without randomness
 	end := time.Now().Add(left)
@@ -196,14 +199,15 @@ func (s *site) installCertificate(host string, left time.Duration, names ...stri
 
 func (s *site) reloadPrograms(host string) { s.typeCommand(host, "systemctl reload postfix dovecot") }
 
-func (s *site) quickenChecks() {
+func (s *site) speedUpChecks() {
 	for _, host := range s.mailboxHosts() {
 		s.writeFile(host, "/etc/mailraft/host.env", fmt.Sprintf("OPTIONS=--interval %s\n", quickInterval))
 		s.typeCommand(host, "systemctl restart mailraft-host")
 	}
 }
 
-// moveMailToSmallDisks puts the mailboxes on disks that a test can fill. They do not survive a reboot.
+// moveMailToSmallDisks moves the mailboxes to filesystems that are small enough
+// to fill. They don't survive a reboot.
 func (s *site) moveMailToSmallDisks() {
 	s.awaitDelivery()
 	s.typeCommand("host1", pauseSync)
@@ -215,7 +219,8 @@ func (s *site) moveMailToSmallDisks() {
 	s.awaitHealthy()
 }
 
-// readStatus returns the status as the witness sees it, on which no program is broken.
+// readStatus returns the status from the witness, whose services are never
+// broken by the tests.
 func (s *site) readStatus() (st api.Status, err error) {
 	out, _ := tryDebianHosts("", "run", "host3", "--", "mailraft", "status", "-o", "json") // the exit code is the health
 	if err := json.Unmarshal([]byte(out), &st); err != nil {
@@ -224,7 +229,8 @@ func (s *site) readStatus() (st api.Status, err error) {
 	return st, nil
 }
 
-// awaitStatus waits for at most three minutes until the status meets a condition, and returns it.
+// awaitStatus waits up to retryTimeout for the status to meet a condition, and
+// returns it.
 func (s *site) awaitStatus(what string, isMet func(api.Status) bool) (st api.Status) {
 	s.t.Helper()
 	began := time.Now()
@@ -239,7 +245,8 @@ func (s *site) awaitStatus(what string, isMet func(api.Status) bool) (st api.Sta
 	return st
 }
 
-// awaitProblem waits until the status has just one problem, which must match a regular expression.
+// awaitProblem waits until the status reports exactly one problem, which
+// matches the regular expression pattern.
 func (s *site) awaitProblem(pattern string) api.Status {
 	s.t.Helper()
 	problem := regexp.MustCompile("^" + pattern)
@@ -253,8 +260,9 @@ func (s *site) findServer(isActive bool) string {
 	return st.Servers[slices.IndexFunc(st.Servers, func(x api.Server) bool { return x.Active == isActive })].Name
 }
 
-// provoke breaks a server, and repairs it with the first remedy of the status.
-func (s *site) provoke(f siteFault, host string) {
+// injectAndFix breaks a server, then repairs it with the first fix that the
+// status suggests.
+func (s *site) injectAndFix(f siteFault, host string) {
 	run := func(command string, function func(*site, string)) {
 		if function != nil {
 			function(s, host)
@@ -265,28 +273,30 @@ func (s *site) provoke(f siteFault, host string) {
 
 	run(f.cause, f.causeFunc)
 	st := s.awaitProblem(strings.ReplaceAll(f.problem, "HOST", host))
-	if f.endsByItself {
+	if f.clearsAutomatically {
 		s.typeCommand("client", "! (exec 3<>/dev/tcp/"+host+"/24)") // fail2ban would count connections to the other ports
 		return
 	}
 
 	run(f.repair, f.repairFunc)
-	s.applyRemedy(st.Actions[0], host)
+	s.applyFix(st.Actions[0], host)
 }
 
-// machines has the machines by the names that their hosts give themselves.
+// machines maps the servers' own hostnames to test machines.
 var machines = map[string]string{"mbx1.example.org": "host1", "mbx2.example.org": "host2"}
 
-// applyRemedy runs a remedy on its host. One that names no host runs on the given one.
-func (s *site) applyRemedy(a api.Action, host string) {
+// applyFix runs a suggested fix on host. It fails the test if the fix is meant
+// for a different host.
+func (s *site) applyFix(a api.Action, host string) {
 	if a.Host != "" && machines[a.Host] != host {
 		s.t.Fatalf("the remedy %q is for %s, want %s", a.Command, a.Host, host)
 	}
 	s.typeCommand(host, a.Command)
 }
 
-// stopEntrances stops all that users and senders reach. The checks have their usual intervals.
-func (s *site) stopEntrances() {
+// stopPublicServices stops Postfix and HAProxy on both servers. The checks
+// still run at their default intervals.
+func (s *site) stopPublicServices() {
 	for _, host := range s.mailboxHosts() {
 		s.typeCommand(host, "systemctl stop postfix mailraft-haproxy")
 	}
@@ -301,7 +311,8 @@ func (s *site) stopEntrances() {
 	}
 }
 
-// stayHealthy fails if the status has a problem within a time in which the servers repeat all but the hourly checks.
+// stayHealthy fails if the status reports any problem. It watches for long
+// enough that all but the hourly checks run again.
 func (s *site) stayHealthy() {
 	s.t.Helper()
 	for end := time.Now().Add(12 * quickInterval); time.Now().Before(end); time.Sleep(2 * time.Second) {
@@ -311,10 +322,11 @@ func (s *site) stayHealthy() {
 	}
 }
 
-// linesMax limits the lines that the probes add to the logs of one server in an hour.
-const linesMax = 700
+// maxLines limits how many log lines the probes may cause per server per hour.
+const maxLines = 700
 
-// countLogLines prints the figures in docs/operations/monitoring.md. The probes must not log in.
+// countLogLines prints the figures for docs/operations/monitoring.md, and
+// checks that the probes don't log in.
 func (s *site) countLogLines() {
 	s.awaitHealthy()
 	began := time.Now()
@@ -328,7 +340,7 @@ func (s *site) countLogLines() {
 		}
 		postfix, dovecot, own := count(` postfix\S*\[`), count(`-login: `), count(` haproxy\[`)
 		s.t.Logf("%s logs in an hour: Postfix %.0f lines, Dovecot %.0f, HAProxy %.0f", host, postfix, dovecot, own)
-		if postfix+dovecot+own > linesMax {
+		if postfix+dovecot+own > maxLines {
 			s.t.Errorf("%s logs too much:\n%s", host, log)
 		}
 		if count(`-login: Log(in|ged in):`) > 0 {
@@ -337,8 +349,8 @@ func (s *site) countLogLines() {
 	}
 }
 
-// doOrdinaryThings does what an administrator does on any day.
-func (s *site) doOrdinaryThings() {
+// doRoutineTasks performs everyday administration, which must not raise an alert.
+func (s *site) doRoutineTasks() {
 	for _, host := range []string{"host2", "host1"} {
 		s.installCertificate(host, 89*day, sharedName)
 		s.reloadPrograms(host)
@@ -348,14 +360,16 @@ func (s *site) doOrdinaryThings() {
 	s.stayHealthy()
 
 	for i, block := range s.Section("Test a failover") {
-		s.play("host1", block)
+		s.runBlock("host1", block)
 		s.awaitActive([]string{"b", "a"}[i])
 	}
 	s.awaitHealthy()
 	s.stayHealthy()
 }
 
-// delayLookups lets the lookups of the active server wait, as a flood of wrong passwords does. Even a test mailbox must move no user.
+// delayLookups stalls user lookups on the active server, as a flood of wrong
+// passwords would. That must not cause a failover, even with a test mailbox
+// configured.
 func (s *site) delayLookups() {
 	s.typeCommand("host1", "mailraft database set DB1 --test-mailbox carl@example.org")
 	s.typeCommand("host1", `systemd-run mariadb mail -e 'lock tables users write; select sleep(150)'`)
@@ -368,7 +382,8 @@ func (s *site) delayLookups() {
 	s.typeCommand("host1", "mailraft database set DB1 --test-mailbox ''")
 }
 
-// stopActiveDatabase lets the users move once, but not back within the hour.
+// stopActiveDatabase checks that stopping MariaDB on the active server causes a
+// failover, but not a second one within the hour.
 func (s *site) stopActiveDatabase() {
 	s.typeCommand("host1", "systemctl stop mariadb")
 	s.awaitActive("b")
@@ -381,13 +396,13 @@ func (s *site) stopActiveDatabase() {
 	if !strings.HasPrefix(st.Headline.Text, "Users are on host2 after a failover") {
 		s.t.Errorf("the headline is %q", st.Headline.Text)
 	}
-	s.applyRemedy(st.Actions[0], "host1")
+	s.applyFix(st.Actions[0], "host1")
 	s.awaitHealthy()
 
 	s.typeCommand("host2", "systemctl stop mariadb")
 	s.awaitProblem("host2: Dovecot cannot serve any users")
 	time.Sleep(time.Minute) // twice failover-after
-	s.applyRemedy(s.awaitProblem("host2: Dovecot cannot serve any users").Actions[0], "host2")
+	s.applyFix(s.awaitProblem("host2: Dovecot cannot serve any users").Actions[0], "host2")
 	s.awaitHealthy()
 	s.awaitActive("b")
 }
@@ -399,10 +414,11 @@ func (s *site) acceptDifference() {
 	if out := s.typeCommand("host1", "! "+blocks[0]); strings.Contains(out, "sql-password") {
 		s.t.Error("the comparison shows a password")
 	}
-	s.play("host1", blocks[1])
+	s.runBlock("host1", blocks[1])
 }
 
-// addUserToOneServer causes a difference, and also a mailbox that cannot be copied.
+// addUserToOneServer causes both configuration drift and a mailbox that can't
+// be replicated.
 func (s *site) addUserToOneServer() {
 	const insert = `mariadb mail -e "insert into users values ('new@example.org', 'secret', '1G')"`
 	s.typeCommand("host1", insert+" && systemctl reload mailraft-host")
@@ -410,7 +426,7 @@ func (s *site) addUserToOneServer() {
 	s.typeCommand("host2", insert+" && mailraft host compare")
 }
 
-// rebootPassiveServer cuts the power for two minutes.
+// rebootPassiveServer powers off the passive server for two minutes.
 func (s *site) rebootPassiveServer() {
 	host := s.findServer(false)
 	debianHosts(s.t, "", "kill", host)
@@ -428,7 +444,7 @@ func (s *site) rebootPassiveServer() {
 func (s *site) stopSyncService() {
 	s.typeCommand("host1", pauseSync)
 	time.Sleep(9 * time.Minute) // the members wait for ten
-	s.applyRemedy(s.awaitProblem("database DB1: the replication service is not reporting").Actions[0], "host1")
+	s.applyFix(s.awaitProblem("database DB1: the replication service is not reporting").Actions[0], "host1")
 }
 
 func (s *site) checkBans() {

@@ -1,7 +1,8 @@
 //go:build e2e
 
-// Most small sites own two servers. This file checks that the documents alone take such a site to a
-// setup in which either server can lose its power.
+// Most small sites have two servers. This file checks that the docs alone are
+// enough to set up such a site so that it survives a power failure on either
+// one.
 
 package hosts
 
@@ -22,14 +23,15 @@ import (
 	"mailraft/lab/page"
 )
 
-// The longest times after the power cut that the documents promise.
+// The maximum recovery times after a power failure that the docs promise.
 const (
 	acceptWithin = 10 * time.Second
 	followWithin = time.Minute
 )
 
-// Two hosts each run a member, Dovecot and HAProxy, and a third one is the witness. The host with the leader and the
-// active copy loses its power under load, and returns.
+// TestTwoServersAndWitness runs a member, Dovecot and HAProxy on each of two
+// hosts, with a third as the witness. The host with the leader and the active
+// copy loses power under load, and then comes back.
 func TestTwoServersAndWitness(t *testing.T) {
 	packages := runOnHosts(t, 3, "this")
 	if packages == "" {
@@ -38,7 +40,7 @@ func TestTwoServersAndWitness(t *testing.T) {
 	m := installTwoServers(t, packages+"/this")
 	mail := &ledger.Sender{Ledger: ledger.New(), Targets: []string{"host1:25", "host2:25"}, From: "you@example.net", Sessions: 4,
 		Recipient: func(int) string { return "anna@example.org" }, Size: func(n int) int { return 2000 + n*997%50_000 },
-		Pause: 100 * time.Millisecond, Every: time.Second, Timeout: 20 * time.Second}
+		RetryDelay: 100 * time.Millisecond, Interval: time.Second, Timeout: 20 * time.Second}
 	stopWatching := watchInbox(t, mail.Ledger)
 	defer stopWatching()
 
@@ -46,7 +48,7 @@ func TestTwoServersAndWitness(t *testing.T) {
 	stopSending := runInBackground(t, mail.Run)
 	defer stopSending()
 	awaitAccepted(t, mail.Ledger, 20)
-	m.awaitComplete("b")
+	m.awaitInSync("b")
 	m.typeCommand("host1", "mailraft boundary transfer-leader host1")
 	awaitAccepted(t, mail.Ledger, 40)
 	cut := time.Now()
@@ -64,10 +66,10 @@ func TestTwoServersAndWitness(t *testing.T) {
 
 	back := m.Section("Switch back to a recovered server")
 	debianHosts(t, "", "start", "host1")
-	m.awaitComplete("a")
+	m.awaitInSync("a")
 	m.awaitHealthy()
 	m.checkAcceptedMail(mail.Ledger, "host1")
-	m.play("host1", back[0]+back[1])
+	m.runBlock("host1", back[0]+back[1])
 	m.awaitActive("a")
 	mail.Count = 10
 	mail.Run(t.Context())
@@ -83,8 +85,8 @@ func installTwoServers(t *testing.T, packageDir string) *mailboxes {
 	a.createBoundary(packageDir)
 	install := page.Read(t, "install/package", "standalone/bootstrap")
 	rest := install.Section("Add a database, a domain and a mailbox")[0] + install.Section("Send a test message")[0]
-	if n := a.commands + strings.Count(rest, "\n"); n > commandsMax {
-		t.Errorf("docs/standalone/bootstrap.md needs %d commands with a witness, and may need %d", n, commandsMax)
+	if n := a.commands + strings.Count(rest, "\n"); n > maxCommands {
+		t.Errorf("docs/standalone/bootstrap.md needs %d commands with a witness, and may need %d", n, maxCommands)
 	}
 	a.typeCommand("host1", "mailraft boundary members | grep 'host3.*witness'")
 
@@ -92,20 +94,21 @@ func installTwoServers(t *testing.T, packageDir string) *mailboxes {
 	own := m.Section("Run everything on two servers")
 	for _, host := range a.mailboxHosts() {
 		debianHosts(t, "", "download", host, "haproxy", "nftables")
-		a.play(host, own[0])
+		a.runBlock(host, own[0])
 	}
 	m.setUpPair()
-	a.play("host1", m.Block("mailraft database add")+own[2])
+	a.runBlock("host1", m.Block("mailraft database add")+own[2])
 	a.typeCommand("host1", "mailraft directory mailbox add anna@example.org --database DB1")
-	m.awaitComplete("b")
+	m.awaitInSync("b")
 	for _, host := range a.mailboxHosts() {
-		a.play(host, own[1])
+		a.runBlock(host, own[1])
 		a.awaitHealthy()
 	}
 	return m
 }
 
-// runInBackground runs f until stop is called. stop waits for f, and can be called again.
+// runInBackground runs f until stop is called. stop waits for f to return, and
+// is safe to call more than once.
 func runInBackground(t *testing.T, f func(context.Context)) (stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
@@ -113,7 +116,7 @@ func runInBackground(t *testing.T, f func(context.Context)) (stop func()) {
 	return func() { cancel(); running.Wait() }
 }
 
-// awaitAccepted waits until n further messages are accepted.
+// awaitAccepted waits until n more messages have been accepted.
 func awaitAccepted(t *testing.T, l *ledger.Ledger, n int) {
 	t.Helper()
 	want := l.Accepted() + n
@@ -133,10 +136,11 @@ func checkTime(t *testing.T, event string, got, limit time.Duration) {
 	}
 }
 
-// markerInEnvelope finds the marker of a ledger in the Message-ID.
+// markerInEnvelope matches the ledger marker in a Message-ID.
 var markerInEnvelope = regexp.MustCompile(`<([\w-]+)@ledger\.invalid>`)
 
-// countInInbox reads anna's inbox through the HAProxy of a host, and returns how often each marker is there.
+// countInInbox reads anna's inbox through host's HAProxy and counts the
+// occurrences of each marker.
 func countInInbox(host string) (map[string]int, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second) // a mail program tries again, too
 	defer cancel()
@@ -148,7 +152,8 @@ func countInInbox(host string) (map[string]int, error) {
 	return counts, err
 }
 
-// fetchEnvelopes returns the answer of an IMAP server to a request for all envelopes in anna's inbox.
+// fetchEnvelopes fetches all envelopes in anna's inbox and returns the raw IMAP
+// response.
 func fetchEnvelopes(ctx context.Context, host string) (string, error) {
 	dialer := tls.Dialer{Config: &tls.Config{InsecureSkipVerify: true}} // Debian's Dovecot has signed its own certificate
 	c, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(host, "993"))
@@ -168,8 +173,9 @@ func fetchEnvelopes(ctx context.Context, host string) (string, error) {
 	return "", fmt.Errorf("%s has not listed the inbox: %.300s", host, answer.String())
 }
 
-// findDuplicates returns the markers that are in the inbox more often than their sender has sent them. A sender
-// repeats a message if the power cut has destroyed its 250.
+// findDuplicates returns the markers that appear in the inbox more often than
+// they were sent. A sender retries a message if its 250 reply was lost in the
+// power failure.
 func findDuplicates(l *ledger.Ledger, inbox map[string]int) (markers []string) {
 	for _, e := range l.Entries() {
 		if inbox[e.Marker] > e.Attempts {
@@ -179,7 +185,8 @@ func findDuplicates(l *ledger.Ledger, inbox map[string]int) (markers []string) {
 	return markers
 }
 
-// watchInbox reads anna's inbox every second until stop is called, because she must never see a message twice.
+// watchInbox checks anna's inbox every second until stop is called, because she
+// must never see a duplicate, even briefly.
 func watchInbox(t *testing.T, l *ledger.Ledger) (stop func()) {
 	return runInBackground(t, func(ctx context.Context) {
 		for ; ctx.Err() == nil; time.Sleep(time.Second) {
@@ -192,7 +199,8 @@ func watchInbox(t *testing.T, l *ledger.Ledger) (stop func()) {
 	})
 }
 
-// checkAcceptedMail waits until mailraft has delivered everything. Then anna must find each accepted message once.
+// checkAcceptedMail waits until everything is delivered, then checks that anna
+// has each accepted message once.
 func (m *mailboxes) checkAcceptedMail(l *ledger.Ledger, proxy string) {
 	m.t.Helper()
 	m.awaitDelivery()
@@ -212,7 +220,7 @@ func (m *mailboxes) checkAcceptedMail(l *ledger.Ledger, proxy string) {
 		m.t.Logf("%d messages were accepted, and anna finds %d different ones through %s", l.Accepted(), len(inbox), proxy)
 		return nil
 	})
-	if refusals := l.Refusals(); len(refusals) > 0 {
+	if refusals := l.Rejections(); len(refusals) > 0 {
 		m.t.Errorf("%d messages were refused permanently, such as: %s", len(refusals), refusals[0])
 	}
 }

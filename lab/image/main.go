@@ -1,9 +1,11 @@
-// Command image writes a container image with mailraft to standard output. "docker load" and
-// "podman load" read it.
+// Command image writes a mailraft container image to standard output, for use
+// with "docker load" or "podman load". It doesn't need root or a container
+// engine.
 //
-// The image has one layer: the static binary, the configuration file of the packages, and an empty
-// data directory. The format is the one of "docker save", which all versions of both programs read.
-// It needs neither root nor a container engine.
+// The image has a single layer containing the static binary, the same
+// configuration file as the distribution packages, and an empty data directory.
+// It uses the "docker save" format, which every version of Docker and Podman
+// can read.
 package main
 
 import (
@@ -25,14 +27,14 @@ func main() {
 		fmt.Fprintln(os.Stderr, "usage: image DIRECTORY ARCHITECTURE VERSION > FILE")
 		os.Exit(2)
 	}
-	seconds, _ := strconv.ParseInt(os.Getenv("SOURCE_DATE_EPOCH"), 10, 64) // 1970 without it
+	seconds, _ := strconv.ParseInt(os.Getenv("SOURCE_DATE_EPOCH"), 10, 64) // defaults to the Unix epoch
 	if err := write(os.Stdout, os.Args[1], os.Args[2], os.Args[3], time.Unix(seconds, 0).UTC()); err != nil {
 		fmt.Fprintln(os.Stderr, "write container image:", err)
 		os.Exit(1)
 	}
 }
 
-// config describes the container, as defined by the OCI image specification.
+// config is the image configuration defined by the OCI image specification.
 type config struct {
 	Created      time.Time `json:"created"`
 	Architecture string    `json:"architecture"`
@@ -50,15 +52,15 @@ type config struct {
 	} `json:"rootfs"`
 }
 
-// manifest names the parts of an archive.
+// manifest is an entry in the archive's manifest.json.
 type manifest struct {
 	Config   string
 	RepoTags []string
 	Layers   []string
 }
 
-// write writes an image with the files in dir, which cmd/mailraft/packaging/build.sh has prepared. The
-// same arguments give the same bytes.
+// write builds an image from the files that cmd/mailraft/packaging/build.sh
+// placed in dir, and writes it to out. The output is reproducible.
 func write(out io.Writer, dir, architecture, version string, created time.Time) error {
 	layer, err := packLayer(dir, created)
 	if err != nil {
@@ -72,23 +74,23 @@ func write(out io.Writer, dir, architecture, version string, created time.Time) 
 	c.Config.Volumes = map[string]struct{}{"/etc/mailraft": {}, "/var/lib/mailraft": {}}
 	c.RootFS.Type = "layers"
 	c.RootFS.DiffIDs = []string{fmt.Sprintf("sha256:%x", sha256.Sum256(layer))}
-	description, err := json.Marshal(c)
+	configJSON, err := json.Marshal(c)
 	if err != nil {
 		return err
 	}
 	m := manifest{
-		Config:   fmt.Sprintf("%x.json", sha256.Sum256(description)),
+		Config:   fmt.Sprintf("%x.json", sha256.Sum256(configJSON)),
 		RepoTags: []string{"mailraft:" + version, "mailraft:latest"},
 		Layers:   []string{"layer.tar"},
 	}
-	list, err := json.Marshal([]manifest{m})
+	manifestJSON, err := json.Marshal([]manifest{m})
 	if err != nil {
 		return err
 	}
-	return pack(out, created, []file{{m.Config, 0o644, description}, {m.Layers[0], 0o644, layer}, {"manifest.json", 0o644, list}})
+	return pack(out, created, []file{{m.Config, 0o644, configJSON}, {m.Layers[0], 0o644, layer}, {"manifest.json", 0o644, manifestJSON}})
 }
 
-// packLayer returns the root directory of the container as an archive.
+// packLayer returns the container's root file system as a tar archive.
 func packLayer(dir string, created time.Time) ([]byte, error) {
 	program, err1 := os.ReadFile(filepath.Join(dir, "mailraft"))
 	settings, err2 := os.ReadFile(filepath.Join(dir, "mailraft.toml"))
@@ -111,7 +113,7 @@ func packLayer(dir string, created time.Time) ([]byte, error) {
 	return layer.Bytes(), err
 }
 
-// file is a file or, if its name ends with a slash, a directory. It belongs to root.
+// file is a tar entry owned by root. A name with a trailing slash denotes a directory.
 type file struct {
 	name    string
 	mode    int64
@@ -121,7 +123,7 @@ type file struct {
 func pack(out io.Writer, modified time.Time, files []file) error {
 	w := tar.NewWriter(out)
 	for _, f := range files {
-		// Without a type, the writer takes a name with a slash at the end for a directory.
+		// With Typeflag unset, archive/tar infers a directory from a trailing slash.
 		if err := w.WriteHeader(&tar.Header{Name: f.name, Mode: f.mode, Size: int64(len(f.content)), ModTime: modified}); err != nil {
 			return err
 		}

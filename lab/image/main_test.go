@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// Container engines refuse an image if a checksum is wrong or a part is missing.
+// Container engines reject an image with a wrong checksum or a missing part.
 func TestImageIsConsistent(t *testing.T) {
 	dir := t.TempDir()
 	for _, name := range []string{"mailraft", "mailraft.toml"} {

@@ -1,7 +1,8 @@
-// Command licenses prints the licenses of everything that is linked into mailraft, for the
-// packages. It lists all modules first, and then the full texts of their license files.
+// Command licenses prints the third-party license notices that ship in
+// mailraft's distribution packages. It lists every module linked into mailraft,
+// followed by the full text of their license files.
 //
-// It fails if it finds no license for a module. Run it in the source tree.
+// It fails if a module has no recognized license. Run it from the source tree.
 package main
 
 import (
@@ -22,7 +23,7 @@ import (
 )
 
 func main() {
-	modules, err := findModules("mailraft/cmd/mailraft")
+	modules, err := listModules("mailraft/cmd/mailraft")
 	if err == nil {
 		err = write(os.Stdout, modules)
 	}
@@ -32,13 +33,13 @@ func main() {
 	}
 }
 
-// module is a module with the license files that apply to its linked packages.
+// module is a Go module and the license files that cover its linked packages.
 type module struct {
-	name  string // with the version
+	name  string // module path and version
 	files map[string]string
 }
 
-// linkedPackage is the part of the output of "go list" that is needed.
+// linkedPackage holds the fields we need from "go list -json".
 type linkedPackage struct {
 	Dir    string
 	Module *struct {
@@ -47,9 +48,10 @@ type linkedPackage struct {
 	}
 }
 
-// findModules returns the modules of all packages that a program needs on the architectures for
-// which there are packages. Go's standard library counts as a module.
-func findModules(program string) ([]module, error) {
+// listModules returns the modules that program depends on, sorted by name. It
+// covers every architecture we ship, and treats the standard library as a
+// module.
+func listModules(program string) ([]module, error) {
 	goRoot, err := exec.Command("go", "env", "GOVERSION", "GOROOT").Output()
 	if err != nil {
 		return nil, fmt.Errorf("find Go: %w", err)
@@ -59,7 +61,7 @@ func findModules(program string) ([]module, error) {
 	if err := readLicenses(found[""].files, root); err != nil {
 		return nil, err
 	}
-	source, err := build.FindRoot()
+	source, err := build.Root()
 	if err != nil {
 		return nil, err
 	}
@@ -86,7 +88,7 @@ func findModules(program string) ([]module, error) {
 				m = module{p.Module.Path + " " + p.Module.Version, map[string]string{}}
 				found[p.Module.Path] = m
 			}
-			for dir := p.Dir; strings.HasPrefix(dir, p.Module.Dir); dir = filepath.Dir(dir) { // a package may have a license of its own
+			for dir := p.Dir; strings.HasPrefix(dir, p.Module.Dir); dir = filepath.Dir(dir) { // packages can have their own licenses
 				if err := readLicenses(m.files, dir); err != nil {
 					return nil, err
 				}
@@ -98,7 +100,7 @@ func findModules(program string) ([]module, error) {
 
 var licenseFile = regexp.MustCompile(`(?i)^(licen[cs]e|copying|notice|patents)([-.].*)?$`)
 
-// readLicenses adds the texts of the license files in a directory.
+// readLicenses adds the contents of dir's license files to files, keyed by path.
 func readLicenses(files map[string]string, dir string) error {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -118,8 +120,9 @@ func readLicenses(files map[string]string, dir string) error {
 	return nil
 }
 
-// kinds are the names of licenses, and a phrase that only their texts have.
-var kinds = []struct{ name, phrase string }{
+// knownLicenses lists the licenses we recognize, each with a phrase that
+// identifies its text.
+var knownLicenses = []struct{ name, phrase string }{
 	{"Apache-2.0", "Apache License"},
 	{"MPL-2.0", "Mozilla Public License"},
 	{"BSD", "Redistribution and use in source and binary forms"},
@@ -128,10 +131,11 @@ var kinds = []struct{ name, phrase string }{
 	{"public domain", "public domain"},
 }
 
-// describe names the licenses of a module. It returns an error if there is none that it knows.
-func (m module) describe() (string, error) {
+// licenseNames returns a comma-separated list of m's licenses, or an error if
+// none is recognized.
+func (m module) licenseNames() (string, error) {
 	var names []string
-	for _, k := range kinds {
+	for _, k := range knownLicenses {
 		for _, text := range m.files {
 			if strings.Contains(strings.Join(strings.Fields(text), " "), k.phrase) && !slices.Contains(names, k.name) {
 				names = append(names, k.name)
@@ -144,12 +148,12 @@ func (m module) describe() (string, error) {
 	return strings.Join(names, ", "), nil
 }
 
-// write writes the list of modules, and each different text once.
+// write writes the list of modules to w, followed by each distinct license text.
 func write(w io.Writer, modules []module) error {
 	var list strings.Builder
-	users := map[string][]string{} // modules by text
+	users := map[string][]string{} // license text -> module names
 	for _, m := range modules {
-		names, err := m.describe()
+		names, err := m.licenseNames()
 		if err != nil {
 			return err
 		}

@@ -6,7 +6,7 @@ import (
 )
 
 func TestEveryModuleHasItsLicense(t *testing.T) {
-	modules, err := findModules("mailraft/cmd/mailraft")
+	modules, err := listModules("mailraft/cmd/mailraft")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,32 +6,34 @@ import (
 	"slices"
 )
 
-// Record has an expectation for each message that a user has ever had, by its number.
+// A Record describes the expected contents of a mailbox. It has an entry for
+// every message the user has ever had, keyed by message number.
 type Record map[int]Expectation
 
-// Expectation says where a message should be. The zero value means that it must be nowhere.
+// An Expectation describes where a message should be. The zero value means that
+// the message must not be in any folder.
 type Expectation struct {
 	Match  Match
-	Places []Place // one for each copy, in any order; only for Exact and AnyFlags
+	Places []Place // one per copy, in any order; used with Exact and AnyFlags
 }
 
-// Match says how much a test knows about a message.
+// Match specifies how strictly an Expectation is checked.
 type Match int
 
 const (
-	Exact     Match = iota // the message has exactly these copies
-	AnyFlags               // like Exact, but each copy may be read or unread
-	Somewhere              // the message has at least one copy
-	Unknown                // the message may be anywhere, or gone
+	Exact     Match = iota // the copies must match Places exactly
+	AnyFlags               // like Exact, but ignores whether a copy has been read
+	Somewhere              // at least one copy must exist
+	Unknown                // the message may be in any folder, or none
 )
 
-// Place is one copy of a message.
+// A Place describes one copy of a message.
 type Place struct {
 	Folder string
 	IsRead bool
 }
 
-// In returns an unread copy in each of the folders.
+// In returns the places for one unread copy in each of the given folders.
 func In(folders ...string) (places []Place) {
 	for _, folder := range folders {
 		places = append(places, Place{Folder: folder})
@@ -46,18 +48,18 @@ func (p Place) String() string {
 	return p.Folder
 }
 
-// Fault says how a message differs from the record.
+// A Fault classifies how a message differs from the Record.
 type Fault string
 
 const (
-	Missing  Fault = "missing"
-	Twice    Fault = "twice"
-	CameBack Fault = "reappeared after deletion"
-	Misfiled Fault = "wrong folder or flags"
-	Foreign  Fault = "not sent to this user"
+	Missing    Fault = "missing"
+	Duplicated Fault = "twice"
+	Reappeared Fault = "reappeared after deletion"
+	Misfiled   Fault = "wrong folder or flags"
+	Foreign    Fault = "not sent to this user"
 )
 
-// Difference is a message that is not where the record expects it.
+// A Difference describes a message that doesn't match the Record.
 type Difference struct {
 	Number    int
 	Fault     Fault
@@ -68,7 +70,8 @@ func (d Difference) String() string {
 	return fmt.Sprintf("#%d: %s; found in %q, want %q", d.Number, d.Fault, d.Got, d.Want)
 }
 
-// Audit compares a mailbox with its record, and returns the differences in the order of their numbers.
+// Audit compares mailbox with record and returns the differences, sorted by
+// message number.
 func Audit(mailbox Mailbox, record Record) (differences []Difference) {
 	found := mailbox.Locate()
 	numbers := slices.AppendSeq(slices.Collect(maps.Keys(record)), maps.Keys(found))
@@ -85,9 +88,9 @@ func Audit(mailbox Mailbox, record Record) (differences []Difference) {
 		case len(d.Got) == 0 || len(d.Got) < len(d.Want):
 			d.Fault = Missing
 		case len(d.Want) == 0:
-			d.Fault = CameBack
+			d.Fault = Reappeared
 		case len(d.Got) > len(d.Want):
-			d.Fault = Twice
+			d.Fault = Duplicated
 		default:
 			d.Fault = Misfiled
 		}

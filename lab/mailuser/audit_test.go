@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestAuditNamesEachFault(t *testing.T) {
+func TestAuditReportsEachDiscrepancy(t *testing.T) {
 	read := []Place{{Folder: "INBOX", IsRead: true}}
 	for name, c := range map[string]struct {
 		expected Expectation
@@ -16,8 +16,8 @@ func TestAuditNamesEachFault(t *testing.T) {
 		"deleted":                {},
 		"lost":                   {expected: Expectation{Places: In("INBOX")}, want: []Fault{Missing}},
 		"one of two copies lost": {expected: Expectation{Places: In("INBOX", "INBOX")}, got: In("INBOX"), want: []Fault{Missing}},
-		"doubled":                {expected: Expectation{Places: In("INBOX")}, got: In("INBOX", "INBOX"), want: []Fault{Twice}},
-		"undeleted":              {got: In("INBOX"), want: []Fault{CameBack}},
+		"doubled":                {expected: Expectation{Places: In("INBOX")}, got: In("INBOX", "INBOX"), want: []Fault{Duplicated}},
+		"undeleted":              {got: In("INBOX"), want: []Fault{Reappeared}},
 		"other folder":           {expected: Expectation{Match: AnyFlags, Places: In("Work")}, got: In("INBOX"), want: []Fault{Misfiled}},
 		"flag lost":              {expected: Expectation{Places: read}, got: In("INBOX"), want: []Fault{Misfiled}},
 		"flag ignored":           {expected: Expectation{Match: AnyFlags, Places: In("INBOX")}, got: read},
@@ -41,14 +41,14 @@ func TestAuditNamesEachFault(t *testing.T) {
 	}
 }
 
-func TestAuditFindsTheMailOfAnotherUser(t *testing.T) {
+func TestAuditDetectsAnotherUsersMail(t *testing.T) {
 	differences := Audit(Mailbox{{Name: "INBOX", Messages: []Message{{Number: 7}}}}, Record{})
 	if len(differences) != 1 || differences[0].Fault != Foreign {
 		t.Errorf("the audit finds %v", differences)
 	}
 }
 
-func TestHistoryFindsWhatMisleadsACache(t *testing.T) {
+func TestHistoryDetectsChangesThatBreakClientCaches(t *testing.T) {
 	inbox := func(validity uint32, number int, modSeq uint64) Folder {
 		return Folder{User: "ann", Name: "INBOX", Validity: validity, ModSeq: modSeq, Messages: []Message{{UID: 1, Number: number}}}
 	}

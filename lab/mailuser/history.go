@@ -7,10 +7,15 @@ import (
 	"github.com/emersion/go-imap/v2"
 )
 
-// History has what mail programs would have cached of all folders that users have read, on any server. The zero value
-// is an empty history. It is not safe for concurrent use.
+// A History detects changes that would invalidate an IMAP client's cache: a UID
+// that is reused for a different message, or a HIGHESTMODSEQ that decreases. It
+// tracks every folder that any user has read, regardless of the server.
+//
+// The zero value is ready to use. A History is not safe for concurrent use.
 type History struct {
-	// AllowsNewValidity lets a folder with a new UIDVALIDITY use its UIDs again, as after its deletion.
+	// AllowsNewValidity treats a folder as new whenever its UIDVALIDITY
+	// changes, as happens when it's deleted and recreated. The folder may then
+	// reuse UIDs.
 	AllowsNewValidity bool
 
 	numbers map[messageKey]int
@@ -27,14 +32,15 @@ type messageKey struct {
 	uid    imap.UID
 }
 
-// CheckUIDs records the UIDs of a folder. It returns an error for each UID that has named another message before.
+// CheckUIDs records the UIDs in f. It returns an error listing any that
+// previously referred to a different message (see RFC 9051, section 2.3.1.1).
 func (h *History) CheckUIDs(f Folder) (err error) {
 	if h.numbers == nil {
 		h.numbers = map[messageKey]int{}
 	}
 
 	for _, m := range f.Messages {
-		key := messageKey{folder: h.identify(f), uid: m.UID}
+		key := messageKey{folder: h.keyFor(f), uid: m.UID}
 		if old, isKnown := h.numbers[key]; isKnown && old != m.Number {
 			err = errors.Join(err, fmt.Errorf("UID %d in %s of %s was reused: was message #%d, now #%d",
 				m.UID, f.Name, f.User, old, m.Number))
@@ -44,13 +50,14 @@ func (h *History) CheckUIDs(f Folder) (err error) {
 	return err
 }
 
-// CheckModSeq records the HIGHESTMODSEQ of a folder, and returns an error if it has fallen.
+// CheckModSeq records f's HIGHESTMODSEQ (RFC 7162), and returns an error if it
+// has decreased.
 func (h *History) CheckModSeq(f Folder) error {
 	if h.modSeqs == nil {
 		h.modSeqs = map[folderKey]uint64{}
 	}
 
-	key := h.identify(f)
+	key := h.keyFor(f)
 	old := h.modSeqs[key]
 	h.modSeqs[key] = f.ModSeq
 	if f.ModSeq < old {
@@ -59,10 +66,10 @@ func (h *History) CheckModSeq(f Folder) error {
 	return nil
 }
 
-// Forget empties the history.
-func (h *History) Forget() { h.numbers, h.modSeqs = nil, nil }
+// Reset clears the history.
+func (h *History) Reset() { h.numbers, h.modSeqs = nil, nil }
 
-func (h *History) identify(f Folder) folderKey {
+func (h *History) keyFor(f Folder) folderKey {
 	key := folderKey{user: f.User, name: f.Name}
 	if h.AllowsNewValidity {
 		key.validity = f.Validity

@@ -1,8 +1,13 @@
-// Package mailuser has what all simulated mail users of the lab share: an IMAP client, and the audit of a mailbox.
+// Package mailuser provides the IMAP client and mailbox checks shared by the
+// lab's simulated users.
 //
-// A test gives each message a number, and records where the message should be. A Session changes and reads the mailbox. Audit
-// compares the mailbox with the record, and a History compares it with all that users have seen before. The test decides
-// what its users do, and which differences its faults excuse.
+// A test numbers each message and tracks where it should be in a [Record]. It
+// calls [Server.LogIn] to get a [Session], through which it modifies and reads
+// the mailbox. [Audit] then compares the mailbox with the record, and a
+// [History] checks that it's consistent with everything users have seen before.
+//
+// It's up to each test to decide what its users do, and which differences are
+// acceptable given the faults it injected.
 package mailuser
 
 import (
@@ -16,23 +21,24 @@ import (
 	"github.com/emersion/go-imap/v2/imapclient"
 )
 
-// Server says how a user reaches an IMAP server.
+// Server holds the settings for connecting to an IMAP server.
 type Server struct {
-	Addr     string // host and port
-	UsesTLS  bool   // from the first byte; any certificate is accepted, because test servers sign their own
-	Password string // of all users
+	Addr     string // host:port
+	UsesTLS  bool   // implicit TLS; the certificate isn't verified, as test servers are self-signed
+	Password string // shared by all users
 
 	ConnectTimeout time.Duration // zero means no limit
 	LoginTimeout   time.Duration // zero means no limit
 }
 
-// Session is the IMAP session of a user. The commands of Client are available too.
+// A Session is one user's authenticated IMAP connection. Use the embedded
+// Client for commands that have no helper method.
 type Session struct {
 	*imapclient.Client
 	user string
 }
 
-// LogIn opens a session, which the caller must close.
+// LogIn connects to the server and logs in as user. The caller must close the session.
 func (s Server) LogIn(user string) (*Session, error) {
 	conn, err := s.connect()
 	if err != nil {
@@ -58,18 +64,20 @@ func (s Server) connect() (net.Conn, error) {
 	return dialer.Dial("tcp", s.Addr)
 }
 
-// CloseAfter ends the wait for a server that has lost its power, unless the caller stops the timer.
+// CloseAfter closes the session after timeout unless the returned timer is
+// stopped first. Use it to avoid hanging on a server that has lost power.
 func (s *Session) CloseAfter(timeout time.Duration) *time.Timer {
 	return time.AfterFunc(timeout, func() { s.Close() })
 }
 
-// EnsureFolder creates a folder when it is first needed, as mail programs do, and returns its name.
+// EnsureFolder creates the named folder on demand, as a mail client would. It
+// returns name for convenience.
 func (s *Session) EnsureFolder(name string) string {
-	_ = s.Create(name, nil).Wait() // it may exist; after other errors the next command fails
+	_ = s.Create(name, nil).Wait() // may already exist; any other problem will fail the next command
 	return name
 }
 
-// Save appends a message to a folder.
+// Save stores a message in folder using IMAP APPEND.
 func (s *Session) Save(folder string, text []byte) error {
 	command := s.Append(folder, int64(len(text)), nil)
 	_, err := command.Write(text)
@@ -81,12 +89,12 @@ func (s *Session) Save(folder string, text []byte) error {
 	return err
 }
 
-// AddFlag gives a flag to messages of the selected folder.
+// AddFlag sets flag on the given messages in the selected folder.
 func (s *Session) AddFlag(flag imap.Flag, uids ...imap.UID) error {
 	return s.storeFlag(imap.StoreFlagsAdd, flag, uids)
 }
 
-// RemoveFlag takes a flag from messages of the selected folder.
+// RemoveFlag clears flag on the given messages in the selected folder.
 func (s *Session) RemoveFlag(flag imap.Flag, uids ...imap.UID) error {
 	return s.storeFlag(imap.StoreFlagsDel, flag, uids)
 }
@@ -95,19 +103,19 @@ func (s *Session) storeFlag(op imap.StoreFlagsOp, flag imap.Flag, uids []imap.UI
 	return s.Store(imap.UIDSetNum(uids...), &imap.StoreFlags{Op: op, Silent: true, Flags: []imap.Flag{flag}}, nil).Close()
 }
 
-// MoveTo moves messages of the selected folder.
+// MoveTo moves the given messages from the selected folder to folder.
 func (s *Session) MoveTo(folder string, uids ...imap.UID) error {
 	_, err := s.Move(imap.UIDSetNum(uids...), folder).Wait()
 	return err
 }
 
-// CopyTo copies messages of the selected folder.
+// CopyTo copies the given messages from the selected folder to folder.
 func (s *Session) CopyTo(folder string, uids ...imap.UID) error {
 	_, err := s.Copy(imap.UIDSetNum(uids...), folder).Wait()
 	return err
 }
 
-// Remove deletes and expunges messages of the selected folder.
+// Remove marks the given messages in the selected folder as deleted and expunges them.
 func (s *Session) Remove(uids ...imap.UID) error {
 	if err := s.AddFlag(imap.FlagDeleted, uids...); err != nil {
 		return err

@@ -1,4 +1,5 @@
-// Package memberlog reads the log of a member that package loopback has started.
+// Package memberlog reads the log files of members started by package loopback,
+// so that tests can report why a member exited.
 package memberlog
 
 import (
@@ -8,7 +9,8 @@ import (
 	"mailraft/cmd/mailraft/loopback"
 )
 
-// LastLine returns the last line of the member's log.
+// LastLine returns the last line of m's log file, or the error text if the file
+// can't be read.
 func LastLine(m *loopback.Member) string {
 	text, err := os.ReadFile(m.LogFile())
 	if err != nil {

@@ -1,6 +1,10 @@
-// Package page reads the files and commands in the documents, so that tests can use them as they
-// are printed. It finds code blocks by their text or their heading, and reports those that a test has
-// not selected. It does not run commands, because each test does this in its own environment.
+// Package page extracts commands and configuration files from the
+// documentation, so that tests can use them verbatim.
+//
+// [Read] loads a [Page], from which a test selects code blocks by content or by
+// heading. [Page.CheckComplete] then reports any blocks that the test missed.
+// Running the commands is left to the caller, since each test has its own
+// environment.
 package page
 
 import (
@@ -11,7 +15,9 @@ import (
 	"testing"
 )
 
-// Page is the text of one or more documents. It remembers which code blocks a test has selected.
+// A Page holds the text of one or more documents and tracks which code blocks
+// the test has selected. Its methods fail the test if they can't find what was
+// requested.
 type Page struct {
 	t        testing.TB
 	text     string
@@ -23,8 +29,9 @@ var (
 	fileName  = regexp.MustCompile(`(?m)^# (/[\w/.@-]+\w)(, in addition|, at the end)?`)
 )
 
-// Read reads documents by their name, such as "standalone/bootstrap" for docs/standalone/bootstrap.md. The package of the test
-// must be directly below "internal".
+// Read loads and concatenates the named documents. For example,
+// "standalone/bootstrap" refers to docs/standalone/bootstrap.md. The calling
+// test's package must be two levels below the repository root, like lab/hosts.
 func Read(t testing.TB, names ...string) *Page {
 	t.Helper()
 	p := &Page{t: t}
@@ -38,22 +45,24 @@ func Read(t testing.TB, names ...string) *Page {
 	return p
 }
 
-// Replace replaces texts in the page, such as addresses, and returns the page.
+// Replace replaces strings in the page, for example to substitute test
+// addresses, and returns p. Its arguments are old, new pairs, as for
+// [strings.NewReplacer].
 func (p *Page) Replace(oldnew ...string) *Page {
 	p.text = strings.NewReplacer(oldnew...).Replace(p.text)
 	return p
 }
 
-// Block returns the first code block that contains the given text.
-func (p *Page) Block(with string) string {
+// Block selects and returns the first code block that contains substr.
+func (p *Page) Block(substr string) string {
 	p.t.Helper()
 	for _, m := range codeBlock.FindAllStringSubmatch(p.text, -1) {
-		if strings.Contains(m[2], with) {
+		if strings.Contains(m[2], substr) {
 			p.selected = append(p.selected, m[2])
 			return m[2]
 		}
 	}
-	p.t.Fatalf("no code block in the docs contains %q", with)
+	p.t.Fatalf("no code block in the docs contains %q", substr)
 	return ""
 }
 
@@ -70,8 +79,8 @@ func (p *Page) Line(prefix string) string {
 	return ""
 }
 
-// Section returns the code blocks with commands below a heading. It omits blocks in a named
-// language, such as toml.
+// Section selects and returns the command blocks under a second-level heading.
+// It skips blocks tagged with a language, such as toml.
 func (p *Page) Section(heading string) (blocks []string) {
 	p.t.Helper()
 	_, text, ok := strings.Cut(p.text, "\n## "+heading+"\n")
@@ -88,8 +97,8 @@ func (p *Page) Section(heading string) (blocks []string) {
 	return blocks
 }
 
-// CheckComplete fails the test if it has not selected all code blocks above a heading, or all code
-// blocks of the page if the heading is empty.
+// CheckComplete fails the test if any code block before the given second-level
+// heading hasn't been selected. If heading is empty, it checks the whole page.
 func (p *Page) CheckComplete(heading string) {
 	p.t.Helper()
 	text := p.text
@@ -107,8 +116,10 @@ func (p *Page) CheckComplete(heading string) {
 	}
 }
 
-// FileName returns the path in the first comment of a code block that is a file. isAddition reports
-// whether the block belongs at the end of an existing file.
+// FileName returns the path of the file that a code block represents, taken
+// from its first comment of the form "# /path". It returns "" if there is no
+// such comment. isAddition reports whether the block should be appended to an
+// existing file.
 func FileName(block string) (path string, isAddition bool) {
 	m := fileName.FindStringSubmatch(block)
 	if m == nil {

@@ -1,6 +1,7 @@
-// Package postfix runs a private Postfix on a loopback port, with its own
-// configuration, queue and log. The Postfix of the host is not affected. Benchmarks
-// compare mailraft with it, and scenarios use it as a next hop.
+// Package postfix runs a private Postfix instance on a loopback port. The
+// instance has its own configuration, queue and log, so it doesn't affect the
+// system's Postfix. Benchmarks use it as a baseline, and end-to-end tests use
+// it as a next hop.
 package postfix
 
 import (
@@ -22,35 +23,37 @@ import (
 	"mailraft/internal/fixedport"
 )
 
-// ErrUnavailable is returned if Postfix is not installed, or if the caller is not root.
-var ErrUnavailable = errors.New("Postfix is not available")
+// ErrUnavailable is returned by Start if Postfix isn't installed or the caller
+// isn't root.
+var ErrUnavailable = errors.New("no usable Postfix installation")
 
-const daemons = "/usr/lib/postfix/sbin"
+const daemonDir = "/usr/lib/postfix/sbin"
 
-// Options configure a Postfix.
+// Options configures a Postfix instance.
 type Options struct {
-	Dir      string   // directory for all files; made accessible to the user postfix
-	Main     string   // additional lines of main.cf
-	Services string   // additional lines of master.cf
-	Wrap     []string // prefix of the command, such as one that slows it down
+	Dir      string   // holds all the instance's files; Start makes it accessible to the postfix user
+	Main     string   // lines to append to main.cf
+	Services string   // lines to append to master.cf
+	Wrap     []string // optional wrapper command, for example to throttle Postfix
 }
 
-// Postfix is a running instance.
+// Postfix is a running Postfix instance.
 type Postfix struct {
-	Addr string // SMTP address
-	PID  int    // process ID of master
+	Addr string // address of the SMTP listener
+	PID  int    // process ID of master(8)
 	Dir  string
 
-	cmd   *exec.Cmd
-	ended chan struct{}
+	cmd    *exec.Cmd
+	exited chan struct{}
 }
 
-// Start starts a Postfix, and returns when it accepts connections.
+// Start starts a Postfix instance and waits until it accepts connections. ctx
+// only limits that wait, so the caller must call Stop when done.
 func Start(ctx context.Context, o Options) (*Postfix, error) {
 	if os.Geteuid() != 0 {
 		return nil, fmt.Errorf("%w: must be started as root", ErrUnavailable)
 	}
-	if _, err := os.Stat(filepath.Join(daemons, "master")); err != nil {
+	if _, err := os.Stat(filepath.Join(daemonDir, "master")); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
 	addr, err := fixedport.Addr()
@@ -65,16 +68,16 @@ func Start(ctx context.Context, o Options) (*Postfix, error) {
 		return nil, err
 	}
 	defer output.Close()
-	words := append(slices.Clone(o.Wrap), filepath.Join(daemons, "master"), "-c", filepath.Join(o.Dir, "etc"), "-d")
-	cmd := exec.Command(words[0], words[1:]...)
+	argv := append(slices.Clone(o.Wrap), filepath.Join(daemonDir, "master"), "-c", filepath.Join(o.Dir, "etc"), "-d")
+	cmd := exec.Command(argv[0], argv[1:]...)
 	cmd.Env = append(os.Environ(), "MAIL_CONFIG="+filepath.Join(o.Dir, "etc"))
 	cmd.Stdout, cmd.Stderr = output, output
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
 	if err := cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start Postfix: %w", err)
 	}
-	p := &Postfix{Addr: addr, PID: cmd.Process.Pid, Dir: o.Dir, cmd: cmd, ended: make(chan struct{})}
-	go func() { _ = cmd.Wait(); close(p.ended) }()
+	p := &Postfix{Addr: addr, PID: cmd.Process.Pid, Dir: o.Dir, cmd: cmd, exited: make(chan struct{})}
+	go func() { _ = cmd.Wait(); close(p.exited) }()
 	return p, p.awaitStart(ctx)
 }
 
@@ -87,7 +90,7 @@ func (p *Postfix) awaitStart(ctx context.Context) error {
 		}
 		select {
 		case <-time.After(100 * time.Millisecond):
-		case <-p.ended:
+		case <-p.exited:
 			text, _ := os.ReadFile(filepath.Join(p.Dir, "output"))
 			return fmt.Errorf("Postfix exited during startup: %s%s", text, p.Log())
 		case <-ctx.Done():
@@ -97,29 +100,29 @@ func (p *Postfix) awaitStart(ctx context.Context) error {
 	}
 }
 
-// Stop stops Postfix and waits until it has ended.
+// Stop shuts Postfix down and waits for it to exit.
 func (p *Postfix) Stop() {
 	_ = p.cmd.Process.Signal(syscall.SIGTERM)
-	<-p.ended
+	<-p.exited
 }
 
-// Log returns the mail log so far.
+// Log returns the current contents of the mail log, or "" if it can't be read.
 func (p *Postfix) Log() string {
 	text, _ := os.ReadFile(filepath.Join(p.Dir, "log", "mail.log"))
 	return string(text)
 }
 
-// Version returns the version of the installed Postfix, or "" if there is none.
+// Version returns the installed Postfix version, or "" if Postfix isn't installed.
 func Version() string {
 	out, _ := exec.Command("/usr/sbin/postconf", "-dh", "mail_version").Output()
 	return strings.TrimSpace(string(out))
 }
 
-const mainFile = `compatibility_level = 3.6
+const mainTemplate = `compatibility_level = 3.6
 config_directory = %[1]s/etc
 queue_directory = %[1]s/spool
 data_directory = %[1]s/data
-daemon_directory = ` + daemons + `
+daemon_directory = ` + daemonDir + `
 command_directory = /usr/sbin
 maillog_file_prefixes = %[1]s
 maillog_file = %[1]s/log/mail.log
@@ -132,7 +135,7 @@ alias_maps =
 alias_database =
 `
 
-const masterFile = `%s inet n - n - - smtpd
+const masterTemplate = `%s inet n - n - - smtpd
 pickup unix n - n 60 1 pickup
 cleanup unix n - n - 0 cleanup
 qmgr unix n - n 300 1 qmgr
@@ -153,7 +156,7 @@ func writeConfig(o Options, addr string) error {
 	if err != nil {
 		return err
 	}
-	// The daemons run as another user and need access to the directory.
+	// The daemons drop privileges, so they need access to Dir and its parents.
 	for p := o.Dir; len(p) > len(os.TempDir()); p = filepath.Dir(p) {
 		_ = os.Chmod(p, 0o755)
 	}
@@ -170,16 +173,18 @@ func writeConfig(o Options, addr string) error {
 			}
 		}
 	}
-	main := dropOverridden(fmt.Sprintf(mainFile, o.Dir) + o.Main)
-	master := fmt.Sprintf(masterFile, addr) + o.Services
+	main := dropOverridden(fmt.Sprintf(mainTemplate, o.Dir) + o.Main)
+	master := fmt.Sprintf(masterTemplate, addr) + o.Services
 	mainPath := filepath.Join(o.Dir, "etc", "main.cf")
 	return errors.Join(os.WriteFile(mainPath, []byte(main), 0o644),
-		os.Chtimes(mainPath, time.Time{}, time.Now().Add(-time.Minute)), // Postfix waits for seconds if the file is new
+		os.Chtimes(mainPath, time.Time{}, time.Now().Add(-time.Minute)), // Postfix waits several seconds if main.cf was just modified
 		os.WriteFile(filepath.Join(o.Dir, "etc", "master.cf"), []byte(master), 0o644))
 }
 
-// dropOverridden keeps only the last setting of each parameter in a main.cf. Each daemon would warn of the others when
-// it starts. If these warnings fill the socket of postlogd before that reads it, it blocks for ever on its own.
+// dropOverridden removes all but the last setting of each parameter from a
+// main.cf. Otherwise every daemon logs warnings about the duplicates at
+// startup. If those fill postlogd's socket before it starts reading, postlogd
+// blocks forever trying to log its own warnings.
 func dropOverridden(main string) string {
 	settings := settingPattern.FindAllStringSubmatch(main, -1)
 	var kept strings.Builder
@@ -191,7 +196,8 @@ func dropOverridden(main string) string {
 	return kept.String()
 }
 
-// settingPattern matches a line of main.cf with its continuation lines (postconf(5)). The group is the parameter.
+// settingPattern matches a main.cf setting, including continuation lines (see
+// postconf(5)), and captures the parameter name.
 var settingPattern = regexp.MustCompile(`(?m)^([^\s=#]+).*(?:\n+[ \t#].*)*`)
 
 func userID(u *user.User, err error) (int, error) {

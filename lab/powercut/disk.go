@@ -8,34 +8,36 @@ import (
 	"time"
 )
 
-// pageSize is the unit that the disk writes completely or not at all. XFS does not start after
-// a power cut if a smaller unit of its metadata was written.
+// pageSize is the disk's atomic write unit, in bytes. If writes could be torn
+// at a finer granularity, XFS would fail to recover its metadata after a power
+// failure.
 const pageSize = 4096
 
-// page is the content of one page. It never changes. Nil is a page of zeros.
+// page is the immutable contents of one page. A nil page is all zeros.
 type page *[pageSize]byte
 
-// disk is the content of a disk with a volatile write cache. It is safe for concurrent use.
+// disk is an in-memory block device with a volatile write cache. It is safe for
+// concurrent use.
 type disk struct {
 	size int64
 
 	mu    sync.Mutex
 	pages map[int64]page
-	// unflushed has the earlier contents of each page that was written since the last flush.
-	// The first one is durable.
-	unflushed map[int64][]page
-	off       bool // the power was cut
+	// unflushed holds the previous versions of each page written since the last
+	// flush, oldest first. The first version is the durable one.
+	unflushed  map[int64][]page
+	poweredOff bool // set by cutPower
 }
 
 func newDisk(size int64) *disk {
 	return &disk{size: size, pages: map[int64]page{}, unflushed: map[int64][]page{}}
 }
 
-// write writes b to the cache. It returns EIO after the power was cut.
+// write writes b to the cache at offset off. It returns EIO once the power is off.
 func (d *disk) write(b []byte, off int64) syscall.Errno {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.off {
+	if d.poweredOff {
 		return syscall.EIO
 	}
 	for len(b) > 0 {
@@ -52,7 +54,7 @@ func (d *disk) write(b []byte, off int64) syscall.Errno {
 	return 0
 }
 
-// read fills b with the newest data.
+// read fills b from offset off, including any unflushed writes.
 func (d *disk) read(b []byte, off int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -66,37 +68,40 @@ func (d *disk) read(b []byte, off int64) {
 	}
 }
 
-// flush makes all data durable. It returns EIO after the power was cut.
+// flush makes all previous writes durable. It returns EIO once the power is off.
 func (d *disk) flush() syscall.Errno {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.off {
+	if d.poweredOff {
 		return syscall.EIO
 	}
 	clear(d.unflushed)
 	return 0
 }
 
-// awaitWrites waits for a moment until n writes are not flushed yet. Members flush so often
-// that the cache is empty most of the time.
+// awaitWrites waits until at least n pages are unflushed, giving up after about
+// 200ms. Members flush so often that a randomly timed power failure would
+// usually find the cache empty.
 func (d *disk) awaitWrites(n int) {
 	for range 2000 {
 		d.mu.Lock()
-		waiting := len(d.unflushed)
+		dirty := len(d.unflushed)
 		d.mu.Unlock()
-		if waiting >= n {
+		if dirty >= n {
 			return
 		}
 		time.Sleep(100 * time.Microsecond)
 	}
 }
 
-// cutPower ends the use of the disk, and returns a disk with the data that has survived. keep
-// is the probability that a page has its newest content if it was not flushed.
+// cutPower simulates a power failure, after which writes to d fail. Each
+// unflushed page keeps its latest contents with probability keep, and otherwise
+// reverts to a random earlier version. cutPower returns a new disk with the
+// surviving data, and the number of pages that were reverted.
 func (d *disk) cutPower(rng *rand.Rand, keep float64) (after *disk, lost int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.off = true
+	d.poweredOff = true
 	after = newDisk(d.size)
 	after.pages = maps.Clone(d.pages)
 	for n, old := range d.unflushed {

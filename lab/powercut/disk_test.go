@@ -40,7 +40,7 @@ func TestPowerCutKeepsOnlyFlushedData(t *testing.T) {
 	}
 }
 
-func TestDiskWithoutPowerConfirmsNothing(t *testing.T) {
+func TestDiskWithoutPowerAcknowledgesNothing(t *testing.T) {
 	d := newDisk(pageSize)
 	after, _ := d.cutPower(rand.New(rand.NewPCG(1, 1)), 1)
 	if w, f := d.write([]byte("x"), 0), d.flush(); w != syscall.EIO || f != syscall.EIO {

@@ -9,21 +9,22 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 )
 
-// images is a FUSE file system in which each file is the image of a disk. The kernel can mount
-// a file system from an image with a loop device, which passes flushes on as fsync.
-type images struct {
+// imageFS is a FUSE file system that exposes each simulated disk as an image
+// file. When an image is mounted through a loop device, the kernel turns cache
+// flushes into fsync calls, which tells us what has become durable.
+type imageFS struct {
 	fs.Inode
 	dir    string
 	server *fuse.Server
 }
 
-// serveImages mounts the file system at dir. Only root can do this.
-func serveImages(dir string) (*images, error) {
-	r := &images{dir: dir}
+// mountImageFS mounts an empty imageFS at dir. It requires root.
+func mountImageFS(dir string) (*imageFS, error) {
+	r := &imageFS{dir: dir}
 	var err error
 	r.server, err = fs.Mount(dir, r, &fs.Options{MountOptions: fuse.MountOptions{
 		DirectMountStrict: true, MaxWrite: 1 << 20, FsName: "powercut", Name: "powercut",
-		DisableSplice: true, // a pipe is too small for the largest read, and each such read would be logged
+		DisableSplice: true, // the largest reads don't fit in a pipe, and each one would be logged
 	}})
 	if err != nil {
 		return nil, fmt.Errorf("mount a FUSE file system at %s: %w", dir, err)
@@ -31,11 +32,11 @@ func serveImages(dir string) (*images, error) {
 	return r, nil
 }
 
-func (r *images) add(name string, d *disk) {
+func (r *imageFS) add(name string, d *disk) {
 	r.AddChild(name, r.NewPersistentInode(context.Background(), &image{disk: d}, fs.StableAttr{Mode: fuse.S_IFREG}), true)
 }
 
-// image implements the file of one disk.
+// image is the FUSE node for one disk.
 type image struct {
 	fs.Inode
 	disk *disk
@@ -46,7 +47,8 @@ func (f *image) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut) s
 	return 0
 }
 
-// Setattr ignores changes. The kernel sets the modification time after writes.
+// Setattr accepts and ignores all changes. It's needed because the kernel
+// updates the modification time after a write.
 func (f *image) Setattr(ctx context.Context, h fs.FileHandle, _ *fuse.SetAttrIn, out *fuse.AttrOut) syscall.Errno {
 	return f.Getattr(ctx, h, out)
 }

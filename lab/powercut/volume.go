@@ -15,30 +15,32 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Each member gets a real file system on a disk image that only keeps what was flushed. This file mounts the image, and
-// mounts what is left of it after a power cut.
+// Each member runs on a real file system, backed by a simulated disk that only
+// guarantees flushed writes. This file formats and mounts that disk, and
+// remounts whatever survives a power failure.
 
-const diskSize = 1500 << 20 // only written pages need memory
+const diskSize = 1500 << 20 // sparse; only written pages use memory
 
-// formats has the command that creates each file system on an image.
+// formats maps each supported file system type to its mkfs command line.
 var formats = map[string][]string{
 	"ext4": {"mkfs.ext4", "-q", "-F", "-E", "lazy_itable_init=0,lazy_journal_init=0,nodiscard", "-N", "8192", "-J", "size=16"},
 	"xfs":  {"mkfs.xfs", "-q", "-f", "-K"},
 }
 
-// volume is the mounted disk of one member.
+// volume is one member's mounted disk.
 type volume struct {
-	images *images
+	images *imageFS
 	name   string
 	dir    string // mount point
-	cuts   int    // number of power cuts
+	cuts   int    // power failures so far
 
-	mu   sync.Mutex // prevents that writeBack keeps a file open while the volume is unmounted
+	mu   sync.Mutex // keeps writeBack from holding a file open while restore unmounts
 	disk *disk
 }
 
-// newVolume creates a file system of the given type, and mounts it at dir.
-func newVolume(m *images, dir, format string) (*volume, error) {
+// newVolume creates a disk, formats it with the given file system type, and
+// mounts it at dir.
+func newVolume(m *imageFS, dir, format string) (*volume, error) {
 	v := &volume{images: m, name: filepath.Base(dir), dir: dir, disk: newDisk(diskSize)}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create mount point: %w", err)
@@ -50,15 +52,15 @@ func newVolume(m *images, dir, format string) (*volume, error) {
 	return v, v.mount()
 }
 
-// file returns the name of the image. Each power cut creates a new image, because the kernel
-// caches the data of the old one.
+// file returns the name of the current image file. The name changes after each
+// power failure so that the kernel can't serve cached data from the old image.
 func (v *volume) file() string { return fmt.Sprintf("%s-%d", v.name, v.cuts) }
 func (v *volume) path() string { return filepath.Join(v.images.dir, v.file()) }
 
 func (v *volume) mount() error { return command("mount", "-o", "loop,noatime", v.path(), v.dir) }
 
-// restore replaces the disk by its state after a power cut, and mounts it. The member must
-// have been killed.
+// restore remounts the volume from after, the disk returned by disk.cutPower.
+// The member must already have been killed.
 func (v *volume) restore(after *disk) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -72,7 +74,8 @@ func (v *volume) restore(after *disk) error {
 	return v.mount()
 }
 
-// unmount retries for a while, because the kernel may still close files of a killed process.
+// unmount unmounts the volume. It retries for up to five seconds, because the
+// kernel may still be closing a killed process's files.
 func (v *volume) unmount() (err error) {
 	for range 100 {
 		if err = unix.Unmount(v.dir, 0); !errors.Is(err, unix.EBUSY) {
@@ -86,8 +89,9 @@ func (v *volume) unmount() (err error) {
 	return nil
 }
 
-// writeBack makes the kernel write a part of one file to the disk without a flush. The kernel
-// does this at any time and in any order, but in a short run it would do so too rarely.
+// writeBack forces a random range of a random file out to the disk's cache
+// without flushing it. The kernel is free to write back dirty pages at any time
+// and in any order, but wouldn't do so often enough during a short run.
 func (v *volume) writeBack(rng *rand.Rand) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -96,7 +100,7 @@ func (v *volume) writeBack(rng *rand.Rand) error {
 		if err == nil && d.Type().IsRegular() {
 			files = append(files, path)
 		}
-		return nil // files are deleted meanwhile
+		return nil // files may be deleted during the walk
 	})
 	if err != nil || len(files) == 0 {
 		return err
@@ -113,14 +117,14 @@ func (v *volume) writeBack(rng *rand.Rand) error {
 	pages := info.Size()/pageSize + 1
 	from := rng.Int64N(pages)
 	if rng.IntN(2) == 0 {
-		from = max(0, pages-1-rng.Int64N(12)) // most files grow at their end
+		from = max(0, pages-1-rng.Int64N(12)) // favor the end, since most files are appended to
 	}
 	return unix.SyncFileRange(int(f.Fd()), from*pageSize, (1+rng.Int64N(40))*pageSize, unix.SYNC_FILE_RANGE_WRITE)
 }
 
-func command(words ...string) error {
-	if out, err := exec.Command(words[0], words[1:]...).CombinedOutput(); err != nil {
-		return fmt.Errorf("%s: %w: %s", strings.Join(words, " "), err, strings.TrimSpace(string(out)))
+func command(argv ...string) error {
+	if out, err := exec.Command(argv[0], argv[1:]...).CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w: %s", strings.Join(argv, " "), err, strings.TrimSpace(string(out)))
 	}
 	return nil
 }

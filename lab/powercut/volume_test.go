@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// useOwnMounts moves the test into a mount namespace of its own. The kernel removes the mounts
-// when the test ends, because the goroutine stays locked to its thread.
+// useOwnMounts moves the test into its own mount namespace. The goroutine stays
+// locked to its thread, so the kernel removes the mounts when the test ends.
 func useOwnMounts(t *testing.T) {
 	t.Helper()
 	runtime.LockOSThread()
@@ -25,15 +25,15 @@ func useOwnMounts(t *testing.T) {
 	}
 }
 
-// A member cannot start without its identity. So the identity must be durable when WriteFile
-// returns, both for a new file and for a replaced one.
+// A member can't start without its identity file, so the file must be durable
+// by the time WriteFile returns, whether it's new or replaces an existing one.
 func TestWrittenFileSurvivesAPowerCut(t *testing.T) {
 	if why := Unsupported(); why != "" {
 		t.Skip(why)
 	}
 	useOwnMounts(t)
 	dir := t.TempDir()
-	m, err := serveImages(dir)
+	m, err := mountImageFS(dir)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,9 +1,10 @@
-// Package prefill fills the Safety Net of a stopped boundary with delivered
-// messages. A million messages take minutes instead of the hours that SMTP needs.
+// Package prefill populates a stopped cluster's Safety Net with delivered
+// messages, for use in benchmarks and tests. It can add a million messages in
+// minutes, which would take hours over SMTP.
 //
-// It writes directly to the stores of one member: the content, and the log entries
-// for accepted, delivered and discarded messages, which it applies to the state.
-// The other members get copies of the files. Only benchmarks and tests use it.
+// [Fill] writes directly to one member's stores. It saves each message's
+// content, then appends and applies the log entries that accept, deliver and
+// discard it. Finally, it copies the resulting files to the other members.
 package prefill
 
 import (
@@ -30,35 +31,36 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// stores are the directories of a member that are filled and copied.
-var stores = []string{"state", "raft", "content"}
+// storeDirs lists the subdirectories of a data directory that Fill writes and copies.
+var storeDirs = []string{"state", "raft", "content"}
 
-// Options describe the messages.
+// Options describes the messages to generate.
 type Options struct {
 	Messages   int
 	Size       int           // size of each message in bytes
-	Recipients []string      // mailboxes, used in turn
-	Progress   func(int)     // called with the number of messages so far; may be nil
-	Text       func() []byte // returns different body lines each time, at least Size bytes
+	Recipients []string      // mailbox addresses, used round-robin
+	Progress   func(int)     // optional; called with the number of messages added so far
+	Text       func() []byte // returns at least Size bytes of body lines, different on each call
 }
 
-// batch is the number of messages in one write to the log.
-const batch = 1000
+// batchSize is the number of messages per log write.
+const batchSize = 1000
 
-// memberStores has the open stores of one member.
+// memberStores holds one member's open stores.
 type memberStores struct {
 	Options
 	db      *state.DB
 	fsm     *fsm.FSM
 	log     *raftlog.Store
 	content *content.Store
-	index   uint64 // of the last log entry
+	index   uint64 // index of the last log entry
 	term    uint64
 	voters  []mail.MemberID
 }
 
-// Fill fills the stores in dir, the data directory of a member, and copies them to
-// the data directories in others. None of these members may be running.
+// Fill adds messages to the member whose data directory is dir, then replaces
+// the stores in each of the data directories in others with a copy. All of
+// these members must be stopped.
 func Fill(ctx context.Context, dir string, others []string, o Options) error {
 	h := &memberStores{Options: o}
 	err := h.open(dir)
@@ -69,7 +71,7 @@ func Fill(ctx context.Context, dir string, others []string, o Options) error {
 		return fmt.Errorf("fill %s: %w", dir, err)
 	}
 	for _, to := range others {
-		for _, name := range stores {
+		for _, name := range storeDirs {
 			if err := replaceTree(filepath.Join(dir, name), filepath.Join(to, name)); err != nil {
 				return fmt.Errorf("copy the stores to %s: %w", to, err)
 			}
@@ -100,11 +102,12 @@ func (h *memberStores) open(dir string) (err error) {
 	if err != nil {
 		return err
 	}
-	return h.applyLogEnd()
+	return h.replayLog()
 }
 
-// applyLogEnd applies the entries at the end of the log that the state does not have yet.
-func (h *memberStores) applyLogEnd() error {
+// replayLog applies any log entries that the state is missing, then initializes
+// h.index, h.term and h.voters.
+func (h *memberStores) replayLog() error {
 	last, err := h.log.LastIndex()
 	if err != nil {
 		return err
@@ -150,7 +153,7 @@ func (h *memberStores) close() error {
 
 func (h *memberStores) fill(ctx context.Context) error {
 	for done := 0; done < h.Messages && ctx.Err() == nil; {
-		n := min(batch, h.Messages-done)
+		n := min(batchSize, h.Messages-done)
 		if err := h.addMessages(done, n); err != nil {
 			return err
 		}
@@ -164,21 +167,21 @@ func (h *memberStores) fill(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// logMax is the default limit for the size of the log.
-const logMax = 1 << 30
+// maxLogSize matches a member's default log size limit, in bytes.
+const maxLogSize = 1 << 30
 
-// truncateLog removes old log entries as a running member would.
+// truncateLog removes old log entries, as a running member would.
 func (h *memberStores) truncateLog() error {
-	keep, over := h.log.EntriesToKeep(h.db.LiveSize(), logMax)
+	keep, over := h.log.EntriesToKeep(h.db.LiveSize(), maxLogSize)
 	if !over || keep >= h.index {
 		return nil
 	}
-	h.fsm.Sync() // the state must be on disk before its log entries are removed
+	h.fsm.Sync() // make the state durable before removing the entries it was built from
 	return h.log.DeleteRange(1, h.index-keep)
 }
 
-// addMessages adds n messages that were accepted, delivered and discarded by the shadow
-// servers.
+// addMessages adds n messages, numbered starting at from. Each is recorded as
+// accepted, delivered, and then discarded by its shadow server.
 func (h *memberStores) addMessages(from, n int) error {
 	subs, err := h.storeContent(from, n)
 	if err != nil {
@@ -188,12 +191,12 @@ func (h *memberStores) addMessages(from, n int) error {
 	for i := range subs {
 		accepts[i] = command.Accept{Submission: subs[i]}
 	}
-	answers, err := h.apply(command.KindAccept, accepts)
+	results, err := h.apply(command.KindAccept, accepts)
 	if err != nil {
 		return err
 	}
 	reports := map[mail.MemberID][]mail.AttemptResult{}
-	for i, a := range answers {
+	for i, a := range results {
 		o := mail.Outcome{
 			Result:     mail.Delivered,
 			Reply:      *mail.Replyf(250, "2.1.5", "delivered"),
@@ -214,14 +217,15 @@ func (h *memberStores) addMessages(from, n int) error {
 	bodies = nil
 	v := h.fsm.View()
 	for _, m := range h.voters {
-		bodies = append(bodies, command.Discard{Member: m, IDs: slices.Collect(v.Discards(m))})
+		bodies = append(bodies, command.Discard{Member: m, IDs: slices.Collect(v.PendingDiscards(m))})
 	}
 	v.Close()
 	_, err = h.apply(command.KindDiscard, bodies)
 	return err
 }
 
-// storeContent writes the content of n messages and returns their submissions.
+// storeContent generates and stores the content of n messages, numbered
+// starting at from, and returns their submissions.
 func (h *memberStores) storeContent(from, n int) ([]mail.Submission, error) {
 	subs := make([]mail.Submission, n)
 	done := make(chan error, n)
@@ -267,48 +271,49 @@ func (h *memberStores) storeContent(from, n int) ([]mail.Submission, error) {
 	return subs, errs
 }
 
-// apply appends entries to the log and applies them to the state.
-func (h *memberStores) apply(k command.Kind, bodies []any) ([]command.Answer, error) {
+// apply appends one command of kind k for each of bodies to the log, and
+// applies them to the state. It fails if any command is rejected.
+func (h *memberStores) apply(k command.Kind, bodies []any) ([]command.Result, error) {
 	logs := make([]*raft.Log, len(bodies))
 	for i, body := range bodies {
 		e, err := command.Encode(k, body)
 		if err != nil {
 			return nil, err
 		}
-		command.Stamp(e, h.now())
+		command.SetTimestamp(e, h.now())
 		h.index++
 		logs[i] = &raft.Log{Index: h.index, Term: h.term, Type: raft.LogCommand, Data: e, AppendedAt: time.Now()}
 	}
 	if err := h.log.StoreLogs(logs); err != nil {
 		return nil, err
 	}
-	answers := make([]command.Answer, len(logs))
+	results := make([]command.Result, len(logs))
 	for i, a := range h.fsm.ApplyBatch(logs) {
 		b, _ := a.([]byte)
 		var err error
-		if answers[i], err = command.DecodeAnswer(b); err != nil {
+		if results[i], err = command.DecodeResult(b); err != nil {
 			return nil, err
 		}
-		if r := answers[i].Refused; r != nil {
+		if r := results[i].Rejected; r != nil {
 			return nil, fmt.Errorf("entry %d of kind %d: %w", logs[i].Index, k, r)
 		}
 	}
-	return answers, nil
+	return results, nil
 }
 
-// now returns the time that the leader would write into the next entry.
+// now returns the timestamp that a leader would assign to the next entry.
 func (h *memberStores) now() mail.Time {
 	_, at := h.fsm.Applied()
 	return max(at, mail.At(time.Now()))
 }
 
-// replaceTree replaces the directory to with a copy of from.
-func replaceTree(from, to string) error {
-	if err := os.RemoveAll(to); err != nil {
+// replaceTree replaces the directory dst with a copy of src.
+func replaceTree(src, dst string) error {
+	if err := os.RemoveAll(dst); err != nil {
 		return err
 	}
-	if err := os.CopyFS(to, os.DirFS(from)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.CopyFS(dst, os.DirFS(src)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return os.Chmod(to, 0o700)
+	return os.Chmod(dst, 0o700)
 }

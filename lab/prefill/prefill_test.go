@@ -20,7 +20,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// createBoundary writes the log of a new boundary with three members and a database.
+// createBoundary writes the log of a new cluster with three members and a database.
 func createBoundary(t *testing.T, dir string) {
 	t.Helper()
 	if err := os.MkdirAll(filepath.Join(dir, "raft"), 0o700); err != nil {
@@ -39,7 +39,7 @@ func createBoundary(t *testing.T, dir string) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		command.Stamp(e, mail.At(time.Now()))
+		command.SetTimestamp(e, mail.At(time.Now()))
 		add(raft.LogCommand, e)
 	}
 	entry(command.KindFound, command.Found{Boundary: "b", Name: "test", First: tables.Member{ID: 1, Name: "m1", Addr: "a1"}})
@@ -65,11 +65,11 @@ func createBoundary(t *testing.T, dir string) {
 	}
 }
 
-// All members must have the content of every message, and must be able to resubmit it.
+// Every member must have each message's content and be able to resubmit it.
 func TestFill(t *testing.T) {
 	one, two := t.TempDir(), t.TempDir()
 	createBoundary(t, one)
-	const n = batch + 200
+	const n = batchSize + 200
 	text := make([]byte, 500)
 	for i := range text {
 		text[i] = 'x'

@@ -1,5 +1,6 @@
-// Package refusals counts the mail that a boundary refuses. A client that retries at another member hides an outage,
-// so this client sends each message once.
+// Package refusals measures how often a cluster fails to accept mail. An
+// ordinary client hides outages by retrying on another member, so this
+// package's [Client] makes just one attempt per message.
 package refusals
 
 import (
@@ -13,38 +14,45 @@ import (
 	"mailraft/internal/ledger"
 )
 
-// Count says how much mail was refused. A message counts as refused if it got no 250, for whatever reason.
+// Count summarizes a call to [Client.Run]. A message counts as rejected if it
+// didn't get a 250 reply for any reason, including a timeout or connection
+// failure.
 type Count struct {
-	Sent    int
-	Refused int
-	Rounds  int // in each round, every server got one message
-	Outages int // rounds in which no server accepted its message
+	Sent     int
+	Rejected int
+	Rounds   int // each round sends one message to every server
+	Outages  int // rounds in which no server accepted its message
 }
 
 func (c Count) String() string {
 	return fmt.Sprintf("without retries, %d of %d messages were not accepted; no member accepted mail for %d of %d seconds",
-		c.Refused, c.Sent, c.Outages, c.Rounds)
+		c.Rejected, c.Sent, c.Outages, c.Rounds)
 }
 
-// Client sends messages to all servers. It records them in a ledger, so that the audit also finds those that get lost.
+// A Client sends messages to every server without retrying. It records them in
+// a ledger, so that the ledger's audit will catch any that are accepted and
+// then lost.
 type Client struct {
 	sender  *ledger.Sender
 	servers []string
-	last    atomic.Int64 // number of the last message
+	last    atomic.Int64 // number of the most recent message
 }
 
-// NewClient returns a client for the SMTP addresses in servers.
+// NewClient returns a Client that sends to the SMTP addresses in servers and
+// records its messages in l.
 func NewClient(l *ledger.Ledger, servers []string) *Client {
 	return &Client{servers: servers, sender: &ledger.Sender{
 		Ledger:    l,
 		From:      "sender@example.org",
-		Timeout:   45 * time.Second, // longer than commit-timeout
+		Timeout:   45 * time.Second, // must exceed commit-timeout
 		Recipient: func(int) string { return "user0@example.test" },
 		Size:      func(int) int { return 1000 },
 	}}
 }
 
-// Run begins a round each second until ctx ends, also if earlier messages have no reply yet.
+// Run starts a round every second, even if earlier rounds are still waiting for
+// replies. When ctx is canceled, it waits for outstanding rounds and returns
+// the totals.
 func (c *Client) Run(ctx context.Context) (count Count) {
 	var mu sync.Mutex
 	var rounds sync.WaitGroup
@@ -58,21 +66,22 @@ func (c *Client) Run(ctx context.Context) (count Count) {
 			return count
 		}
 		rounds.Go(func() {
-			refused, _ := c.SendRound(context.WithoutCancel(ctx))
+			rejected, _ := c.SendRound(context.WithoutCancel(ctx))
 			mu.Lock()
 			defer mu.Unlock()
 			count.Rounds++
 			count.Sent += len(c.servers)
-			count.Refused += refused
-			if refused == len(c.servers) {
+			count.Rejected += rejected
+			if rejected == len(c.servers) {
 				count.Outages++
 			}
 		})
 	}
 }
 
-// SendRound sends one message to each server. It returns how many of them were refused, and why.
-func (c *Client) SendRound(ctx context.Context) (refused int, reasons error) {
+// SendRound sends one message to each server concurrently. It returns the
+// number of messages that weren't accepted, and their joined errors.
+func (c *Client) SendRound(ctx context.Context) (rejected int, reasons error) {
 	errs := make([]error, len(c.servers))
 	var sending sync.WaitGroup
 	for i, server := range c.servers {
@@ -81,9 +90,9 @@ func (c *Client) SendRound(ctx context.Context) (refused int, reasons error) {
 	sending.Wait()
 	for i, err := range errs {
 		if err != nil {
-			refused++
+			rejected++
 			reasons = errors.Join(reasons, fmt.Errorf("%s: %w", c.servers[i], err))
 		}
 	}
-	return refused, reasons
+	return rejected, reasons
 }

@@ -1,5 +1,6 @@
-// Package shape names the boundaries that the fault tests run, such as "3", "2+witness" or "3x3", and says which
-// host has which role in them. Hosts are counted from 0. They fill one shard after the other, and the witness is last.
+// Package shape defines the cluster topologies used in fault injection tests,
+// such as "3", "2+witness" and "3x3". A [Topology] determines each host's role.
+// Hosts are numbered from 0, one shard after another, with the witness last.
 package shape
 
 import (
@@ -11,27 +12,27 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// Shape is a boundary with shards of equal size, and perhaps a witness.
-type Shape struct {
+// A Topology describes a cluster with equally sized shards and an optional witness.
+type Topology struct {
 	Shards  int
-	Size    int // members in each shard
+	Size    int // members per shard
 	Witness bool
 }
 
-// The shapes that are tested.
+// The topologies that we test.
 var (
-	Three        = Shape{Shards: 1, Size: 3}
-	Five         = Shape{Shards: 1, Size: 5}
-	Pair         = Shape{Shards: 1, Size: 2, Witness: true}
-	TwoPairs     = Shape{Shards: 2, Size: 2, Witness: true}
-	TwoTriples   = Shape{Shards: 2, Size: 3}
-	ThreeTriples = Shape{Shards: 3, Size: 3}
+	Three        = Topology{Shards: 1, Size: 3}
+	Five         = Topology{Shards: 1, Size: 5}
+	Pair         = Topology{Shards: 1, Size: 2, Witness: true}
+	TwoPairs     = Topology{Shards: 2, Size: 2, Witness: true}
+	TwoTriples   = Topology{Shards: 2, Size: 3}
+	ThreeTriples = Topology{Shards: 3, Size: 3}
 
-	All = []Shape{Three, Pair, Five, TwoPairs, TwoTriples, ThreeTriples}
+	All = []Topology{Three, Pair, Five, TwoPairs, TwoTriples, ThreeTriples}
 )
 
-// String returns the name that Set accepts.
-func (s Shape) String() string {
+// String returns the topology's name, in the form accepted by Set.
+func (s Topology) String() string {
 	name := fmt.Sprint(s.Size)
 	if s.Shards > 1 {
 		name = fmt.Sprintf("%dx%d", s.Shards, s.Size)
@@ -42,9 +43,9 @@ func (s Shape) String() string {
 	return name
 }
 
-// Set implements flag.Value.
-func (s *Shape) Set(name string) error {
-	i := slices.IndexFunc(All, func(known Shape) bool { return known.String() == name })
+// Set implements [flag.Value]. It only accepts the names of the topologies in All.
+func (s *Topology) Set(name string) error {
+	i := slices.IndexFunc(All, func(known Topology) bool { return known.String() == name })
 	if i < 0 {
 		return fmt.Errorf("unknown topology %q; must be one of %s", name, Names())
 	}
@@ -52,7 +53,7 @@ func (s *Shape) Set(name string) error {
 	return nil
 }
 
-// Names lists all shapes, for help texts.
+// Names returns a comma-separated list of all topology names, for use in help text.
 func Names() string {
 	var names []string
 	for _, s := range All {
@@ -61,41 +62,45 @@ func Names() string {
 	return strings.Join(names, ", ")
 }
 
-// Members returns the number of hosts that accept mail. The witness is not among them.
-func (s Shape) Members() int { return s.Shards * s.Size }
+// Members returns the number of hosts that accept mail, which excludes the witness.
+func (s Topology) Members() int { return s.Shards * s.Size }
 
-// Hosts returns the number of all hosts. Each has a vote.
-func (s Shape) Hosts() int {
+// Hosts returns the total number of hosts, including the witness. All of them
+// are voters.
+func (s Topology) Hosts() int {
 	if s.Witness {
 		return s.Members() + 1
 	}
 	return s.Members()
 }
 
-// Copies returns on how many disks a message must be before its 250, as docs/reference/guarantees.md promises.
-func (s Shape) Copies() int { return max(2, s.Size/2+1) }
+// Copies returns the number of disks that must hold a message before it's
+// acknowledged, according to docs/reference/guarantees.md.
+func (s Topology) Copies() int { return max(2, s.Size/2+1) }
 
-// IsWitness reports whether a host is the witness.
-func (s Shape) IsWitness(host int) bool { return s.Witness && host == s.Members() }
+// IsWitness reports whether host is the witness.
+func (s Topology) IsWitness(host int) bool { return s.Witness && host == s.Members() }
 
-// ShardOf returns the shard of a host that is no witness.
-func (s Shape) ShardOf(host int) tables.Shard { return tables.Shard(host / s.Size) }
+// ShardOf returns the shard that host belongs to. host must not be the witness.
+func (s Topology) ShardOf(host int) tables.Shard { return tables.Shard(host / s.Size) }
 
-// Name returns the name of a host, as package loopback gives it.
-func (s Shape) Name(host int) string {
+// Name returns the name that package loopback assigns to host.
+func (s Topology) Name(host int) string {
 	if s.IsWitness(host) {
 		return "w1"
 	}
 	return fmt.Sprintf("m%d", host+1)
 }
 
-// Options returns the options with which package loopback starts a boundary of this shape, for the domain example.test.
-func (s Shape) Options(exe, dir string) loopback.Options {
+// Options returns the loopback options for a cluster with this topology that
+// serves the domain example.test.
+func (s Topology) Options(exe, dir string) loopback.Options {
 	return loopback.Options{Exe: exe, Dir: dir, Members: s.Members(), Shards: s.Shards, Witness: s.Witness, Domain: "example.test"}
 }
 
-// Servers returns the SMTP addresses of a boundary that was started with Options.
-func (s Shape) Servers(b *loopback.Boundary) (addrs []string) {
+// Servers returns the SMTP addresses of b's members, excluding the witness. b
+// must have been started with s.Options.
+func (s Topology) Servers(b *loopback.Boundary) (addrs []string) {
 	for _, m := range b.Members[:s.Members()] {
 		addrs = append(addrs, m.SMTP)
 	}

@@ -12,11 +12,14 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// This file judges a simulation. Some checks run all the time, such as that a member which is down has no lease, the
-// permission to deliver. The others run when the faults are over, and compare what clients have sent with the state, the
-// disks and the mailboxes. A broken guarantee is called a violation.
+// This file checks a simulation for violations of mailraft's guarantees. Some
+// invariants are checked continuously: for example, a member that has been
+// declared down must not hold a delivery lease. The rest are checked once all
+// faults have been cleared, by comparing what the clients sent with the
+// members' state, their disks and the mailbox server's records.
 
-// forEachProcess calls f for every running process.
+// forEachProcess calls f for every running process, keeping its engine open
+// during the call.
 func (w *world) forEachProcess(f func(*process)) {
 	for _, m := range w.machines {
 		if p := m.process(); p != nil && p.enter() {
@@ -26,24 +29,25 @@ func (w *world) forEachProcess(f func(*process)) {
 	}
 }
 
-// watch checks continuously that no member that was declared down has a lease,
-// and that state machine time is not ahead of the clocks.
-func (w *world) watch(stop <-chan struct{}) {
-	was := map[mail.MemberID]bool{}
+// watchInvariants runs checkLeases and checkTime repeatedly until stop is
+// closed. It also counts takeovers.
+func (w *world) watchInvariants(stop <-chan struct{}) {
+	wasDown := map[mail.MemberID]bool{}
 	for !sleep(stop, 50*time.Millisecond) {
-		is := w.watchLeases()
-		for id, down := range is {
-			if down && !was[id] {
+		isDown := w.checkLeases()
+		for id, down := range isDown {
+			if down && !wasDown[id] {
 				w.count.takeovers.Add(1)
 			}
 		}
-		was = is
-		w.watchTime()
+		wasDown = isDown
+		w.checkTime()
 	}
 }
 
-// watchLeases returns for each member whether it is down in the newest state.
-func (w *world) watchLeases() map[mail.MemberID]bool {
+// checkLeases checks that no member holds a lease after being declared down. It
+// returns whether each member is down, according to the most up-to-date state.
+func (w *world) checkLeases() map[mail.MemberID]bool {
 	down := func() map[mail.MemberID]bool {
 		var newest uint64
 		is := map[mail.MemberID]bool{}
@@ -61,7 +65,8 @@ func (w *world) watchLeases() map[mail.MemberID]bool {
 	}
 	before := down()
 	w.forEachProcess(func(p *process) {
-		// Check again after reading the lease, because the member may just have come up.
+		// Call down again after reading the lease, in case the member has just
+		// come back up.
 		if id := p.id; before[id] && !p.dead() && p.engine.Node().Lease().Valid() && down()[id] {
 			w.violate("%s holds a lease after being declared down", p.machine.name)
 		}
@@ -69,14 +74,14 @@ func (w *world) watchLeases() map[mail.MemberID]bool {
 	return before
 }
 
-// aheadMax limits how far state machine time may be ahead of the clocks of a
-// majority. Members accept five seconds of difference, and boot-time clocks run
-// up to 0.5% apart.
-const aheadMax = 10 * time.Second
+// maxAhead is how far state machine time may run ahead of a majority's clocks.
+// It allows for the five seconds of skew that members tolerate, plus 0.5% drift
+// in their boot-time clocks.
+const maxAhead = 10 * time.Second
 
-func (w *world) watchTime() {
+func (w *world) checkTime() {
 	w.mu.Lock()
-	limit := mail.At(time.Now().Add(w.ahead + aheadMax))
+	limit := mail.At(time.Now().Add(w.maxSkew + maxAhead))
 	w.mu.Unlock()
 	w.forEachProcess(func(p *process) {
 		if _, now := p.engine.State().Applied(); now > limit {
@@ -85,29 +90,30 @@ func (w *world) watchTime() {
 	})
 }
 
-// compare regularly compares the state hashes of all members, and the state with the disks.
-func (w *world) compare(stop <-chan struct{}) {
+// watchStates periodically compares the members' state hashes with each other,
+// and the state with their disks, until stop is closed.
+func (w *world) watchStates(stop <-chan struct{}) {
 	for !sleep(stop, 5*time.Second) {
-		w.checkPlaces()
+		w.checkPlacement()
 		if a, err := w.propose(command.KindMark, command.Mark{}); err == nil {
 			sleep(stop, 2*time.Second)
-			w.compareAt(a.Index)
+			w.compareHashes(a.Index)
 		}
 	}
 }
 
-// compareAt compares the state hashes at a mark, and returns how many members
-// have one.
-func (w *world) compareAt(index uint64) (n int) {
+// compareHashes checks that members agree on the state hash for the mark entry
+// at index. It returns the number of members that have that hash.
+func (w *world) compareHashes(index uint64) (n int) {
 	var first [32]byte
 	w.forEachProcess(func(p *process) {
 		hash := p.engine.State().HashAt(index)
 		if hash == nil {
-			return // restarted since then, or still behind
+			return // restarted since the mark, or hasn't reached it yet
 		}
 		<-hash.Done
 		if !hash.IsComplete {
-			return // the process is ending
+			return // the process is shutting down
 		}
 		if n++; n == 1 {
 			first = hash.Sum
@@ -121,10 +127,11 @@ func (w *world) compareAt(index uint64) (n int) {
 	return n
 }
 
-// settleTime limits how long the boundary may take to recover after all repairs.
-const settleTime = 2 * time.Minute
+// settleTimeout is how long the cluster has to recover once all faults are cleared.
+const settleTimeout = 2 * time.Minute
 
-// check verifies all guarantees after everything was repaired.
+// check waits for the cluster to settle, then runs the final checks. All faults
+// must have been cleared.
 func (w *world) check() {
 	ready := func() bool {
 		w.restartAll()
@@ -134,7 +141,7 @@ func (w *world) check() {
 		name string
 		is   func() bool
 	}{{"all members accept mail", ready}, {"all due mail is delivered", w.idle}} {
-		if err := w.waitFor(must.name, settleTime, must.is); err != nil {
+		if err := w.waitFor(must.name, settleTimeout, must.is); err != nil {
 			w.violate("after healing: %v", err)
 			w.forEachProcess(func(p *process) { w.event("%s: %v", p.machine.name, p.engine.Node().Stats()) })
 			return
@@ -143,22 +150,23 @@ func (w *world) check() {
 	if !w.checkStates() {
 		return
 	}
-	// A report to a sender may have been accepted since then. Its content reaches the
-	// last member some seconds later.
-	if err := w.waitFor("all members have all content", settleTime, w.idle); err != nil {
+	// A DSN may have been accepted since the last wait, and its content can
+	// take a few seconds to reach every member.
+	if err := w.waitFor("all members have all content", settleTimeout, w.idle); err != nil {
 		w.violate("after healing: %v", err)
 		return
 	}
 	w.forEachProcess(w.checkMessages)
-	w.checkPlaces()
+	w.checkPlacement()
 	w.checkTwoCopies(nil)
-	w.linearizable()
-	w.checkCalm()
+	w.checkLinearizable()
+	w.checkSteadyState()
 	w.checkExpiry()
 }
 
-// idle reports whether no delivery is due, no report to a sender is pending, and
-// every member runs and has all content that it must keep.
+// idle reports whether the cluster has caught up: every member is running and
+// has all the content it should, no deliveries are due, and no DSNs are
+// pending.
 func (w *world) idle() bool {
 	idle := true
 	var at []uint64
@@ -168,21 +176,22 @@ func (w *world) idle() bool {
 		at = append(at, v.Tables.Applied().Index)
 		now := v.Tables.Applied().Time
 		for m := range v.Messages(mail.ID{}) {
-			report := !m.Origin.IsZero() && m.Request == 0
+			isDSN := !m.Origin.IsZero() && m.Request == 0
 			for i := range m.Recipients {
-				if r := &m.Recipients[i]; r.State == tables.Pending && (r.Next <= now || report) {
+				if r := &m.Recipients[i]; r.State == tables.Pending && (r.Next <= now || isDSN) {
 					idle = false
 				}
 			}
-			if p.lacks(m) {
-				idle = false // still being copied
+			if p.isMissing(m) {
+				idle = false // still replicating
 			}
 		}
 	})
-	return idle && len(at) == w.Shape.Hosts()
+	return idle && len(at) == w.Topology.Hosts()
 }
 
-// checkStates checks that all members reach the same state.
+// checkStates checks that all members converge on the same state. It returns
+// false if they don't all reach the same log index.
 func (w *world) checkStates() bool {
 	a, err := w.propose(command.KindMark, command.Mark{})
 	if err != nil {
@@ -196,20 +205,20 @@ func (w *world) checkStates() bool {
 				reached++
 			}
 		})
-		return reached == w.Shape.Hosts()
+		return reached == w.Topology.Hosts()
 	}
-	if err := w.waitFor("all members apply the last entry", settleTime, all); err != nil {
+	if err := w.waitFor("all members apply the last entry", settleTimeout, all); err != nil {
 		w.violate("after healing: %v", err)
 		return false
 	}
-	if n := w.compareAt(a.Index); n < w.Shape.Hosts() {
+	if n := w.compareHashes(a.Index); n < w.Topology.Hosts() {
 		w.violate("after healing: only %d members have a state hash", n)
 	}
 	return true
 }
 
-// checkMessages compares the state and the content of one member with the records of
-// the clients and of the mailbox server.
+// checkMessages compares p's state and content store with the clients' ledger
+// and the mailbox server's records.
 func (w *world) checkMessages(p *process) {
 	v := p.engine.State().View()
 	defer v.Close()
@@ -217,38 +226,39 @@ func (w *world) checkMessages(p *process) {
 	hold := v.Params().SafetyNetHoldTime
 	subs := w.ledger.all()
 	rows := map[string]*tables.Message{}
-	countsDuplicates := p.machine == w.members()[0] // so that each is counted once
+	countsDuplicates := p.machine == w.members()[0] // avoid counting them once per member
 	for m := range v.Messages(mail.ID{}) {
 		if !m.Origin.IsZero() {
 			w.checkContent(p, m, m.Content.Sum)
 			w.checkRecipients(p, m)
 			continue
 		}
-		field := m.Fields.MessageID
-		s, ok := subs[field]
+		messageID := m.Fields.MessageID
+		s, ok := subs[messageID]
 		switch {
 		case !ok:
-			w.violate("%s: no client submitted %s with %s", p.machine.name, m.ID, field)
+			w.violate("%s: no client submitted %s with %s", p.machine.name, m.ID, messageID)
 			continue
-		case rows[field] != nil:
-			w.violate("%s: %s was accepted twice", p.machine.name, field)
-		case s.outcome == refused && w.jumped():
-			// The member retried the submission after the boundary had forgotten the first
-			// answer, because an hour of state machine time passed at once.
+		case rows[messageID] != nil:
+			w.violate("%s: %s was accepted twice", p.machine.name, messageID)
+		case s.outcome == outcomeRejected && w.timeMayHaveJumped():
+			// This is expected if state machine time jumped by an hour. The
+			// cluster had forgotten the first result by the time the member
+			// retried the submission.
 			if countsDuplicates {
 				w.count.countDuplicate("the client got 451 after a clock jump")
 			}
-		case s.outcome == refused:
-			w.violate("%s: %s was accepted, but the client got a rejection", p.machine.name, field)
+		case s.outcome == outcomeRejected:
+			w.violate("%s: %s was accepted, but the client got a rejection", p.machine.name, messageID)
 		}
-		rows[field] = m
+		rows[messageID] = m
 		w.checkContent(p, m, s.sum)
 		w.checkRecipients(p, m)
 	}
-	for field, s := range subs {
-		if m := rows[field]; s.outcome == acked && (m == nil || m.ID != s.id) && !w.isPastHoldTime(s, now, hold) {
+	for messageID, s := range subs {
+		if m := rows[messageID]; s.outcome == outcomeAcked && (m == nil || m.ID != s.id) && !w.isPastHoldTime(s, now, hold) {
 			w.violate("%s: %s was acknowledged as %s, but is missing and was not delivered before the hold time",
-				p.machine.name, field, s.id)
+				p.machine.name, messageID, s.id)
 		}
 	}
 	if countsDuplicates {
@@ -256,19 +266,20 @@ func (w *world) checkMessages(p *process) {
 	}
 }
 
-// jumped reports whether state machine time may have jumped by an hour or more.
-func (w *world) jumped() bool {
+// timeMayHaveJumped reports whether state machine time may have jumped ahead by
+// an hour or more.
+func (w *world) timeMayHaveJumped() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.ahead >= time.Hour
+	return w.maxSkew >= time.Hour
 }
 
-// isPastHoldTime reports whether the hold time has passed since the last recipient was
-// delivered or refused.
+// isPastHoldTime reports whether all of s's recipients were delivered or
+// rejected at least hold before now.
 func (w *world) isPastHoldTime(s submission, now mail.Time, hold time.Duration) bool {
 	for i := range s.rcpts {
 		t := target{s.id, i}
-		done := w.mailbox.refusedAt(t)
+		done := w.mailbox.rejectedAt(t)
 		if ds := w.mailbox.deliveriesTo(t); len(ds) > 0 {
 			done = ds[0].clock
 		}
@@ -279,12 +290,12 @@ func (w *world) isPastHoldTime(s submission, now mail.Time, hold time.Duration) 
 	return true
 }
 
-// countRepeated counts messages that were accepted more than once, because their
-// clients got no reply and submitted them again.
+// countRepeated counts the duplicates caused by clients resending a message
+// that had been accepted without their knowledge.
 func (w *world) countRepeated(subs map[string]submission, rows map[string]*tables.Message) {
 	accepted := map[int]int{}
-	for field := range rows {
-		accepted[subs[field].message]++
+	for messageID := range rows {
+		accepted[subs[messageID].message]++
 	}
 	for _, n := range accepted {
 		for range n - 1 {
@@ -310,23 +321,24 @@ func (w *world) checkContent(p *process, m *tables.Message, want uint64) {
 	}
 }
 
-// reportTime limits how long it takes to record the outcome of a delivery.
-const reportTime = 30 * time.Second
+// reportTimeout is how long a member may take to record the outcome of a delivery.
+const reportTimeout = 30 * time.Second
 
-// checkRecipients compares the recipients of a message with the record of the
-// mailbox server. For a refused recipient the sender must get exactly one report.
+// checkRecipients compares the state of m's recipients with the mailbox
+// server's records. If a recipient was rejected, the sender must get exactly
+// one bounce.
 func (w *world) checkRecipients(p *process, m *tables.Message) {
 	for i := range m.Recipients {
 		r := &m.Recipients[i]
 		ds := w.mailbox.deliveriesTo(target{m.ID, i})
 		switch {
-		case r.State == tables.Failed && w.mailbox.refusedAt(target{m.ID, i}) != 0:
-			if n := w.mailbox.noticesOf(m.ID); n != 1 && (n > 0 || !p.reportWaits(m.ID)) {
+		case r.State == tables.Failed && w.mailbox.rejectedAt(target{m.ID, i}) != 0:
+			if n := w.mailbox.bounceCount(m.ID); n != 1 && (n > 0 || !p.hasPendingDSN(m.ID)) {
 				w.violate("%s: %s to recipient %d was rejected, but the sender got %d bounces", p.machine.name, m.ID, i, n)
 			}
 		case r.State == tables.Delivered && len(ds) == 0:
 			w.violate("%s: %s to recipient %d is marked as delivered, but the mailbox server does not have it", p.machine.name, m.ID, i)
-		case r.State == tables.Pending && len(ds) > 0 && !ds[len(ds)-1].uncertain && time.Since(ds[len(ds)-1].at) > reportTime:
+		case r.State == tables.Pending && len(ds) > 0 && !ds[len(ds)-1].uncertain && time.Since(ds[len(ds)-1].at) > reportTimeout:
 			w.violate("%s: %s to recipient %d was delivered, but is still pending", p.machine.name, m.ID, i)
 		case r.State != tables.Delivered && r.State != tables.Pending:
 			w.violate("%s: %s to recipient %d is %v: %v", p.machine.name, m.ID, i, r.State, r.Reply)
@@ -334,8 +346,8 @@ func (w *world) checkRecipients(p *process, m *tables.Message) {
 	}
 }
 
-// reportWaits reports whether a non-delivery report about a message is pending.
-func (p *process) reportWaits(id mail.ID) bool {
+// hasPendingDSN reports whether a DSN for the given message is still queued.
+func (p *process) hasPendingDSN(id mail.ID) bool {
 	v := p.engine.State().View()
 	defer v.Close()
 	for m := range v.Messages(id) {
@@ -346,23 +358,23 @@ func (p *process) reportWaits(id mail.ID) bool {
 	return false
 }
 
-// checkExpiry moves the clocks past the hold time and past every expiry, and checks
-// that all messages and content are removed.
+// checkExpiry advances the clocks past the hold time and all other expiry
+// times, then checks that every message and its content is removed.
 func (w *world) checkExpiry() {
-	// Content can be removed only from sealed segments. A restarted member writes to
-	// a new segment and seals the old ones.
+	// Content can only be removed from sealed segments. Restart each member so
+	// that it seals its current segments and starts a new one.
 	for _, m := range w.machines {
 		m.stop()
 		w.restart(m)
 	}
-	// The first jump makes deferred mail due. The second expires shadow messages that
-	// were never acknowledged.
+	// The first jump makes deferred mail due. The second expires shadow
+	// messages that were never acknowledged.
 	for _, jump := range []time.Duration{4 * days, expiration + 4*days} {
 		for _, m := range w.machines {
-			m.clock.set(w.ahead + jump)
+			m.clock.set(w.maxSkew + jump)
 		}
-		w.noteClocks()
-		then := mail.At(time.Now().Add(w.ahead - time.Hour))
+		w.recordClockSkew()
+		then := mail.At(time.Now().Add(w.maxSkew - time.Hour))
 		is := func() bool {
 			if !w.hasReached(then) {
 				w.confirmClocks()
@@ -370,7 +382,7 @@ func (w *world) checkExpiry() {
 			}
 			return w.idle()
 		}
-		if err := w.waitFor("all mail is delivered", settleTime, is); err != nil {
+		if err := w.waitFor("all mail is delivered", settleTimeout, is); err != nil {
 			w.violate("after the hold time: %v", err)
 		}
 	}
@@ -393,24 +405,27 @@ func (w *world) checkExpiry() {
 	}
 }
 
-// confirmClocks lets the time follow clocks that have jumped ahead, as an administrator would.
+// confirmClocks confirms a forward clock jump, as an administrator would, so
+// that state machine time can follow it.
 func (w *world) confirmClocks() {
-	_, _ = w.propose(command.KindTick, command.Tick{Clocks: command.ClocksConfirmed}) // it may fail during a fault
+	_, _ = w.propose(command.KindTick, command.Tick{Clocks: command.ClocksConfirmed}) // may fail during a fault
 }
 
-// hasReached reports whether state machine time has passed a moment on every member.
+// hasReached reports whether every running member's state machine time is at or
+// past the given time.
 func (w *world) hasReached(then mail.Time) bool {
-	late := true
+	reached := true
 	w.forEachProcess(func(p *process) {
 		if _, now := p.engine.State().Applied(); now < then {
-			late = false
+			reached = false
 		}
 	})
-	return late
+	return reached
 }
 
-// leftovers iterates over the content of messages that the member should have removed, and
-// over content that it should have removed, with the reasons.
+// leftovers yields the content that p should have removed by now, along with
+// the reason. That covers both messages kept past the hold time and expired
+// content that no message refers to.
 func (p *process) leftovers() iter.Seq2[mail.Content, string] {
 	return func(yield func(mail.Content, string) bool) {
 		v := p.engine.State().View()
@@ -426,7 +441,7 @@ func (p *process) leftovers() iter.Seq2[mail.Content, string] {
 			if now <= c.NotAfter {
 				continue
 			}
-			if _, ok := v.HasContent(c.ID); !ok && !yield(c, "unreferenced and expired") {
+			if _, ok := v.LookupContent(c.ID); !ok && !yield(c, "unreferenced and expired") {
 				return
 			}
 		}

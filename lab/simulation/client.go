@@ -14,35 +14,37 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// Simulated clients send mail during the faults. They write each attempt and its answer into a ledger, so that the checks
-// know which messages the boundary has promised to deliver.
+// Simulated clients submit mail while faults are being injected. They record
+// every attempt and its outcome in a ledger, which tells the checks which
+// messages the cluster has promised to deliver.
 
-// ledger records the submissions of all clients and their results.
+// ledger records every client's submissions and their outcomes. It is safe for
+// concurrent use.
 type ledger struct {
-	mu   sync.Mutex
-	subs map[string]*submission // by Message-ID, which differs for each attempt
-	last []*submission          // oldest first
+	mu      sync.Mutex
+	subs    map[string]*submission // keyed by Message-ID, which is unique to each attempt
+	ordered []*submission          // the same submissions, oldest first
 }
 
 // submission is one attempt to submit a message.
 type submission struct {
-	message int    // the same for all attempts
-	field   string // Message-ID
-	sum     uint64
-	rcpts   []string
-	outcome outcome
-	id      mail.ID // acked
-	content mail.ContentID
-	shard   tables.Shard // of the member that was asked
+	message   int // message number, shared by all attempts
+	messageID string
+	sum       uint64
+	rcpts     []string
+	outcome   outcome
+	id        mail.ID // queue ID; set if acknowledged
+	content   mail.ContentID
+	shard     tables.Shard // shard of the member that received the submission
 }
 
-// outcome is the result of a submission as its client knows it.
+// outcome is the result of a submission from the client's point of view.
 type outcome int
 
 const (
-	unknown outcome = iota // no reply, or 421: the message may have been accepted
-	acked
-	refused
+	outcomeUnknown outcome = iota // no reply, or 421; the message may or may not have been accepted
+	outcomeAcked
+	outcomeRejected
 )
 
 func newLedger() *ledger { return &ledger{subs: map[string]*submission{}} }
@@ -50,35 +52,36 @@ func newLedger() *ledger { return &ledger{subs: map[string]*submission{}} }
 func (l *ledger) add(s *submission) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.subs[s.field] = s
-	l.last = append(l.last, s)
+	l.subs[s.messageID] = s
+	l.ordered = append(l.ordered, s)
 }
 
-// recent returns a random submission, preferably one of the latest.
+// recent returns a random submission, biased toward the ten most recent. It
+// returns false if the ledger is empty.
 func (l *ledger) recent(rng *rand.Rand) (submission, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	n := len(l.last)
+	n := len(l.ordered)
 	if n == 0 {
 		return submission{}, false
 	}
 	if rng.IntN(4) > 0 {
 		n = min(n, 10)
 	}
-	return *l.last[len(l.last)-1-rng.IntN(n)], true
+	return *l.ordered[len(l.ordered)-1-rng.IntN(n)], true
 }
 
-// recordContent records the content ID under which the members know a submission, and the shard that stores it.
+// recordContent records the content ID assigned to s and the shard that stores it.
 func (l *ledger) recordContent(s *submission, id mail.ContentID, shard tables.Shard) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	s.content, s.shard = id, shard
 }
 
-func (l *ledger) shardOf(field string) (tables.Shard, bool) {
+func (l *ledger) shardOf(messageID string) (tables.Shard, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	s, ok := l.subs[field]
+	s, ok := l.subs[messageID]
 	if !ok {
 		return 0, false
 	}
@@ -91,17 +94,17 @@ func (l *ledger) recordOutcome(s *submission, what outcome, id mail.ID) {
 	s.outcome, s.id = what, id
 }
 
-func (l *ledger) sum(field string) (uint64, bool) {
+func (l *ledger) sum(messageID string) (uint64, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	s, ok := l.subs[field]
+	s, ok := l.subs[messageID]
 	if !ok {
 		return 0, false
 	}
 	return s.sum, true
 }
 
-// all returns a copy of all submissions.
+// all returns a copy of every submission, keyed by Message-ID.
 func (l *ledger) all() map[string]submission {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -112,22 +115,23 @@ func (l *ledger) all() map[string]submission {
 	return all
 }
 
-// client submits messages one after another, and retries each until it is acknowledged.
-func (w *world) client(n int, stop <-chan struct{}) {
+// runClient runs client number n until stop is closed. It submits one message
+// at a time, retrying on random members until the message is acknowledged.
+func (w *world) runClient(n int, stop <-chan struct{}) {
 	rng := rand.New(rand.NewPCG(uint64(w.Seed*100+int64(n)), 0))
 	chacha := rand.NewChaCha8([32]byte{byte(n), byte(w.Seed), byte(w.Seed >> 8)})
 	for seq := 0; ; seq++ {
-		body := make([]byte, bodySize(rng))
+		body := make([]byte, randomBodySize(rng))
 		chacha.Read(body)
-		message, rcpts := n*1_000_000+seq, recipients(rng)
+		message, rcpts := n*1_000_000+seq, randomRecipients(rng)
 		for attempt := 1; ; attempt++ {
 			members := w.mailMembers()
 			m := members[rng.IntN(len(members))]
 			s := &submission{
-				message: message,
-				field:   fmt.Sprintf("<%d.%d@simulation>", message, attempt),
-				sum:     xxhash.Sum64(body),
-				rcpts:   rcpts,
+				message:   message,
+				messageID: fmt.Sprintf("<%d.%d@simulation>", message, attempt),
+				sum:       xxhash.Sum64(body),
+				rcpts:     rcpts,
 			}
 			if w.submit(m, s, body) {
 				break
@@ -142,20 +146,21 @@ func (w *world) client(n int, stop <-chan struct{}) {
 	}
 }
 
-// recipients draws one or two recipients. Sometimes one of them does not exist.
-func recipients(rng *rand.Rand) (all []string) {
+// randomRecipients returns one or two recipients, occasionally including one
+// that doesn't exist.
+func randomRecipients(rng *rand.Rand) (all []string) {
 	for i := range 1 + rng.IntN(3)/2 {
 		all = append(all, fmt.Sprintf("user%d@example.test", i))
 	}
 	if rng.IntN(12) == 0 {
-		all[rng.IntN(len(all))] = refusedMailbox
+		all[rng.IntN(len(all))] = unknownMailbox
 	}
 	return all
 }
 
-// bodySize draws the size of a message: mostly small, sometimes large enough for
-// several records.
-func bodySize(rng *rand.Rand) int {
+// randomBodySize returns a message size in bytes. Most are small, but a few are
+// large enough to span several content records.
+func randomBodySize(rng *rand.Rand) int {
 	switch rng.IntN(60) {
 	case 0:
 		return 280<<10 + rng.IntN(300<<10)
@@ -165,7 +170,7 @@ func bodySize(rng *rand.Rand) int {
 	return 200 + rng.IntN(6<<10)
 }
 
-// sleep waits for d, and reports whether stop was closed first.
+// sleep waits for d to elapse or stop to be closed, and reports whether it was stopped.
 func sleep(stop <-chan struct{}, d time.Duration) (stopped bool) {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -177,37 +182,38 @@ func sleep(stop <-chan struct{}, d time.Duration) (stopped bool) {
 	}
 }
 
-// submit runs one SMTP session with one message, and reports whether the message
-// was acknowledged.
+// submit simulates an SMTP session that sends one message to m, and reports
+// whether the client received an acknowledgment.
 func (w *world) submit(m *machine, s *submission, body []byte) bool {
 	p := m.process()
-	if p == nil || !w.net.travel(w.outside(), m.i) || !p.enter() {
+	if p == nil || !w.net.transmit(w.outside(), m.i) || !p.enter() {
 		return false
 	}
 	defer p.leave()
 	if p.engine.Queue().Ready() != nil {
-		w.count.refused.Add(1)
+		w.count.rejected.Add(1)
 		return false
 	}
 	w.ledger.add(s)
 	call, disksGone := w.history.now(), w.disksGone.Load()
-	defer func() { w.submitted(call, p, s) }()
+	defer func() { w.recordSubmission(call, p, s) }()
 	id, err := p.enqueue(s, body)
 	var r *mail.Reply
 	switch {
-	case err == nil && !p.dead() && w.net.travel(m.i, w.outside()) && !w.chance(300):
-		w.ledger.recordOutcome(s, acked, id)
+	case err == nil && !p.dead() && w.net.transmit(m.i, w.outside()) && !w.oneIn(300):
+		w.ledger.recordOutcome(s, outcomeAcked, id)
 		w.count.acked.Add(1)
-		w.checkPromise(s, disksGone)
+		w.checkAckedCopies(s, disksGone)
 		return true
 	case !p.dead() && errors.As(err, &r) && r.Code != 421:
-		w.ledger.recordOutcome(s, refused, id)
-		w.count.refused.Add(1)
+		w.ledger.recordOutcome(s, outcomeRejected, id)
+		w.count.rejected.Add(1)
 	}
 	return false
 }
 
-// sendOnce submits a short message whose last line is its Message-ID, and does not retry.
+// sendOnce makes a single attempt to submit a short message. The last line of
+// its body is the Message-ID, which is how lmtpServer identifies it.
 func (m *machine) sendOnce(s *submission) error {
 	p := m.process()
 	if p == nil || !p.enter() {
@@ -217,17 +223,17 @@ func (m *machine) sendOnce(s *submission) error {
 	if err := p.engine.Queue().Ready(); err != nil {
 		return err
 	}
-	body := []byte("Subject: once\r\n\r\n" + s.field + "\r\n")
+	body := []byte("Subject: once\r\n\r\n" + s.messageID + "\r\n")
 	s.sum = xxhash.Sum64(body)
 	m.world.ledger.add(s)
 	id, err := p.enqueue(s, body)
 	if err == nil {
-		m.world.ledger.recordOutcome(s, acked, id)
+		m.world.ledger.recordOutcome(s, outcomeAcked, id)
 	}
 	return err
 }
 
-// enqueue submits a message to the queue as an smtpd session does.
+// enqueue submits a message to p's queue, the same way an smtpd session would.
 func (p *process) enqueue(s *submission, body []byte) (mail.ID, error) {
 	u, err := p.engine.Queue().Begin(p.ctx, mail.Client{})
 	if err != nil {
@@ -235,16 +241,18 @@ func (p *process) enqueue(s *submission, body []byte) (mail.ID, error) {
 	}
 	content := u.(interface{ Submission() mail.ContentID }).Submission()
 	p.machine.world.ledger.recordContent(s, content, p.role.shard)
-	for piece := 64 << 10; len(body) > 0; body = body[min(piece, len(body)):] {
-		if _, err := u.Write(body[:min(piece, len(body))]); err != nil {
+	for chunkSize := 64 << 10; len(body) > 0; body = body[min(chunkSize, len(body)):] {
+		if _, err := u.Write(body[:min(chunkSize, len(body))]); err != nil {
 			u.Abort()
 			return mail.ID{}, err
 		}
-		p.machine.world.pause(p.ctx)
+		p.machine.world.delayWrite(p.ctx)
 	}
 	env := mail.Envelope{ReversePath: "sender@example.test", Recipients: s.rcpts}
-	return u.Commit(p.ctx, mail.Submission{Envelope: env, Trace: mail.Trace{By: p.machine.name}, Fields: mail.Fields{MessageID: s.field}})
+	return u.Commit(p.ctx, mail.Submission{
+		Envelope: env, Trace: mail.Trace{By: p.machine.name}, Fields: mail.Fields{MessageID: s.messageID},
+	})
 }
 
-// pause waits between two writes of a client.
-func (w *world) pause(ctx context.Context) { sleep(ctx.Done(), w.net.delay()) }
+// delayWrite simulates network latency between a client's writes.
+func (w *world) delayWrite(ctx context.Context) { sleep(ctx.Done(), w.net.delay()) }

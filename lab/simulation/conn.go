@@ -10,39 +10,40 @@ import (
 	"time"
 )
 
-// The simulation uses no real network, because it runs in virtual time. This file has connections and listeners in memory
-// that behave like TCP when the network is slow or cut.
+// Real sockets don't work in virtual time, so this file provides in-memory
+// connections and listeners. They behave like TCP when the network is slow or
+// partitioned.
 
-// windowMax limits the bytes in flight in one direction.
-const windowMax = 256 << 10
+// maxWindow is the maximum number of bytes in flight in each direction.
+const maxWindow = 256 << 10
 
 var errReset = errors.New("connection reset")
 
-// conn is one end of a connection between two machines. As with TCP, bytes that
-// are written while the network is cut arrive after it is repaired.
+// conn is one end of a connection between two machines. As with TCP, data
+// written during a partition is delivered once the partition heals.
 type conn struct {
-	net      *network
-	from, to int
-	way      [2]int // the machine that has opened the connection, and the one that has accepted it
-	in, out  *flow
-	other    *conn
+	net       *network
+	from, to  int
+	endpoints [2]int // {dialing machine, accepting machine}; the same at both ends
+	in, out   *flow
+	other     *conn
 
-	mu     sync.Mutex
-	limits [2]time.Time // deadlines of reading and writing
+	mu        sync.Mutex
+	deadlines [2]time.Time // {read, write}
 }
 
-// flow carries the data of one direction.
+// flow buffers the data traveling in one direction of a connection.
 type flow struct {
-	mu     sync.Mutex
-	parts  []part
-	size   int
-	closed bool          // by the writer; the reader gets io.EOF after the last part
-	err    error         // set when the connection was reset
-	moved  chan struct{} // closed at each change
+	mu      sync.Mutex
+	packets []packet
+	size    int
+	closed  bool          // the writer has closed; reads return io.EOF once drained
+	err     error         // set on reset, or when the reader closes
+	changed chan struct{} // closed and replaced on every change
 }
 
-type part struct {
-	at time.Time // when it arrives
+type packet struct {
+	at time.Time // arrival time
 	b  []byte
 }
 
@@ -50,46 +51,47 @@ func (f *flow) update(change func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	change()
-	close(f.moved)
-	f.moved = make(chan struct{})
+	close(f.changed)
+	f.changed = make(chan struct{})
 }
 
-// connect creates both ends of a connection.
+// connect creates a connection and returns the dialing and accepting ends.
 func (n *network) connect(from, to int) (near, far *conn) {
-	there, back := &flow{moved: make(chan struct{})}, &flow{moved: make(chan struct{})}
+	there, back := &flow{changed: make(chan struct{})}, &flow{changed: make(chan struct{})}
 	near = &conn{net: n, from: from, to: to, in: back, out: there}
 	far = &conn{net: n, from: to, to: from, in: there, out: back}
 	near.other, far.other = far, near
-	near.way, far.way = [2]int{from, to}, [2]int{from, to}
+	near.endpoints, far.endpoints = [2]int{from, to}, [2]int{from, to}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.conns[near], n.conns[far] = struct{}{}, struct{}{}
 	return near, far
 }
 
-func (c *conn) forget() {
+func (c *conn) unregister() {
 	c.net.mu.Lock()
 	defer c.net.mu.Unlock()
 	delete(c.net.conns, c)
 }
 
-// reset breaks both directions at both ends.
+// reset aborts the connection at both ends, discarding any data in flight.
 func (c *conn) reset() {
-	c.in.update(func() { c.in.err, c.in.parts = errReset, nil })
-	c.out.update(func() { c.out.err, c.out.parts = errReset, nil })
-	c.forget()
-	c.other.forget()
+	c.in.update(func() { c.in.err, c.in.packets = errReset, nil })
+	c.out.update(func() { c.out.err, c.out.packets = errReset, nil })
+	c.unregister()
+	c.other.unregister()
 }
 
-// wait blocks until one of the channels is closed, until has passed, or the
-// deadline limit is reached. It returns true only for the deadline.
-func wait(limit time.Time, until time.Duration, moved ...<-chan struct{}) (late bool) {
+// wait blocks until one of up to two channels is closed, delay elapses, or
+// deadline passes. A zero delay or deadline is ignored. It reports whether the
+// deadline has passed, and may return false early, so callers must loop.
+func wait(deadline time.Time, delay time.Duration, changed ...<-chan struct{}) (timedOut bool) {
 	soonest := time.Hour
-	if until > 0 {
-		soonest = until
+	if delay > 0 {
+		soonest = delay
 	}
-	if !limit.IsZero() {
-		left := time.Until(limit)
+	if !deadline.IsZero() {
+		left := time.Until(deadline)
 		if left <= 0 {
 			return true
 		}
@@ -97,76 +99,77 @@ func wait(limit time.Time, until time.Duration, moved ...<-chan struct{}) (late 
 	}
 	t := time.NewTimer(soonest)
 	defer t.Stop()
-	for len(moved) < 2 {
-		moved = append(moved, nil)
+	for len(changed) < 2 {
+		changed = append(changed, nil)
 	}
 	select {
-	case <-moved[0]:
-	case <-moved[1]:
+	case <-changed[0]:
+	case <-changed[1]:
 	case <-t.C:
-		return !limit.IsZero() && !time.Now().Before(limit)
+		return !deadline.IsZero() && !time.Now().Before(deadline)
 	}
 	return false
 }
 
-func (c *conn) limit(i int) time.Time {
+func (c *conn) deadline(i int) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.limits[i]
+	return c.deadlines[i]
 }
 
 // Read implements net.Conn.
 func (c *conn) Read(p []byte) (int, error) {
 	for {
 		cut, healed := c.net.isCut(c.to, c.from)
-		n, until, moved, err := c.in.receive(p, cut || c.net.ruleFor(c.way) == drop)
+		n, until, changed, err := c.in.receive(p, cut || c.net.ruleFor(c.endpoints) == drop)
 		if n > 0 || err != nil {
 			return n, err
 		}
-		if wait(c.limit(0), until, moved, healed) {
+		if wait(c.deadline(0), until, changed, healed) {
 			return 0, os.ErrDeadlineExceeded
 		}
 	}
 }
 
-// receive copies data that has arrived into p. Without any, until is the time left
-// until the next part arrives, if one is on its way.
-func (f *flow) receive(p []byte, cut bool) (n int, until time.Duration, moved <-chan struct{}, err error) {
+// receive copies data that has already arrived into p, without blocking.
+// Nothing arrives while cut is set. If data is still in flight, until is the
+// time remaining before the next packet arrives.
+func (f *flow) receive(p []byte, cut bool) (n int, until time.Duration, changed <-chan struct{}, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	moved = f.moved
+	changed = f.changed
 	switch {
 	case f.err != nil:
-		return 0, 0, moved, f.err
+		return 0, 0, changed, f.err
 	case cut:
-		return 0, 0, moved, nil
-	case len(f.parts) == 0 && f.closed:
-		return 0, 0, moved, io.EOF
-	case len(f.parts) == 0:
-		return 0, 0, moved, nil
+		return 0, 0, changed, nil
+	case len(f.packets) == 0 && f.closed:
+		return 0, 0, changed, io.EOF
+	case len(f.packets) == 0:
+		return 0, 0, changed, nil
 	}
-	if until = time.Until(f.parts[0].at); until > 0 {
-		return 0, until, moved, nil
+	if until = time.Until(f.packets[0].at); until > 0 {
+		return 0, until, changed, nil
 	}
-	n = copy(p, f.parts[0].b)
-	if f.parts[0].b = f.parts[0].b[n:]; len(f.parts[0].b) == 0 {
-		f.parts = f.parts[1:]
+	n = copy(p, f.packets[0].b)
+	if f.packets[0].b = f.packets[0].b[n:]; len(f.packets[0].b) == 0 {
+		f.packets = f.packets[1:]
 	}
 	f.size -= n
-	close(f.moved)
-	f.moved = make(chan struct{})
-	return n, 0, moved, nil
+	close(f.changed)
+	f.changed = make(chan struct{})
+	return n, 0, changed, nil
 }
 
 // Write implements net.Conn.
 func (c *conn) Write(p []byte) (int, error) {
 	done := 0
 	for done < len(p) {
-		n, moved, err := c.out.send(p[done:], c.net.delay())
+		n, changed, err := c.out.send(p[done:], c.net.delay())
 		if err != nil {
 			return done, err
 		}
-		if done += n; n == 0 && wait(c.limit(1), 0, moved) {
+		if done += n; n == 0 && wait(c.deadline(1), 0, changed) {
 			return done, os.ErrDeadlineExceeded
 		}
 	}
@@ -179,22 +182,22 @@ func (f *flow) send(p []byte, delay time.Duration) (int, <-chan struct{}, error)
 	if f.err != nil || f.closed {
 		return 0, nil, errReset
 	}
-	n := min(len(p), windowMax-f.size)
+	n := min(len(p), maxWindow-f.size)
 	if n <= 0 {
-		return 0, f.moved, nil
+		return 0, f.changed, nil
 	}
 	at := time.Now().Add(delay)
-	if l := len(f.parts); l > 0 && f.parts[l-1].at.After(at) {
-		at = f.parts[l-1].at
+	if l := len(f.packets); l > 0 && f.packets[l-1].at.After(at) {
+		at = f.packets[l-1].at
 	}
-	f.parts = append(f.parts, part{at, append([]byte(nil), p[:n]...)})
+	f.packets = append(f.packets, packet{at, append([]byte(nil), p[:n]...)})
 	f.size += n
-	close(f.moved)
-	f.moved = make(chan struct{})
+	close(f.changed)
+	f.changed = make(chan struct{})
 	return n, nil, nil
 }
 
-// Close implements net.Conn. Data that was already written still arrives.
+// Close implements net.Conn. Data that has already been written is still delivered.
 func (c *conn) Close() error {
 	c.out.update(func() { c.out.closed = true })
 	c.in.update(func() {
@@ -202,7 +205,7 @@ func (c *conn) Close() error {
 			c.in.err = net.ErrClosed
 		}
 	})
-	c.forget()
+	c.unregister()
 	return nil
 }
 
@@ -218,34 +221,34 @@ func (c *conn) SetDeadline(t time.Time) error {
 }
 
 // SetReadDeadline implements net.Conn.
-func (c *conn) SetReadDeadline(t time.Time) error { return c.setLimit(0, t, c.in) }
+func (c *conn) SetReadDeadline(t time.Time) error { return c.setDeadline(0, t, c.in) }
 
 // SetWriteDeadline implements net.Conn.
-func (c *conn) SetWriteDeadline(t time.Time) error { return c.setLimit(1, t, c.out) }
+func (c *conn) SetWriteDeadline(t time.Time) error { return c.setDeadline(1, t, c.out) }
 
-func (c *conn) setLimit(i int, t time.Time, f *flow) error {
+func (c *conn) setDeadline(i int, t time.Time, f *flow) error {
 	c.mu.Lock()
-	c.limits[i] = t
+	c.deadlines[i] = t
 	c.mu.Unlock()
 	f.update(func() {})
 	return nil
 }
 
-// listener accepts the connections to one process.
+// listener is an in-memory net.Listener belonging to one process.
 type listener struct {
-	come chan net.Conn
-	once sync.Once
-	done chan struct{}
+	backlog chan net.Conn
+	once    sync.Once
+	done    chan struct{}
 }
 
 func newListener() *listener {
-	return &listener{come: make(chan net.Conn, 64), done: make(chan struct{})}
+	return &listener{backlog: make(chan net.Conn, 64), done: make(chan struct{})}
 }
 
 // Accept implements net.Listener.
 func (l *listener) Accept() (net.Conn, error) {
 	select {
-	case c := <-l.come:
+	case c := <-l.backlog:
 		return c, nil
 	case <-l.done:
 		return nil, net.ErrClosed
@@ -258,22 +261,23 @@ func (l *listener) Close() error { l.once.Do(func() { close(l.done) }); return n
 // Addr implements net.Listener.
 func (l *listener) Addr() net.Addr { return &net.UnixAddr{} }
 
-// dial connects the process to another machine. It blocks while the network is cut.
+// dial connects p to the content listener of the machine at addr. It blocks
+// while the two are partitioned.
 func (p *process) dial(ctx context.Context, addr string) (net.Conn, error) {
 	w, from := p.machine.world, p.machine
 	to := w.machineAt(addr)
-	if err := w.net.reach(ctx, from.i, to.i); err != nil {
+	if err := w.net.handshake(ctx, from.i, to.i); err != nil {
 		return nil, err
 	}
-	there := to.process()
-	if there == nil || p.dead() || !there.accepts(p.id) {
+	target := to.process()
+	if target == nil || p.dead() || !target.accepts(p.id) {
 		return nil, errReset // connection refused
 	}
 	near, far := w.net.connect(from.i, to.i)
 	select {
-	case there.contents.come <- far:
+	case target.contentListener.backlog <- far:
 		return near, nil
-	case <-there.gone:
+	case <-target.gone:
 	case <-ctx.Done():
 	}
 	near.reset()

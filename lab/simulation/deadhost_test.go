@@ -13,16 +13,17 @@ import (
 	"mailraft/lab/shape"
 )
 
-// These tests put the two copies of a database on the hosts of two members, and check when the database fails over.
+// These tests put a database's two copies on the same hosts as two members, and
+// check when it fails over.
 
 const (
-	siteDatabase = "DB2"
-	fastLimit    = 15 * time.Second // a dead host is usually left after 7 s, but elections take a random time
-	slowLeast    = 29 * time.Second // no failover by failover-after comes sooner
-	slowLimit    = 70 * time.Second
+	siteDatabase    = "DB2"
+	maxFastFailover = 15 * time.Second // failover from a dead host usually takes 7 s, but election times are random
+	minSlowFailover = 29 * time.Second // earliest possible failover triggered by failover-after
+	maxSlowFailover = 70 * time.Second
 )
 
-// site is a world with such a database. Each copy has the name of its machine.
+// A site is a world with a two-copy database. Each copy is named after its machine.
 type site struct {
 	*world
 	t               *testing.T
@@ -33,16 +34,16 @@ type site struct {
 var hostFaults = map[string]func(s *site){
 	"power cut": func(s *site) {
 		s.cutPower(s.active)
-		s.expectFailover(5*time.Second, fastLimit)
+		s.expectFailover(5*time.Second, maxFastFailover)
 	},
 	"isolation": func(s *site) {
 		s.disconnect(true, s.active)
-		s.expectFailover(5*time.Second, fastLimit)
+		s.expectFailover(5*time.Second, maxFastFailover)
 	},
 	"five power cuts": func(s *site) {
 		for range 5 {
 			s.cutPower(s.active)
-			s.expectFailover(5*time.Second, fastLimit)
+			s.expectFailover(5*time.Second, maxFastFailover)
 			s.disconnect(false, s.passive)
 			s.restart(s.passive)
 			s.expectNoFailover(45 * time.Second)
@@ -59,35 +60,35 @@ var hostFaults = map[string]func(s *site){
 		s.cutPower(s.active)
 		time.Sleep(2 * time.Second)
 		s.reportSync(tables.FailedMailbox{Mailbox: tables.AllMailboxes}) // because of the power cut
-		s.expectFailover(0, fastLimit)
+		s.expectFailover(0, maxFastFailover)
 	},
 	"broken sync": func(s *site) {
 		time.Sleep(15 * time.Second) // the service reports no shorter failure
 		s.reportSync(tables.FailedMailbox{Mailbox: tables.AllMailboxes})
 		s.cutPower(s.active)
-		s.expectFailover(slowLeast, slowLimit)
+		s.expectFailover(minSlowFailover, maxSlowFailover)
 	},
 	"stopped sync": func(s *site) {
 		time.Sleep(35 * time.Second)
 		s.cutPower(s.active)
-		s.expectFailover(slowLeast, slowLimit)
+		s.expectFailover(minSlowFailover, maxSlowFailover)
 	},
 	"host without a member": func(s *site) {
 		s.apply(command.KindServer, command.ServerReport{Database: siteDatabase, Copy: s.active.name})
 		s.cutPower(s.active)
-		s.expectFailover(slowLeast, slowLimit)
+		s.expectFailover(minSlowFailover, maxSlowFailover)
 	},
 	"stopped programs": func(s *site) {
 		s.active.kill()
 		for _, m := range s.machines {
 			s.net.setRule(refuse, m.i, s.active.i)
 		}
-		s.expectFailover(slowLeast, slowLimit)
+		s.expectFailover(minSlowFailover, maxSlowFailover)
 	},
 	"full backlog": func(s *site) {
 		s.active.kill()
 		s.active.isBacklogFull.Store(true)
-		s.expectNoFailover(slowLeast)
+		s.expectNoFailover(minSlowFailover)
 	},
 	"short cuts": func(s *site) {
 		for range 5 {
@@ -98,12 +99,12 @@ var hostFaults = map[string]func(s *site){
 		}
 	},
 	"cut link": func(s *site) {
-		s.net.cut(true, [2]int{s.active.i, s.passive.i}, [2]int{s.passive.i, s.active.i})
-		s.expectNoFailover(slowLeast)
+		s.net.setCut(true, [2]int{s.active.i, s.passive.i}, [2]int{s.passive.i, s.active.i})
+		s.expectNoFailover(minSlowFailover)
 	},
 	"dead third host": func(s *site) {
 		s.cutPower(s.machines[2])
-		s.expectNoFailover(slowLimit)
+		s.expectNoFailover(maxSlowFailover)
 	},
 	"dead network": func(s *site) {
 		s.disconnect(true, s.machines...)
@@ -112,25 +113,26 @@ var hostFaults = map[string]func(s *site){
 		s.disconnect(true, s.active) // it returns last
 		time.Sleep(4 * time.Second)
 		s.disconnect(false, s.active)
-		s.expectNoFailover(slowLimit)
+		s.expectNoFailover(maxSlowFailover)
 	},
 }
 
-// TestHostFaults gives each fault to an active host that leads, and to one that follows. It runs SIM_ROUNDS seeds
-// from SIM_FIRST on, which use three shapes in turn.
+// TestHostFaults injects each fault into the active host, once as the leader
+// and once as a follower. It runs SIM_ROUNDS seeds starting at SIM_FIRST,
+// cycling through three topologies.
 func TestHostFaults(t *testing.T) {
-	rounds, first := number(t, "SIM_ROUNDS", 0), number(t, "SIM_FIRST", 1)
+	rounds, first := envInt(t, "SIM_ROUNDS", 0), envInt(t, "SIM_FIRST", 1)
 	if rounds == 0 {
 		t.Skip("SIM_ROUNDS is not set")
 	}
 
 	for name, fault := range hostFaults {
-		for _, e := range []Episode{{Fault: name, OnLeader: true}, {Fault: name}} {
+		for _, e := range []Scenario{{Fault: name, OnLeader: true}, {Fault: name}} {
 			for seed := first; seed < first+rounds; seed++ {
 				t.Run(fmt.Sprint(e, "/", seed), func(t *testing.T) {
 					t.Parallel()
-					o := withTrace(Options{Seed: seed, Dir: t.TempDir(), episode: name})
-					o.Shape = []shape.Shape{shape.Five, shape.Pair, shape.Three}[seed%3]
+					o := withTrace(Options{Seed: seed, Dir: t.TempDir(), scenario: name})
+					o.Topology = []shape.Topology{shape.Five, shape.Pair, shape.Three}[seed%3]
 					synctest.Test(t, func(t *testing.T) { fault(newSite(t, o, e.OnLeader)) })
 				})
 			}
@@ -164,16 +166,16 @@ func newSite(t *testing.T, o Options, activeLeads bool) *site {
 		s.apply(command.KindServer, command.ServerReport{Database: siteDatabase, Copy: m.name, Member: m.id})
 	}
 
-	time.Sleep(s.between(10*time.Second, 15*time.Second))
+	time.Sleep(s.randomDuration(10*time.Second, 15*time.Second))
 	s.reportSync()
 	return s
 }
 
-// apply proposes a command on the passive host, which no fault stops.
+// apply proposes a command on the passive host, which none of the faults stop.
 func (s *site) apply(k command.Kind, body any) {
 	s.t.Helper()
-	if a, err := s.passive.process().engine.Propose(s.t.Context(), k, body); err != nil || a.Refused != nil {
-		s.t.Fatal(err, a.Refused)
+	if a, err := s.passive.process().engine.Propose(s.t.Context(), k, body); err != nil || a.Rejected != nil {
+		s.t.Fatal(err, a.Rejected)
 	}
 }
 
@@ -186,11 +188,11 @@ func (s *site) reportSync(failed ...tables.FailedMailbox) {
 	s.apply(command.KindDatabase, command.DatabaseChange{Op: ops.Report, Name: siteDatabase, Copies: []tables.Copy{filled}, Failed: failed})
 }
 
-// disconnect cuts or restores all links of some machines.
+// disconnect cuts or restores all network links of the given machines.
 func (s *site) disconnect(isCut bool, machines ...*machine) {
 	for _, m := range machines {
 		for _, other := range s.machines {
-			s.net.cut(isCut && other != m, [2]int{m.i, other.i}, [2]int{other.i, m.i})
+			s.net.setCut(isCut && other != m, [2]int{m.i, other.i}, [2]int{other.i, m.i})
 		}
 	}
 }

@@ -10,10 +10,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// While Pebble changes to a new write-ahead log, it holds a lock and waits for the last
-// sync of the old one. A sync that took time would stop virtual time for ever, because
-// other goroutines wait for the lock.
-func TestStateIsSyncedWhileItsLogChanges(t *testing.T) {
+// When Pebble rotates its write-ahead log, it holds a lock while waiting for
+// the old log's final sync. If that sync took any virtual time, the clock would
+// never advance, because other goroutines are blocked on the lock.
+func TestStateSyncsDuringWALRotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs, _ := newDisk(1).open(t.Context().Done(), func(err error) { t.Error(err) })
 		db, err := state.Open(state.Options{FS: fs, Dir: "state", Fatal: func(err error) { t.Error(err) }, Logger: hclog.NewNullLogger()})

@@ -1,21 +1,28 @@
-// Package simulation runs a boundary of real members in virtual time, injects
-// faults, and checks afterwards that every delivery guarantee was kept.
+// Package simulation runs a cluster in virtual time, injects faults, and checks
+// that every delivery guarantee holds.
 //
-// Each member consists of the same parts as in production: state machine,
-// content store, Raft log, leases, replication and delivery. The simulation
-// replaces only their surroundings: disks that lose unsynced data, a network
-// that delays, cuts and resets connections, inaccurate clocks, a mailbox server
-// and SMTP clients. The clients and the mailbox server record every operation,
-// and the checks compare these records with the state of the members.
+// Members run the production state machine, content store, Raft log, leases,
+// replication and delivery code. Only their environment is simulated: disks
+// that lose unsynced data, a network that delays, partitions and resets
+// connections, inaccurate clocks, a mailbox server and SMTP clients. The
+// clients and the mailbox server record every operation, and the checks compare
+// those records with the members' state.
 //
-// The boundary has one of the shapes of package shape. shapes.go has the checks
-// that each message is on the disks where it belongs, and on no others.
+// There are two entry points:
+//   - [Run] injects many short, random faults and checks that no mail is lost.
+//   - [RunScenario] injects one long-lasting fault and checks that mail keeps
+//     flowing.
 //
-// Run injects a storm of short faults, and asks whether mail is lost. RunEpisode
-// keeps one fault in place, and asks whether mail flows meanwhile. Neither runs
-// the status, which needs a whole member.Member with real ports and files.
+// Neither covers status reporting, which needs a complete member.Member with
+// real ports and files.
 //
-// Both must be called in a testing/synctest bubble. The seed decides which
-// faults happen and when. The order of goroutines still varies, so a seed
-// usually reproduces a failure, but not always.
+// Both must be called inside a testing/synctest bubble. The seed determines
+// which faults occur and when. Goroutine scheduling still varies, so a seed
+// will usually reproduce a failure, but not always.
+//
+// To learn how it works, start with world.go, which sets up the cluster, and
+// machine.go, which starts and crashes its members. Random faults are in
+// faults.go, and the main checks are in check.go. The cluster can use any
+// topology from package shape, and placement.go checks that each message is
+// stored on the right disks and no others.
 package simulation

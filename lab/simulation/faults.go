@@ -5,41 +5,43 @@ import (
 	"time"
 )
 
-// This file makes things fail during a simulation: processes, networks, disks and clocks. The seed of the run chooses the
-// faults and their times.
+// This file injects Run's random process, network, disk and clock faults. The
+// seed determines which faults occur and when.
 
-// faults injects random faults until end. Each fault is repaired after some time.
-type faults struct {
+// faultInjector injects random faults until end. Each fault clears itself after
+// a while, and faults may overlap.
+type faultInjector struct {
 	*world
 	rng  *rand.Rand
 	stop <-chan struct{}
 	end  time.Time
 }
 
-// fault is a fault that do injects into a machine, and repairs after length.
+// fault is an entry in faultTable. Its do function injects the fault on m and
+// clears it after roughly length. weight is its relative probability.
 type fault struct {
 	name   string
 	weight int
-	do     func(f *faults, m *machine, length time.Duration)
+	do     func(f *faultInjector, m *machine, length time.Duration)
 }
 
 var faultTable = []fault{
-	{"crash", 5, (*faults).crashMember},
-	{"power loss everywhere", 2, (*faults).losePower},
-	{"isolate", 6, (*faults).isolate},
-	{"cut one way", 4, (*faults).cutOneWay},
-	{"break connections", 3, (*faults).breakConns},
-	{"slow network", 2, (*faults).slowNetwork},
-	{"cut off from the mailbox server", 2, (*faults).cutMailbox},
-	{"stall disk", 4, (*faults).stallDisk},
-	{"full disk", 3, (*faults).limitSpace},
-	{"failing disk", 2, (*faults).failSync},
-	{"disk without any space", 2, (*faults).fillDisk},
-	{"wrong clock", 3, (*faults).setClock},
-	{"wrong clocks everywhere", 1, (*faults).setAllClocks},
+	{"crash", 5, (*faultInjector).crashMember},
+	{"power loss everywhere", 2, (*faultInjector).losePower},
+	{"isolate", 6, (*faultInjector).isolate},
+	{"cut one way", 4, (*faultInjector).cutOneWay},
+	{"break connections", 3, (*faultInjector).breakConns},
+	{"slow network", 2, (*faultInjector).slowNetwork},
+	{"cut off from the mailbox server", 2, (*faultInjector).cutMailbox},
+	{"stall disk", 4, (*faultInjector).stallDisk},
+	{"full disk", 3, (*faultInjector).limitSpace},
+	{"failing disk", 2, (*faultInjector).failSync},
+	{"disk without any space", 2, (*faultInjector).fillDisk},
+	{"wrong clock", 3, (*faultInjector).setClock},
+	{"wrong clocks everywhere", 1, (*faultInjector).setAllClocks},
 }
 
-func (f *faults) run() {
+func (f *faultInjector) run() {
 	total := 0
 	for _, x := range faultTable {
 		total += x.weight
@@ -54,14 +56,14 @@ func (f *faults) run() {
 			pick -= faultTable[chosen].weight
 			chosen++
 		}
-		f.begin(faultTable[chosen], f.length())
+		f.inject(faultTable[chosen], f.randomLength())
 		if sleep(f.stop, time.Duration(500+f.rng.IntN(9000))*time.Millisecond) {
 			return
 		}
 	}
 }
 
-func (f *faults) begin(x fault, length time.Duration) {
+func (f *faultInjector) inject(x fault, length time.Duration) {
 	members := f.members()
 	m := members[f.rng.IntN(len(members))]
 	f.event("%s: %s for %v", x.name, m.name, length)
@@ -69,21 +71,23 @@ func (f *faults) begin(x fault, length time.Duration) {
 	f.tasks.Go(func() { x.do(f, m, length) })
 }
 
-// repeatFault injects the fault chosen in Options.Only, long enough for a takeover, with
-// pauses in which the boundary recovers.
-func (f *faults) repeatFault() {
+// repeatFault runs one cycle of the fault named by Options.Only. The fault
+// lasts long enough to trigger a takeover, and the cluster gets time to recover
+// between cycles.
+func (f *faultInjector) repeatFault() {
 	sleep(f.stop, f.span)
 	for _, x := range faultTable {
 		if x.name == f.Only {
-			f.begin(x, 2*f.span)
+			f.inject(x, 2*f.span)
 		}
 	}
 	sleep(f.stop, 2*f.span)
 }
 
-// length draws the duration of a fault: from 0.1 seconds to three times
-// shadow-resubmit-time-span, after which members are declared down.
-func (f *faults) length() time.Duration {
+// randomLength returns a fault duration between 100ms and about three times
+// shadow-resubmit-time-span. Faults that outlast that span can get a member
+// declared down.
+func (f *faultInjector) randomLength() time.Duration {
 	most := 3 * f.span
 	for range f.rng.IntN(2) * f.rng.IntN(4) {
 		most /= 3
@@ -91,7 +95,7 @@ func (f *faults) length() time.Duration {
 	return 100*time.Millisecond + time.Duration(f.rng.Int64N(int64(most)))
 }
 
-func (f *faults) crashMember(m *machine, length time.Duration) {
+func (f *faultInjector) crashMember(m *machine, length time.Duration) {
 	p := m.process()
 	if p == nil || !p.crash() {
 		return
@@ -101,10 +105,11 @@ func (f *faults) crashMember(m *machine, length time.Duration) {
 	f.restart(m)
 }
 
-// restart starts a member unless it runs, is being replaced, or has a full disk.
+// restart starts m unless it's already running or starting, is being replaced,
+// or has a full disk.
 func (w *world) restart(m *machine) {
 	m.mu.Lock()
-	busy := m.running != nil || m.starting || m.away || m.disk.is(diskFull)
+	busy := m.running != nil || m.starting || m.detached || m.disk.hasFault(diskFull)
 	m.starting = !busy || m.starting
 	m.mu.Unlock()
 	if busy {
@@ -118,7 +123,7 @@ func (w *world) restart(m *machine) {
 	m.mu.Unlock()
 }
 
-func (f *faults) losePower(_ *machine, length time.Duration) {
+func (f *faultInjector) losePower(_ *machine, length time.Duration) {
 	for _, m := range f.machines {
 		if p := m.process(); p != nil && p.crash() {
 			f.count.crashes.Add(1)
@@ -130,89 +135,91 @@ func (f *faults) losePower(_ *machine, length time.Duration) {
 	}
 }
 
-// isolate cuts a member off from the other members, but not from the clients and
-// the mailbox server.
-func (f *faults) isolate(m *machine, length time.Duration) {
-	var ways [][2]int
+// isolate partitions m from the other members. It can still reach the clients
+// and the mailbox server.
+func (f *faultInjector) isolate(m *machine, length time.Duration) {
+	var directions [][2]int
 	for _, o := range f.machines {
 		if o != m {
-			ways = append(ways, [2]int{o.i, m.i}, [2]int{m.i, o.i})
+			directions = append(directions, [2]int{o.i, m.i}, [2]int{m.i, o.i})
 		}
 	}
-	f.cutFor(length, ways...)
+	f.cutFor(length, directions...)
 }
 
-func (f *faults) cutOneWay(m *machine, length time.Duration) {
+func (f *faultInjector) cutOneWay(m *machine, length time.Duration) {
 	other := (m.i + 1) % len(f.machines)
 	f.cutFor(length, [2]int{m.i, other})
 }
 
-func (f *faults) cutMailbox(m *machine, length time.Duration) {
+func (f *faultInjector) cutMailbox(m *machine, length time.Duration) {
 	f.cutFor(length, [2]int{m.i, f.outside()}, [2]int{f.outside(), m.i})
 }
 
-func (f *faults) cutFor(length time.Duration, ways ...[2]int) {
-	f.net.cut(true, ways...)
+func (f *faultInjector) cutFor(length time.Duration, directions ...[2]int) {
+	f.net.setCut(true, directions...)
 	sleep(f.stop, length)
-	f.net.cut(false, ways...)
+	f.net.setCut(false, directions...)
 }
 
-func (f *faults) breakConns(m *machine, _ time.Duration) { f.net.breakConns(m.i, -1) }
+func (f *faultInjector) breakConns(m *machine, _ time.Duration) { f.net.breakConns(m.i, -1) }
 
-func (f *faults) slowNetwork(_ *machine, length time.Duration) {
+func (f *faultInjector) slowNetwork(_ *machine, length time.Duration) {
 	f.net.setSlow(min(length/4, 3*time.Second))
 	sleep(f.stop, length)
 	f.net.setSlow(0)
 }
 
-// stallDisk blocks every sync. The Raft log gives up after ten seconds.
-func (f *faults) stallDisk(m *machine, length time.Duration) {
+// stallDisk blocks all syncs for up to 30 seconds. The Raft log times out after
+// ten, so the process may exit.
+func (f *faultInjector) stallDisk(m *machine, length time.Duration) {
 	length = min(length, 30*time.Second)
-	m.excuse()
-	m.device().stall(length)
+	m.allowExit()
+	m.currentDisk().stall(length)
 	sleep(f.stop, length)
 }
 
-func (f *faults) limitSpace(m *machine, length time.Duration) {
-	m.device().set([]diskFault{diskLow, diskContentFull}[m.i%2])
+func (f *faultInjector) limitSpace(m *machine, length time.Duration) {
+	m.currentDisk().setFault([]diskFault{diskLow, diskContentFull}[m.i%2])
 	sleep(f.stop, length)
-	m.device().set(0)
+	m.currentDisk().setFault(0)
 }
 
-// fillDisk fails all writes, so that the process stops.
-func (f *faults) fillDisk(m *machine, length time.Duration) {
+// fillDisk makes all writes fail, which causes the process to exit.
+func (f *faultInjector) fillDisk(m *machine, length time.Duration) {
 	if m.process() == nil {
 		return
 	}
-	m.excuse()
-	d := m.device()
-	d.set(diskFull)
+	m.allowExit()
+	d := m.currentDisk()
+	d.setFault(diskFull)
 	sleep(f.stop, length)
-	d.set(0)
+	d.setFault(0)
 	f.restart(m)
 }
 
-func (f *faults) failSync(m *machine, length time.Duration) {
+func (f *faultInjector) failSync(m *machine, length time.Duration) {
 	if m.process() == nil {
 		return
 	}
-	m.excuse()
-	m.device().set(diskFailing)
+	m.allowExit()
+	m.currentDisk().setFault(diskFailing)
 	sleep(f.stop, length)
 	if m.process() == nil {
 		f.restart(m)
 	}
 }
 
-// excuse allows the process to stop because of an injected disk fault.
-func (m *machine) excuse() {
+// allowExit marks m as having a disk fault, so that a fatal error in its
+// current process isn't reported as a violation.
+func (m *machine) allowExit() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.excused = true
+	m.mayExit = true
 }
 
-// device returns the current disk of the machine.
-func (m *machine) device() *disk {
+// currentDisk returns m's disk, which changes when the member is replaced.
+func (m *machine) currentDisk() *disk {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.disk
@@ -220,23 +227,24 @@ func (m *machine) device() *disk {
 
 const days = 24 * time.Hour
 
-func (f *faults) setClock(m *machine, length time.Duration) {
-	if off := m.clock.off(); off != 0 {
+func (f *faultInjector) setClock(m *machine, length time.Duration) {
+	if off := m.clock.offset(); off != 0 {
 		return
 	}
 	m.clock.set([]time.Duration{3 * days, -days, time.Hour, -10 * time.Second}[m.i%4])
-	f.noteClocks()
+	f.recordClockSkew()
 	sleep(f.stop, 2*length)
 	m.clock.set(0)
 }
 
-// setAllClocks sets all clocks three days ahead, as a broken time server would, and
-// corrects them later. Depending on the chosen machine, an administrator confirms the wrong time.
-func (f *faults) setAllClocks(chosen *machine, length time.Duration) {
+// setAllClocks sets every clock three days ahead, as a broken time server
+// would, and later corrects them. If chosen has an even index, an administrator
+// also confirms the wrong time.
+func (f *faultInjector) setAllClocks(chosen *machine, length time.Duration) {
 	for _, m := range f.machines {
 		m.clock.set(3 * days)
 	}
-	f.noteClocks()
+	f.recordClockSkew()
 	sleep(f.stop, length)
 	if chosen.i%2 == 0 {
 		f.confirmClocks()
@@ -247,52 +255,55 @@ func (f *faults) setAllClocks(chosen *machine, length time.Duration) {
 	}
 }
 
-// noteClocks records how far the clocks of a majority were ever ahead. State machine
-// time may be that far ahead, but not further. During a removal, the majority is that of one voter fewer.
-func (w *world) noteClocks() {
+// recordClockSkew updates w.maxSkew, the furthest that a majority's clocks have
+// ever been ahead. State machine time must not get further ahead than that. The
+// majority is computed for one fewer voter, since a removal may be in progress.
+func (w *world) recordClockSkew() {
 	for _, at := range w.machines {
 		n := 0
 		for _, m := range w.machines {
-			if m.clock.off() >= at.clock.off() {
+			if m.clock.offset() >= at.clock.offset() {
 				n++
 			}
 		}
 		w.mu.Lock()
-		if n > (w.Shape.Hosts()-1)/2 {
-			w.ahead = max(w.ahead, at.clock.off())
+		if n > (w.Topology.Hosts()-1)/2 {
+			w.maxSkew = max(w.maxSkew, at.clock.offset())
 		}
 		w.mu.Unlock()
 	}
 }
 
-// heal repairs all faults and starts all members.
+// heal clears all faults and restarts any stopped members.
 func (w *world) heal() {
 	w.net.heal()
 	for _, m := range w.machines {
-		m.device().set(0)
-		m.device().stall(0)
+		m.currentDisk().setFault(0)
+		m.currentDisk().stall(0)
 		m.clock.set(0)
 		w.restart(m)
 	}
 }
 
-// restartAll starts all members that have stopped. It is needed after heal, because a sync that hung before keeps hanging.
+// restartAll starts any stopped members. It's needed even after heal, because a
+// sync that was already stalled stays stalled and can still stop its process.
 func (w *world) restartAll() {
 	for _, m := range w.machines {
 		w.restart(m)
 	}
 }
 
-// restartStopped restarts processes that have been down for more than 40 seconds.
+// restartStopped restarts any process that has been down for more than 40
+// seconds. It runs until stop is closed.
 func (w *world) restartStopped(stop <-chan struct{}) {
-	idle := map[*machine]int{}
+	secondsDown := map[*machine]int{}
 	for !sleep(stop, time.Second) {
 		for _, m := range w.machines {
 			if m.process() != nil {
-				idle[m] = 0
+				secondsDown[m] = 0
 				continue
 			}
-			if idle[m]++; idle[m] > 40 {
+			if secondsDown[m]++; secondsDown[m] > 40 {
 				w.restart(m)
 			}
 		}

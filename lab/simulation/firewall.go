@@ -9,28 +9,29 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A firewall can block the connections that one machine opens to another, while those in the other direction work.
-// A cut of the network cannot model that, because each connection needs packets in both directions.
+// This file simulates firewalls, which can block connections from A to B while
+// allowing those from B to A. A one-way partition can't model that, because
+// every connection needs packets to flow in both directions.
 
-// rule says what a firewall does with the packets of a connection.
+// rule is a firewall's action for a connection.
 type rule int
 
 const (
 	allow  rule = iota
-	drop        // new and open connections hang
-	refuse      // new connections fail at once, and open ones are reset
+	drop        // new and existing connections hang
+	refuse      // new connections are refused and existing ones are reset
 )
 
 var errRefused error = syscall.ECONNREFUSED
 
-// setRule sets the rule for the connections that the machine from opens to the machine to.
+// setRule applies r to connections that machine from opens to machine to.
 func (n *network) setRule(r rule, from, to int) {
-	way := [2]int{from, to}
+	endpoints := [2]int{from, to}
 	n.mu.Lock()
-	n.rules[way] = r
+	n.rules[endpoints] = r
 	var open []*conn
 	for c := range n.conns {
-		if c.way == way && r == refuse {
+		if c.endpoints == endpoints && r == refuse {
 			open = append(open, c)
 		}
 	}
@@ -42,14 +43,15 @@ func (n *network) setRule(r rule, from, to int) {
 	}
 }
 
-func (n *network) ruleFor(way [2]int) rule {
+func (n *network) ruleFor(endpoints [2]int) rule {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.rules[way]
+	return n.rules[endpoints]
 }
 
-// reach waits as long as the handshake of a new connection takes. It blocks while packets are lost.
-func (n *network) reach(ctx context.Context, from, to int) error {
+// handshake simulates a TCP handshake. It blocks for as long as packets are
+// being dropped, or until ctx is canceled.
+func (n *network) handshake(ctx context.Context, from, to int) error {
 	for {
 		isCut, changed := n.isCut(from, to)
 		isCutBack, _ := n.isCut(to, from)
@@ -69,16 +71,17 @@ func (n *network) reach(ctx context.Context, from, to int) error {
 	return nil
 }
 
-// ping is a TCP ping of a member or of a copy. The kernel of a machine answers even if its process has ended.
+// ping simulates a TCP ping of a member or database copy. If a member's process
+// has exited, its kernel still responds by refusing the connection.
 func (p *process) ping(ctx context.Context, contact string) error {
 	w := p.machine.world
 	_, addr := mail.SplitContact(contact)
 	if strings.HasSuffix(addr, copySuffix) {
 		p.checkNoWitness()
-		return w.net.reach(ctx, p.machine.i, w.locateCopy(addr))
+		return w.net.handshake(ctx, p.machine.i, w.locateCopy(addr))
 	}
 
-	to := w.findMachine(addr)
+	to := w.lookupMachine(addr)
 	if to == nil {
 		return syscall.EHOSTUNREACH
 	}
@@ -87,7 +90,7 @@ func (p *process) ping(ctx context.Context, contact string) error {
 		return ctx.Err()
 	}
 
-	err := w.net.reach(ctx, p.machine.i, to.i)
+	err := w.net.handshake(ctx, p.machine.i, to.i)
 	if err == nil && to.process() == nil {
 		return errRefused
 	}

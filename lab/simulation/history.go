@@ -16,16 +16,17 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// The boundary must answer as a single server would, whichever member is asked (linearizability). This file records each
-// operation on a message with its begin and end, and checks afterwards that such a server could exist.
+// The cluster must be linearizable: whichever member handles a request, it has
+// to behave like a single server. This file records the start, end and result
+// of each operation on a message, and then checks that history against the
+// model in lifecycle.go.
 
-// history records the operations of clients and readers with their results, for
-// the linearizability check.
+// history records client and reader operations for the linearizability check.
 type history struct {
 	began     time.Time
 	mu        sync.Mutex
 	ops       []porcupine.Operation
-	newOwners map[string][]mail.MemberID // later owners of each message, by Message-ID
+	newOwners map[string][]mail.MemberID // each message's owners after successive takeovers, keyed by Message-ID
 }
 
 func newHistory(began time.Time) *history {
@@ -34,11 +35,12 @@ func newHistory(began time.Time) *history {
 
 func (h *history) now() int64 { return int64(time.Since(h.began)) }
 
-// add records an operation that began at call and ends now. If its result is
-// unknown, the operation may take effect at any later time.
+// add records an operation that started at time call and has just returned. If
+// its outcome is unknown, it's treated as never returning, since it could still
+// take effect later.
 func (h *history) add(call int64, o op, output any) {
 	end := h.now()
-	if r, ok := output.(result); ok && r.outcome == unknown {
+	if r, ok := output.(result); ok && r.outcome == outcomeUnknown {
 		end = never
 	}
 	h.mu.Lock()
@@ -46,15 +48,16 @@ func (h *history) add(call int64, o op, output any) {
 	h.ops = append(h.ops, porcupine.Operation{Input: o, Output: output, Call: call, Return: end})
 }
 
-// recordRead records the result of a read, and the owners of the message so far.
-func (h *history) recordRead(call int64, field string, m *tables.Message) {
+// recordRead records a read that returned m, or nil if the message didn't
+// exist. It also updates the message's takeover history.
+func (h *history) recordRead(call int64, messageID string, m *tables.Message) {
 	if m == nil {
-		h.add(call, op{kind: read, field: field}, observation{})
+		h.add(call, op{kind: read, messageID: messageID}, observation{})
 		return
 	}
-	g := observation{id: m.ID}
+	observed := observation{id: m.ID}
 	if m.Active() {
-		g.owner = m.Primary
+		observed.owner = m.Primary
 	}
 	var newOwners []mail.MemberID
 	for _, e := range m.Events {
@@ -62,33 +65,34 @@ func (h *history) recordRead(call int64, field string, m *tables.Message) {
 		case tables.EventTakeover:
 			newOwners = append(newOwners, e.Member)
 		case tables.EventDiscard:
-			g.discarded = true
+			observed.discarded = true
 		}
 	}
-	g.takeovers = len(newOwners)
+	observed.takeovers = len(newOwners)
 	for i, r := range m.Recipients {
 		if r.State != tables.Pending {
-			g.settled |= 1 << i
+			observed.settled |= 1 << i
 		}
 	}
-	h.add(call, op{kind: read, field: field}, g)
+	h.add(call, op{kind: read, messageID: messageID}, observed)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if len(newOwners) > len(h.newOwners[field]) {
-		h.newOwners[field] = newOwners
+	if len(newOwners) > len(h.newOwners[messageID]) {
+		h.newOwners[messageID] = newOwners
 	}
 }
 
-// readers is the number of concurrent readers.
-const readers = 3
+// numReaders is the number of concurrent readers.
+const numReaders = 3
 
-// reader reads random messages from random members.
-func (w *world) reader(n int, stop <-chan struct{}) {
+// runReader reads random messages from random members until stop is closed. It
+// occasionally tries to withdraw one too.
+func (w *world) runReader(n int, stop <-chan struct{}) {
 	rng := rand.New(rand.NewPCG(uint64(w.Seed*100+int64(n)), 1))
 	for !sleep(stop, time.Duration(5+rng.IntN(50))*time.Millisecond) {
 		m := w.machines[rng.IntN(len(w.machines))]
 		if s, ok := w.ledger.recent(rng); ok {
-			w.readMessages(m, []string{s.field})
+			w.readMessages(m, []string{s.messageID})
 			if s.content != (mail.ContentID{}) && rng.IntN(20) == 0 {
 				w.withdrawSubmission(m, s)
 			}
@@ -96,9 +100,10 @@ func (w *world) reader(n int, stop <-chan struct{}) {
 	}
 }
 
-// readMessages reads messages on a member at one log index. It returns false if the member
-// does not lead.
-func (w *world) readMessages(m *machine, fields []string) bool {
+// readMessages reads the given messages from a single view of m's state and
+// records the results. It returns false if m can't serve a linearizable read,
+// for example because it isn't the leader.
+func (w *world) readMessages(m *machine, messageIDs []string) bool {
 	p := m.process()
 	if p == nil || !p.enter() {
 		return false
@@ -114,22 +119,25 @@ func (w *world) readMessages(m *machine, fields []string) bool {
 	}
 	v := p.engine.State().View()
 	defer v.Close()
-	for _, field := range fields {
+	for _, messageID := range messageIDs {
 		var found *tables.Message
-		for m := range v.ByMessageID(field) {
+		for m := range v.ByMessageID(messageID) {
 			found = m
 		}
-		if found == nil || len(found.Events) < eventsSure {
-			w.history.recordRead(call, field, found)
+		if found == nil || len(found.Events) < maxCompleteEvents {
+			w.history.recordRead(call, messageID, found)
 		}
 	}
 	return true
 }
 
-// eventsSure is the number of events of which a message certainly keeps all.
-const eventsSure = 60
+// maxCompleteEvents is a conservative bound on how many events a message can
+// have before older ones are dropped. Reads of messages that have reached it
+// are ignored, since takeovers could be missing.
+const maxCompleteEvents = 60
 
-// withdrawSubmission withdraws a submission. It has no effect if the message was already accepted.
+// withdrawSubmission tries to withdraw s through m and records the result. It
+// has no effect if the message has already been accepted.
 func (w *world) withdrawSubmission(m *machine, s submission) {
 	p := m.process()
 	if p == nil || !p.enter() {
@@ -140,44 +148,45 @@ func (w *world) withdrawSubmission(m *machine, s submission) {
 	defer cancel()
 	call := w.history.now()
 	a, err := p.engine.Propose(ctx, command.KindWithdraw, command.Withdraw{Content: s.content})
-	r := result{outcome: refused}
+	r := result{outcome: outcomeRejected}
 	if err != nil || p.dead() {
-		r.outcome = unknown
-	} else if a.Refused == nil {
-		r = result{acked, a.ID}
+		r.outcome = outcomeUnknown
+	} else if a.Rejected == nil {
+		r = result{outcomeAcked, a.ID}
 	}
-	w.history.add(call, op{kind: withdraw, field: s.field}, r)
+	w.history.add(call, op{kind: withdraw, messageID: s.messageID}, r)
 }
 
-// submitted records the result of a submission. If it is unknown, the member may
-// also have withdrawn the submission.
-func (w *world) submitted(call int64, p *process, s *submission) {
+// recordSubmission adds s to the history. If its outcome is unknown, the member
+// may have withdrawn it, so a possible withdrawal is recorded too.
+func (w *world) recordSubmission(call int64, p *process, s *submission) {
 	r := result{s.outcome, s.id}
-	if s.outcome == refused {
+	if s.outcome == outcomeRejected {
 		r.id = mail.ID{}
 	}
-	w.history.add(call, op{kind: submit, field: s.field, by: p.id, n: len(s.rcpts)}, r)
-	if s.outcome == unknown {
-		w.history.add(call, op{kind: withdraw, field: s.field}, r)
+	w.history.add(call, op{kind: submit, messageID: s.messageID, by: p.id, n: len(s.rcpts)}, r)
+	if s.outcome == outcomeUnknown {
+		w.history.add(call, op{kind: withdraw, messageID: s.messageID}, r)
 	}
 }
 
-// linearizable checks that the history could be that of a single machine that
-// executes one operation after another.
-func (w *world) linearizable() {
-	fields := slices.Collect(maps.Keys(w.ledger.all()))
-	if err := w.waitFor("a member answers linearizable reads", settleTime, func() bool {
-		return slices.ContainsFunc(w.machines, func(m *machine) bool { return w.readMessages(m, fields) })
+// checkLinearizable reads every message one last time, then checks that the
+// history is linearizable.
+func (w *world) checkLinearizable() {
+	messageIDs := slices.Collect(maps.Keys(w.ledger.all()))
+	if err := w.waitFor("a member answers linearizable reads", settleTimeout, func() bool {
+		return slices.ContainsFunc(w.machines, func(m *machine) bool { return w.readMessages(m, messageIDs) })
 	}); err != nil {
 		w.violate("after healing: %v", err)
 	}
-	if text := notLinearizable(w.completeHistory()); text != "" {
+	if text := describeNonlinearizable(w.completeHistory()); text != "" {
 		w.violate("%s", text)
 	}
 }
 
-// completeHistory returns the history, together with the internal operations that no client
-// observed. Each may happen at any time after its cause.
+// completeHistory returns the recorded history plus the internal operations
+// that clients can't observe directly, such as takeovers and expiry. Each of
+// those may take effect at any time after its cause.
 func (w *world) completeHistory() []porcupine.Operation {
 	h := w.history
 	h.mu.Lock()
@@ -185,27 +194,27 @@ func (w *world) completeHistory() []porcupine.Operation {
 	w.count.reads.Store(0)
 	ids := map[string]mail.ID{}
 	for _, o := range h.ops {
-		field := o.Input.(op).field
+		messageID := o.Input.(op).messageID
 		switch r := o.Output.(type) {
 		case observation:
 			w.count.reads.Add(1)
-			ids[field] = cmp.Or(ids[field], r.id)
+			ids[messageID] = cmp.Or(ids[messageID], r.id)
 		case result:
-			ids[field] = cmp.Or(ids[field], r.id)
+			ids[messageID] = cmp.Or(ids[messageID], r.id)
 		}
 	}
 	var all []porcupine.Operation
-	inside := func(call int64, o op) {
+	addInternal := func(call int64, o op) {
 		all = append(all, porcupine.Operation{Input: o, Output: result{}, Call: call, Return: never})
 	}
 	for _, o := range h.ops {
 		in := o.Input.(op)
-		if r, ok := o.Output.(result); ok && r.outcome != acked {
-			if w.jumped() { // the boundary may have forgotten the refusal
-				r.outcome, o.Return = unknown, never
+		if r, ok := o.Output.(result); ok && r.outcome != outcomeAcked {
+			if w.timeMayHaveJumped() { // the cluster may have forgotten the rejection
+				r.outcome, o.Return = outcomeUnknown, never
 			}
 			if in.kind == submit {
-				r.id = ids[in.field]
+				r.id = ids[in.messageID]
 			}
 			o.Output = r
 		}
@@ -213,17 +222,17 @@ func (w *world) completeHistory() []porcupine.Operation {
 		if in.kind != submit {
 			continue
 		}
-		inside(o.Call, op{kind: discard, field: in.field})
-		inside(o.Call, op{kind: expire, field: in.field})
-		for i, newOwner := range h.newOwners[in.field] {
-			inside(o.Call, op{kind: takeOver, field: in.field, by: newOwner, n: i + 1})
+		addInternal(o.Call, op{kind: discard, messageID: in.messageID})
+		addInternal(o.Call, op{kind: expire, messageID: in.messageID})
+		for i, newOwner := range h.newOwners[in.messageID] {
+			addInternal(o.Call, op{kind: takeOver, messageID: in.messageID, by: newOwner, n: i + 1})
 		}
 		for i := range in.n {
-			t := target{ids[in.field], i}
+			t := target{ids[in.messageID], i}
 			if ds := w.mailbox.deliveriesTo(t); len(ds) > 0 {
-				inside(int64(ds[0].at.Sub(h.began)), op{kind: settle, field: in.field, n: i})
-			} else if w.mailbox.refusedAt(t) != 0 {
-				inside(o.Call, op{kind: settle, field: in.field, n: i})
+				addInternal(int64(ds[0].at.Sub(h.began)), op{kind: settle, messageID: in.messageID, n: i})
+			} else if w.mailbox.rejectedAt(t) != 0 {
+				addInternal(o.Call, op{kind: settle, messageID: in.messageID, n: i})
 			}
 		}
 	}

@@ -8,9 +8,9 @@ import (
 	"mailraft/lab/shape"
 )
 
-// inIdleWorld runs a test with three members that have had nothing to do for half a minute.
+// inIdleWorld runs test on three members that have been idle for 30 seconds.
 func inIdleWorld(t *testing.T, test func(t *testing.T, w *world)) {
-	o := Options{Seed: 3, Shape: shape.Three, Span: 30 * time.Second, Dir: t.TempDir()} // with this seed, logs are not truncated
+	o := Options{Seed: 3, Topology: shape.Three, Span: 30 * time.Second, Dir: t.TempDir()} // with this seed, logs are not truncated
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(o)
 		defer func() {
@@ -31,7 +31,7 @@ func inIdleWorld(t *testing.T, test func(t *testing.T, w *world)) {
 	})
 }
 
-// leaderMachine returns the machine that leads, or nil.
+// leaderMachine returns the leader's machine, or nil if there is no leader.
 func (w *world) leaderMachine() *machine {
 	for _, m := range w.machines {
 		if m.process().engine.Node().IsLeader() {
@@ -41,16 +41,16 @@ func (w *world) leaderMachine() *machine {
 	return nil
 }
 
-// A real member also writes its counts of mail and those of the other members once a minute.
+// A real member also saves its own and the other members' message counts once a minute.
 func TestIdleMemberRarelySyncs(t *testing.T) {
 	inIdleWorld(t, func(t *testing.T, w *world) {
 		const minutes, perMinute = 2, 6
 		for _, m := range w.machines {
-			m.device().syncs.Store(0)
+			m.currentDisk().syncs.Store(0)
 		}
 		time.Sleep(minutes * time.Minute)
 		for _, m := range w.machines {
-			if syncs := m.device().syncs.Load(); syncs > minutes*perMinute {
+			if syncs := m.currentDisk().syncs.Load(); syncs > minutes*perMinute {
 				t.Errorf("%s has synced %d times in %d minutes", m.name, syncs, minutes)
 			}
 			v := m.process().engine.State().View()
@@ -70,13 +70,13 @@ func TestIdleMemberRarelySyncs(t *testing.T) {
 	})
 }
 
-// Retries go by the time in the log.
-func TestTimePassesEachSecondWhileMailWaits(t *testing.T) {
+// Retries are scheduled by log time, so it has to keep advancing.
+func TestTimeAdvancesEverySecondWhileMailIsQueued(t *testing.T) {
 	inIdleWorld(t, func(t *testing.T, w *world) {
 		for _, m := range w.machines {
-			w.net.cut(true, [2]int{m.i, w.outside()})
+			w.net.setCut(true, [2]int{m.i, w.outside()})
 		}
-		s := &submission{field: "<1@simulation>", rcpts: []string{"anna@example.test"}}
+		s := &submission{messageID: "<1@simulation>", rcpts: []string{"anna@example.test"}}
 		w.submit(w.machines[0], s, []byte("text\r\n")) // the member accepts it, although its reply is lost too
 		for range 20 {
 			time.Sleep(3 * time.Second)
@@ -91,10 +91,10 @@ func TestSlowLeaderOfIdleBoundaryIsReplaced(t *testing.T) {
 	inIdleWorld(t, func(t *testing.T, w *world) {
 		lead := w.leaderMachine()
 		setSlow := func(slow time.Duration) {
-			d := lead.device()
+			d := lead.currentDisk()
 			d.mu.Lock()
 			defer d.mu.Unlock()
-			d.slow = slow
+			d.syncDelay = slow
 		}
 		setSlow(4 * time.Second)
 		defer setSlow(0)

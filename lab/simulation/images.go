@@ -11,53 +11,57 @@ import (
 	"mailraft/store/raftlog"
 )
 
-// Operators copy disks, practise recoveries with the copies, and start one of them by mistake. No such process may stop
-// a working majority. This file makes the images, and starts one as the intruder. Package peering decides the rest.
+// Administrators take disk images, use them for recovery drills, and sometimes
+// boot one by mistake. Such a clone must never disrupt a working majority. This
+// file creates the images and starts one of them as the "intruder". Dealing
+// with it is up to package peering.
 
-// image is a copy of the disk of a member.
+// image is a point-in-time copy of a member's disk.
 type image struct {
 	id     mail.MemberID
 	starts uint64
 	disk   *disk
 }
 
-// copyDisk returns an image of the disk at this moment, as a hypervisor takes it.
+// copyDisk takes a crash-consistent image of m's disk, like a hypervisor snapshot.
 func (m *machine) copyDisk() image {
-	synctest.Wait() // no process writes while the files and the log are copied
+	synctest.Wait() // make sure nothing writes between copying the files and the log
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	d := newDisk(m.world.Seed)
 	d.fs, d.log = m.disk.fs, m.disk.log
-	d.crash() // makes the copy
+	d.crash() // clones the files and the log
 	return image{id: m.id, starts: m.starts, disk: d}
 }
 
-// insert gives a stopped machine the disk of an image.
-func (m *machine) insert(i image) {
+// loadImage replaces m's disk and identity with those of i. m must be stopped.
+func (m *machine) loadImage(i image) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.id, m.starts, m.disk = i.id, i.starts, i.disk
 }
 
-// takeImage takes an image of the victim, which is some seconds old when it is started.
-func (s *scene) takeImage() error {
+// takeImage images the victim's disk. The image will be a few seconds out of
+// date by the time it's started.
+func (s *scenarioRun) takeImage() error {
 	s.image = s.victim.copyDisk()
 	return nil
 }
 
-// copyBoundary returns another network with stopped copies of all members.
-func (s *scene) copyBoundary() *world {
+// cloneCluster returns a separate world containing a stopped clone of every member.
+func (s *scenarioRun) cloneCluster() *world {
 	o := s.Options
 	o.Log = s.log.Named("elsewhere")
-	elsewhere := newWorld(o)
+	clone := newWorld(o)
 	for i, m := range s.machines {
-		elsewhere.machines[i].insert(m.copyDisk())
+		clone.machines[i].loadImage(m.copyDisk())
 	}
-	return elsewhere
+	return clone
 }
 
-// takeImageFrom takes an image of a machine in another network, and ends all processes there.
-func (s *scene) takeImageFrom(m *machine) {
+// takeImageFrom images m, which belongs to a cloned world. It then shuts that
+// world down and reports its violations as our own.
+func (s *scenarioRun) takeImageFrom(m *machine) {
 	s.image = m.copyDisk()
 	m.world.killAll()
 	for _, text := range m.world.violations {
@@ -65,29 +69,33 @@ func (s *scene) takeImageFrom(m *machine) {
 	}
 }
 
-// runFork runs copies of all members elsewhere, so that they get another history with a higher term.
-func (s *scene) runFork() error {
-	elsewhere := s.copyBoundary()
-	defer s.takeImageFrom(elsewhere.machines[s.victim.i])
-	return elsewhere.waitFor("the clones accept mail", settleTime, elsewhere.isWhole)
+// runFork runs a clone of the whole cluster, then images the victim's clone.
+// The image has a divergent log and a higher Raft term.
+func (s *scenarioRun) runFork() error {
+	clone := s.cloneCluster()
+	defer s.takeImageFrom(clone.machines[s.victim.i])
+	return clone.waitFor("the clones accept mail", settleTimeout, clone.isRecovered)
 }
 
-// runDrill recovers the boundary elsewhere with a copy of the victim. The survivor stays the only voter, and so
-// has a quorum wherever it runs, or it gets new members, and has no quorum without them.
-func (s *scene) runDrill() error {
-	elsewhere := s.copyBoundary()
-	survivor := elsewhere.machines[s.victim.i]
+// runDrill performs a disaster recovery drill on a clone of the victim, then
+// images it. Half the time, the recovered member remains the only voter and so
+// has a quorum wherever it runs. Otherwise new members join it, and it has no
+// quorum without them.
+func (s *scenarioRun) runDrill() error {
+	clone := s.cloneCluster()
+	survivor := clone.machines[s.victim.i]
 	defer s.takeImageFrom(survivor)
-	if err := survivor.recoverAlone(); err != nil || s.chance(2) {
+	if err := survivor.recoverAlone(); err != nil || s.oneIn(2) {
 		return err
 	}
-	return elsewhere.replaceLost(survivor)
+	return clone.replaceLost(survivor)
 }
 
-// recoverInEarnest recovers the boundary itself, and replaces the other members. The image is the disk of one of
-// these, which was not lost after all.
-func (s *scene) recoverInEarnest() error {
-	survivor := s.machines[s.number(s.Shape.Members())] // not the witness, which has no mail
+// recoverRealCluster performs disaster recovery on the cluster under test,
+// replacing all but one member. It keeps an image of one of the replaced
+// members, as if that disk hadn't been lost after all.
+func (s *scenarioRun) recoverRealCluster() error {
+	survivor := s.machines[s.randIntN(s.Topology.Members())] // exclude the witness, which has no mail
 	s.victim = s.machines[(survivor.i+1)%len(s.machines)]
 	for _, m := range s.machines {
 		m.kill()
@@ -99,7 +107,8 @@ func (s *scene) recoverInEarnest() error {
 	return s.replaceLost(survivor)
 }
 
-// recoverAlone does what "mailraft boundary recover" does, and starts the member.
+// recoverAlone performs the equivalent of "mailraft boundary recover" on m,
+// then starts it and waits for it to become leader.
 func (m *machine) recoverAlone() error {
 	w := m.world
 	c, err := m.config()
@@ -107,12 +116,12 @@ func (m *machine) recoverAlone() error {
 		return err
 	}
 	fatal := func(err error) { w.violate("recover %s: %v", m.name, err) }
-	fs, log := m.device().open(nil, fatal)
+	fs, log := m.currentDisk().open(nil, fatal)
 	db, err := raftlog.WithJournal(log, fs, journalName, 0)
 	if err != nil {
 		return err
 	}
-	stores, err := datadir.OpenTables(&c, fs, w.log, fatal)
+	stores, err := datadir.OpenWithoutLog(&c, fs, w.log, fatal)
 	if err != nil {
 		return err
 	}
@@ -121,35 +130,37 @@ func (m *machine) recoverAlone() error {
 	guarded := raftlog.Guard(db, raftlog.Options{Logger: w.log, Fatal: fatal})
 	err = errors.Join(createErr, stores.UseLog(guarded))
 	if err == nil {
-		_, err = recovery.RecoverOpened(dir, recovery.RecoverOrder{Consent: boundaryName})
+		_, err = recovery.RecoverOpened(dir, recovery.RecoverRequest{Confirm: boundaryName})
 	}
 	if err := errors.Join(err, stores.Close()); err != nil {
 		return err
 	}
 	w.restart(m)
-	return w.waitFor("the survivor becomes leader", settleTime, func() bool {
+	return w.waitFor("the survivor becomes leader", settleTimeout, func() bool {
 		p := m.process()
 		return p != nil && p.engine.Node().Lease().Valid()
 	})
 }
 
-// replaceLost lets all machines but the survivor join as new members.
+// replaceLost rejoins every machine except survivor as a new member, and waits
+// for the cluster to recover.
 func (w *world) replaceLost(survivor *machine) error {
 	for _, m := range w.machines {
 		if m != survivor {
 			w.ops.join(m, m.name)
 		}
 	}
-	return w.waitFor("the new members accept mail", settleTime, w.isWhole)
+	return w.waitFor("the new members accept mail", settleTimeout, w.isRecovered)
 }
 
-// startIntruder starts the image, either at an address of its own, or at the address of the victim, which is then off.
-// Sometimes a member restarts meanwhile, and so forgets that its majority has worked.
-func (s *scene) startIntruder() {
+// startIntruder boots the disk image, either at a new address or in place of
+// the victim, which is killed first. It sometimes restarts one of the members
+// too, so that the member forgets it was part of a working majority.
+func (s *scenarioRun) startIntruder() {
 	m := &machine{world: s.world, i: s.outside() + 1, name: "intruder", clock: &clock{start: time.Now().Add(-time.Hour), rate: 1}}
-	m.insert(s.image)
+	m.loadImage(s.image)
 	m.role = s.victim.role
-	if s.chance(2) {
+	if s.oneIn(2) {
 		m.name = s.victim.name
 		s.victim.kill()
 	}
@@ -157,19 +168,19 @@ func (s *scene) startIntruder() {
 	s.intruder.Store(m)
 	s.restart(m)
 
-	other := s.machines[s.number(len(s.machines))]
-	if other.process() == nil || s.chance(2) {
+	other := s.machines[s.randIntN(len(s.machines))]
+	if other.process() == nil || s.oneIn(2) {
 		return
 	}
 	s.tasks.Go(func() {
-		time.Sleep(s.between(0, 10*time.Second))
+		time.Sleep(s.randomDuration(0, 10*time.Second))
 		s.event("restarting %s", other.name)
 		other.kill()
 		s.restart(other)
 	})
 }
 
-func (s *scene) removeIntruder() {
+func (s *scenarioRun) removeIntruder() {
 	if m := s.intruder.Swap(nil); m != nil {
 		m.kill()
 	}

@@ -13,17 +13,18 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// This file models the life of one message as clients observe it. The model is a
-// single machine that executes one operation after another, each at some moment
-// between its call and its return. An operation without a known result may happen
-// at any later time, or never.
+// This file defines the sequential model of a message's lifecycle, which the
+// Porcupine linearizability checker compares with the recorded history. In the
+// model, operations run one at a time, each at some instant between its call
+// and its return. An operation with an unknown outcome may take effect at any
+// later time, or never.
 
-// op is an operation on the submission that has this Message-ID.
+// op is an operation on one submission, identified by its Message-ID.
 type op struct {
-	kind  opKind
-	field string
-	by    mail.MemberID // submit: accepting member; takeOver: new owner
-	n     int           // submit: number of recipients; settle: index of the recipient; takeOver: count of takeovers, from 1
+	kind      opKind
+	messageID string
+	by        mail.MemberID // submit: the accepting member; takeOver: the new owner
+	n         int           // submit: recipient count; settle: recipient index; takeOver: sequence number, starting at 1
 }
 
 type opKind int
@@ -32,33 +33,33 @@ const (
 	submit   opKind = iota // returns a result
 	withdraw               // returns a result
 	takeOver
-	settle  // the delivery to a recipient succeeds or fails
+	settle  // delivery to one recipient succeeds or fails permanently
 	discard // the shadow server discards its copy
 	expire
 	read // returns an observation
 )
 
-// result is the result of a submission.
+// result is the output of a submit or withdraw operation.
 type result struct {
 	outcome outcome
-	id      mail.ID // acked
+	id      mail.ID // queue ID; set if acknowledged
 }
 
-// observation is the part of a message that a reader compares. It is zero if the
-// message does not exist.
+// observation is the output of a read: the parts of a message that the model
+// tracks. It is zero if the message doesn't exist.
 type observation struct {
 	id        mail.ID
-	owner     mail.MemberID // zero after all recipients are final
-	takeovers int           // number of takeovers
-	settled   uint64        // bit set of recipients that are delivered or failed
+	owner     mail.MemberID // zero once all recipients are settled
+	takeovers int
+	settled   uint64 // bitmask of recipients that have been delivered or have failed
 	discarded bool
 }
 
-// messageState is the state of one message.
+// messageState is the model's state for one message.
 type messageState struct {
 	observation
-	phase phase
-	all   uint64 // settled when all recipients are final
+	phase      phase
+	allSettled uint64 // value of settled once every recipient is settled
 }
 
 type phase int
@@ -77,10 +78,10 @@ var lifecycle = porcupine.Model{
 		var parts [][]porcupine.Operation
 		at := map[string]int{}
 		for _, o := range history {
-			field := o.Input.(op).field
-			i, ok := at[field]
+			messageID := o.Input.(op).messageID
+			i, ok := at[messageID]
 			if !ok {
-				i, at[field] = len(parts), len(parts)
+				i, at[messageID] = len(parts), len(parts)
 				parts = append(parts, nil)
 			}
 			parts[i] = append(parts[i], o)
@@ -108,17 +109,17 @@ var lifecycle = porcupine.Model{
 func (l messageState) step(o op, output any) (possible bool, after messageState) {
 	switch o.kind {
 	case submit:
-		return l.submitted(o, output.(result))
+		return l.stepSubmit(o, output.(result))
 	case withdraw:
 		if l.phase == absent {
 			l.phase = rejected
 		}
 		r := output.(result)
-		isRefused := r.outcome == refused && l.phase == rejected
-		isAcked := r.outcome == acked && l.phase >= present && r.id == l.id
-		return r.outcome == unknown || isRefused || isAcked, l
+		isRejected := r.outcome == outcomeRejected && l.phase == rejected
+		isAcked := r.outcome == outcomeAcked && l.phase >= present && r.id == l.id
+		return r.outcome == outcomeUnknown || isRejected || isAcked, l
 	case takeOver:
-		possible = l.phase == present && l.settled != l.all && l.takeovers == o.n-1
+		possible = l.phase == present && l.settled != l.allSettled && l.takeovers == o.n-1
 		l.takeovers, l.owner = o.n, o.by
 		return possible, l
 	case settle:
@@ -126,49 +127,50 @@ func (l messageState) step(o op, output any) (possible bool, after messageState)
 			l.settled |= 1 << o.n
 		}
 	case discard:
-		l.discarded = l.discarded || l.phase == present && l.settled == l.all
+		l.discarded = l.discarded || l.phase == present && l.settled == l.allSettled
 	case expire:
-		if l.phase == present && l.settled == l.all {
+		if l.phase == present && l.settled == l.allSettled {
 			l.phase = expired
 		}
 	case read:
-		return l.seen() == output.(observation), l
+		return l.observe() == output.(observation), l
 	}
 	return true, l
 }
 
-func (l messageState) submitted(o op, r result) (bool, messageState) {
+func (l messageState) stepSubmit(o op, r result) (bool, messageState) {
 	switch {
-	case r.outcome == refused:
+	case r.outcome == outcomeRejected:
 		possible := l.phase <= rejected
 		l.phase = rejected
 		return possible, l
 	case l.phase != absent:
-		return r.outcome == unknown, l
+		return r.outcome == outcomeUnknown, l
 	}
-	return true, messageState{phase: present, observation: observation{id: r.id, owner: o.by}, all: 1<<o.n - 1}
+	return true, messageState{phase: present, observation: observation{id: r.id, owner: o.by}, allSettled: 1<<o.n - 1}
 }
 
-func (l messageState) seen() observation {
+func (l messageState) observe() observation {
 	if l.phase != present {
 		return observation{}
 	}
-	if l.settled == l.all {
+	if l.settled == l.allSettled {
 		l.owner = 0
 	}
 	return l.observation
 }
 
-// notLinearizable describes the first message whose history no order of operations
-// explains. It returns "" if there is none.
-func notLinearizable(history []porcupine.Operation) string {
+// describeNonlinearizable finds the first message whose history isn't
+// linearizable and returns a listing of its operations. It returns "" if there
+// isn't one.
+func describeNonlinearizable(history []porcupine.Operation) string {
 	for _, part := range lifecycle.Partition(history) {
 		if porcupine.CheckOperations(lifecycle, part) {
 			continue
 		}
 		var b strings.Builder
 		slices.SortStableFunc(part, func(a, b porcupine.Operation) int { return cmp.Compare(a.Call, b.Call) })
-		fmt.Fprintf(&b, "operations on %s are not linearizable:", part[0].Input.(op).field)
+		fmt.Fprintf(&b, "operations on %s are not linearizable:", part[0].Input.(op).messageID)
 		for _, o := range part {
 			end := time.Duration(o.Return).String()
 			if o.Return == never {

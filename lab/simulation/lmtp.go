@@ -13,15 +13,18 @@ import (
 	"mailraft/deliver/remote"
 )
 
-// How long mail waits behind a firewall depends on the timeouts and the idle connections of the LMTP client. So in
-// episodes the members use the real client, and the mailbox server speaks LMTP.
+// How long a firewall delays mail depends on the LMTP client's timeouts and
+// idle connections. Scenarios therefore use the real client, together with the
+// minimal LMTP server in this file, instead of the stub transport in
+// mailbox.go.
 
-// lmtpServer is the mailbox server of an episode. It knows a message by its last line, which is its Message-ID.
+// lmtpServer is the mailbox server used in scenarios. It identifies each
+// message by its last line, which must be the Message-ID.
 type lmtpServer struct {
-	replyDelay atomic.Int64 // between the end of a message and the reply, in nanoseconds
-	defers     atomic.Bool  // the message queuedField gets 451
-	arrivals   sync.Map     // the time.Time of the first arrival, by Message-ID
-	unanswered sync.Map     // has the Message-IDs whose end a member has sent, while it waits for the reply
+	replyDelay    atomic.Int64 // nanoseconds between the final dot and the reply
+	deferQueued   atomic.Bool  // if set, reply 451 to the message with queuedMessageID
+	arrivals      sync.Map     // Message-ID -> time.Time of first arrival
+	awaitingReply sync.Map     // set of Message-IDs for which a member has sent the final dot and is awaiting the reply
 }
 
 func (s *lmtpServer) serve(c net.Conn) {
@@ -37,29 +40,31 @@ func (s *lmtpServer) serve(c net.Conn) {
 		case "QUIT":
 			reply = "221 2.0.0 bye"
 		case "DATA":
-			_ = text.PrintfLine("354 go on") // if the connection is broken, the next read fails too
+			_ = text.PrintfLine("354 go on") // a broken connection will also fail the next read
 			lines, err := text.ReadDotLines()
 			if err != nil {
 				return
 			}
-			field := lines[len(lines)-1]
-			if field == queuedField && s.defers.Load() {
+			messageID := lines[len(lines)-1]
+			if messageID == queuedMessageID && s.deferQueued.Load() {
 				reply = "451 4.2.1 the mailbox is locked"
 				continue
 			}
-			s.arrivals.LoadOrStore(field, time.Now())
+			s.arrivals.LoadOrStore(messageID, time.Now())
 			time.Sleep(time.Duration(s.replyDelay.Load()))
 		}
 	}
 }
 
-// lmtpClient is the real LMTP client of a process, watched by the referee.
+// lmtpClient wraps the real LMTP client so that deliveryChecker can check each
+// delivery.
 type lmtpClient struct {
 	*remote.Transport
 	p *process
 }
 
-// newTransport returns the transport with which the process reaches the mailbox server.
+// newTransport returns p's delivery transport: the real LMTP client in a
+// scenario, and otherwise p's own stub implementation.
 func (p *process) newTransport() deliver.Transport {
 	if p.port == nil {
 		return p
@@ -72,12 +77,14 @@ func (p *process) newTransport() deliver.Transport {
 	return lmtpClient{Transport: t, p: p}
 }
 
-// copySuffix follows the name of a machine in the address of a copy on that machine.
+// copySuffix is appended to a machine's name to form the address of a database
+// copy on that machine.
 const copySuffix = ".example.test:24"
 
-// locateCopy returns the network position of the copy at an address, which is a machine or the outside.
+// locateCopy returns the network node that hosts the database copy at addr.
+// That's either a machine's index or w.outside().
 func (w *world) locateCopy(addr string) int {
-	if m := w.findMachine(strings.TrimSuffix(addr, copySuffix)); m != nil {
+	if m := w.lookupMachine(strings.TrimSuffix(addr, copySuffix)); m != nil {
 		return m.i
 	}
 	return w.outside()
@@ -87,11 +94,11 @@ func (p *process) dialMailbox(ctx context.Context, _, addr string) (net.Conn, er
 	w := p.machine.world
 	p.checkNoWitness()
 	to := w.locateCopy(addr)
-	if err := w.net.reach(ctx, p.machine.i, to); err != nil {
+	if err := w.net.handshake(ctx, p.machine.i, to); err != nil {
 		return nil, err
 	}
 	near, far := w.net.connect(p.machine.i, to)
-	if p.dead() { // from here on, a kill resets the connection
+	if p.dead() { // checked after connecting, since any later crash resets the connection itself
 		near.reset()
 		return nil, errKilled
 	}
@@ -107,12 +114,12 @@ func (c lmtpClient) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.R
 		if err := a.Final(); err != nil {
 			return err
 		}
-		if !c.p.machine.isIntruder() { // the image of a drill delivers its old mail again
-			w.referee.checkOwner(c.p, a)
+		if !c.p.machine.isIntruder() { // an image from a recovery drill is expected to redeliver old mail
+			w.checker.checkOwner(c.p, a)
 		}
-		w.lmtp.unanswered.Store(a.Fields.MessageID, true)
+		w.lmtp.awaitingReply.Store(a.Fields.MessageID, true)
 		return nil
 	}
-	defer w.lmtp.unanswered.Delete(a.Fields.MessageID)
+	defer w.lmtp.awaitingReply.Delete(a.Fields.MessageID)
 	return c.Transport.Deliver(ctx, &watched)
 }

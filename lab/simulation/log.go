@@ -11,26 +11,26 @@ import (
 	"mailraft/store/raftlog"
 )
 
-// logDisk simulates the file of the Raft log. Each change is an atomic
-// transaction. It replaces Bolt, which cannot use a simulated file system.
+// logDisk is an in-memory stand-in for the Raft log's Bolt database, which
+// can't run on a simulated file system. Every change is an atomic transaction.
 type logDisk struct {
 	mu      sync.Mutex
 	logs    map[uint64]raft.Log
 	values  map[string]string
 	low     uint64
 	high    uint64
-	pending map[*change]struct{} // transactions that are being written
+	pending map[*change]struct{} // transactions that haven't finished syncing
 }
 
-// change is one transaction.
+// change is a single transaction.
 type change struct{ apply func(*logDisk) }
 
 func newLogDisk() *logDisk {
 	return &logDisk{logs: map[uint64]raft.Log{}, values: map[string]string{}, pending: map[*change]struct{}{}}
 }
 
-// crash returns the file as it is after a crash. At most one pending transaction
-// was written, because Bolt has a single writer.
+// crash returns a copy of d as it would be after a crash. Bolt has a single
+// writer, so at most one pending transaction survives.
 func (d *logDisk) crash(rng *rand.Rand) *logDisk {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -44,7 +44,7 @@ func (d *logDisk) crash(rng *rand.Rand) *logDisk {
 	return c
 }
 
-// updateBounds recomputes the first and the last index.
+// updateBounds recomputes the first and last log indexes.
 func (d *logDisk) updateBounds() {
 	d.low, d.high = 0, 0
 	for i := range d.logs {
@@ -55,8 +55,8 @@ func (d *logDisk) updateBounds() {
 	}
 }
 
-// logHandle is the access of one process to the log file. It takes the place of
-// raft-boltdb below raftlog.Guard.
+// logHandle is one process's reference to a logDisk. It replaces raft-boltdb
+// underneath raftlog.Guard.
 type logHandle struct {
 	*logDisk
 	handle *handle
@@ -70,18 +70,18 @@ func (l *logHandle) write(apply func(*logDisk)) error {
 	l.mu.Unlock()
 	l.handle.disk.syncs.Add(1)
 	err := l.handle.sync()
-	if err == nil && l.handle.disk.is(diskFull) && !l.handle.ended() {
+	if err == nil && l.handle.disk.hasFault(diskFull) && !l.handle.exited() {
 		err = syscall.ENOSPC
 	}
 	l.mu.Lock()
 	delete(l.pending, c)
 	if err == nil {
-		apply(l.logDisk) // has no effect if the process has ended, because the file was replaced
+		apply(l.logDisk) // harmless after a crash, because the disk has moved on to a copy
 	}
 	l.mu.Unlock()
 	if err != nil {
-		// Stop the process here. raftlog.Guard does the same, but later, and Raft
-		// panics if it cannot write its term.
+		// Stop the process now. raftlog.Guard would do so too, but not soon
+		// enough to keep Raft from panicking if it can't store its term.
 		l.fatal(err)
 	}
 	return nil
@@ -149,7 +149,7 @@ func (l *logHandle) Set(key, value []byte) error {
 	return l.write(func(d *logDisk) { d.values[k] = v })
 }
 
-// Get returns the same errors as raft-boltdb.
+// Get returns the value for key, or the same error as raft-boltdb if it's missing.
 func (l *logHandle) Get(key []byte) ([]byte, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -160,5 +160,5 @@ func (l *logHandle) Get(key []byte) ([]byte, error) {
 	return []byte(v), nil
 }
 
-// Close does nothing, because the file is in memory.
+// Close is a no-op, since the log is in memory.
 func (l *logHandle) Close() error { return nil }

@@ -18,80 +18,83 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The simulation runs the real engine of a member without an operating system. A machine stands in for the host, and a
-// process for one run of the member. This file starts, crashes and stops them.
+// The simulation runs each member's real engine without an operating system
+// underneath. A machine represents the host, and a process represents one run
+// of the member on that host. This file starts, crashes and stops those
+// processes.
 
-// machine holds the parts of a member that survive a crash: its disk, clocks
-// and address.
+// machine is a simulated host. It holds everything that survives a crash: the
+// disk, clocks and address.
 type machine struct {
 	world *world
 	i     int
 	name  string
 	clock *clock
 
-	isBacklogFull atomic.Bool // its cluster port drops pings, as after a long stop of the process
+	isBacklogFull atomic.Bool // the cluster port drops pings, as if the process had been frozen for a long time
 
 	mu       sync.Mutex
-	id       mail.MemberID // member to which the disk belongs
+	id       mail.MemberID // the member that the disk belongs to
 	role     role
 	disk     *disk
 	starts   uint64
 	running  *process // nil if the member is stopped
 	starting bool
-	away     bool // it is being replaced by another member and must not be started
-	excused  bool // a disk fault was injected, so its process may stop
+	detached bool // being replaced, or currently the spare; must not be started
+	mayExit  bool // a disk fault was injected, so a fatal error isn't a violation
 }
 
-// clock simulates the clocks of a machine. The boot-time clock runs slightly fast
-// or slow, and the wall clock can be wrong.
+// clock simulates a machine's clocks. The boot-time clock can drift slightly,
+// and the wall clock can be offset by any amount.
 type clock struct {
 	start time.Time
 	rate  float64
 
-	mu    sync.Mutex
-	wrong time.Duration
+	mu   sync.Mutex
+	skew time.Duration
 }
 
 // Boot implements cluster.Clock.
 func (c *clock) Boot() time.Duration { return time.Duration(float64(time.Since(c.start)) * c.rate) }
 
 // Wall implements cluster.Clock.
-func (c *clock) Wall() mail.Time { return mail.At(time.Now().Add(c.off())) }
+func (c *clock) Wall() mail.Time { return mail.At(time.Now().Add(c.offset())) }
 
-func (c *clock) off() time.Duration {
+func (c *clock) offset() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.wrong
+	return c.skew
 }
 
-func (c *clock) set(wrong time.Duration) {
+func (c *clock) set(skew time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.wrong = wrong
+	c.skew = skew
 }
 
-// process is one run of a member, from its start to its crash.
+// process is one run of a member, from startup until it crashes or is stopped.
 type process struct {
-	machine  *machine
-	id       mail.MemberID
-	role     role
-	disk     *disk
-	ctx      context.Context // canceled when the process ends
-	cancel   context.CancelFunc
-	gone     <-chan struct{} // ctx.Done()
-	trans    *raft.InmemTransport
-	contents *listener
-	log      *raftlog.Store
-	engine   *member.Engine
-	port     *clusterPort // nil except in episodes
+	machine         *machine
+	id              mail.MemberID
+	role            role
+	disk            *disk
+	ctx             context.Context // canceled when the process exits
+	cancel          context.CancelFunc
+	gone            <-chan struct{} // ctx.Done()
+	trans           *raft.InmemTransport
+	contentListener *listener
+	log             *raftlog.Store
+	engine          *member.Engine
+	port            *clusterPort // only set in scenarios
 
 	mu      sync.Mutex
-	users   int           // callers that use the engine now
-	closing chan struct{} // created when the engine is to be closed; closed when users is 0
+	users   int           // number of callers between enter and leave
+	closing chan struct{} // non-nil once shutdown starts; closed when users reaches 0
 }
 
-// enter keeps the engine open until leave is called. It returns false if the
-// engine is being closed.
+// enter takes a reference that keeps p's engine open until leave is called. If
+// the engine is already shutting down, it returns false and the caller must not
+// call leave.
 func (p *process) enter() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -110,10 +113,11 @@ func (p *process) leave() {
 	}
 }
 
-// waitUntilUnused rejects new callers, and waits until the present ones have left.
+// waitUntilUnused makes future calls to enter fail, and waits for current users
+// to leave.
 func (p *process) waitUntilUnused() {
 	p.mu.Lock()
-	if p.closing == nil { // a process can crash while it is being stopped
+	if p.closing == nil { // may be called twice if the process crashes during a clean stop
 		p.closing = make(chan struct{})
 		if p.users == 0 {
 			close(p.closing)
@@ -125,27 +129,27 @@ func (p *process) waitUntilUnused() {
 
 func (p *process) dead() bool { return p.ctx.Err() != nil }
 
-// process returns the running process, or nil.
+// process returns m's running process, or nil if there isn't one.
 func (m *machine) process() *process {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.running
 }
 
-// config returns the configuration of the member.
+// config returns the member configuration for m.
 func (m *machine) config() (config.Config, error) {
 	c := config.Config{Name: m.name, Site: m.currentRole().site, Hostname: m.name + ".example.test", Dir: "/data"}
-	c.Cluster.Listen, c.Disk.SpaceMin = "127.0.0.1:1", "1MiB"
+	c.Cluster.Listen, c.Disk.MinSpace = "127.0.0.1:1", "1MiB"
 	c.Content.RefillRate = m.world.refillRate
 	if m.world.shortLogs {
-		c.Log.EntriesMax, c.Log.SnapshotEntries, c.Log.SnapshotEvery = 60, 60, time.Second
+		c.Log.MaxEntries, c.Log.SnapshotEntries, c.Log.SnapshotInterval = 60, 60, time.Second
 	}
 	return c, c.Complete()
 }
 
 const journalName = "raft.journal"
 
-// start starts a member with the data on its disk.
+// start starts a new process from the data on m's disk.
 func (m *machine) start() error {
 	w := m.world
 	c, err := m.config()
@@ -154,13 +158,13 @@ func (m *machine) start() error {
 	}
 	m.mu.Lock()
 	m.starts++
-	m.excused = false
-	p := &process{machine: m, id: m.id, role: m.role, disk: m.disk, contents: newListener()}
+	m.mayExit = false
+	p := &process{machine: m, id: m.id, role: m.role, disk: m.disk, contentListener: newListener()}
 	id := &datadir.Identity{ID: m.id, Name: m.name, Addr: m.name, Starts: m.starts}
 	m.mu.Unlock()
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	p.gone = p.ctx.Done()
-	had := w.reportedLogEnd(p.id)
+	reported := w.reportedCommit(p.id)
 	_, p.trans = raft.NewInmemTransportWithTimeout(raft.ServerAddress(m.name), 2*time.Second)
 	fs, log := p.disk.open(p.gone, p.fatal)
 	db, err := raftlog.WithJournal(log, fs, journalName, uint64(id.Starts))
@@ -171,14 +175,14 @@ func (m *machine) start() error {
 	db = processLog{Bolt: db, process: p, close: sync.OnceValue(db.Close)}
 	p.log = raftlog.Guard(db, raftlog.Options{Path: "log of " + m.name, Logger: w.log, Fatal: p.fatal})
 	wires := member.Wires{
-		Received:  filepath.Join(w.dir, m.name, fmt.Sprint(id.Starts)),
-		Transport: &raftNet{p.trans, p},
-		Link:      p,
-		Content:   p.dial,
-		Ping:      p.ping,
-		Clock:     m.clock,
+		SnapshotDir: filepath.Join(w.dir, m.name, fmt.Sprint(id.Starts)),
+		Transport:   &raftNet{p.trans, p},
+		Link:        p,
+		DialContent: p.dial,
+		Ping:        p.ping,
+		Clock:       m.clock,
 	}
-	if w.episode != "" {
+	if w.scenario != "" {
 		wires, err = p.openPort(id)
 	}
 	if err == nil {
@@ -192,39 +196,42 @@ func (m *machine) start() error {
 		_ = p.log.Close()
 		return fmt.Errorf("start %s: %w", m.name, err)
 	}
-	if w.episode == "" { // episodes roll disks back
-		p.checkLogEnd(had)
+	if w.scenario == "" { // scenarios deliberately roll disks back
+		p.checkLogEnd(reported)
 	}
 	m.mu.Lock()
 	m.running = p
 	m.mu.Unlock()
-	p.engine.Serve(p.contents)
+	p.engine.Serve(p.contentListener)
 	p.engine.Deliver(map[string]deliver.Transport{"lmtp": p.newTransport()}, w.lease(p.engine.Node().Lease()))
 	w.tasks.Go(p.restartOnRequest)
 	return nil
 }
 
-// processLog is the Raft log of one process.
+// processLog wraps a process's Raft log so that write errors stop the process.
 type processLog struct {
 	raftlog.Bolt
 	process *process
 	close   func() error
 }
 
-// Close implements raftlog.Bolt. It may be called twice, because an engine that fails to open may or may not have closed the log.
+// Close implements raftlog.Bolt. It's idempotent, because an engine that fails
+// to open may or may not have closed the log.
 func (l processLog) Close() error { return l.close() }
 
 // StoreLogs implements raftlog.Bolt.
-func (l processLog) StoreLogs(logs []*raft.Log) error { return l.stopAfter(l.Bolt.StoreLogs(logs)) }
+func (l processLog) StoreLogs(logs []*raft.Log) error { return l.stopOnError(l.Bolt.StoreLogs(logs)) }
 
 // DeleteRange implements raftlog.Bolt.
 func (l processLog) DeleteRange(low, high uint64) error {
-	return l.stopAfter(l.Bolt.DeleteRange(low, high))
+	return l.stopOnError(l.Bolt.DeleteRange(low, high))
 }
 
-// stopAfter stops the process if a write has failed, and then hides the error. A real process would have exited.
-// Here its Raft runs a moment longer, without any effect, and would panic if it could not store a new term.
-func (l processLog) stopAfter(err error) error {
+// stopOnError stops the process if err is non-nil, and suppresses the error
+// once the process is dead. A real process would have exited by then. Ours
+// keeps running Raft for a moment, which is harmless unless Raft panics because
+// it can't store a new term.
+func (l processLog) stopOnError(err error) error {
 	if err != nil {
 		l.process.fatal(err)
 	}
@@ -234,8 +241,9 @@ func (l processLog) stopAfter(err error) error {
 	return err
 }
 
-// reportedLogEnd returns the last log index that a member has reported to the others.
-func (w *world) reportedLogEnd(id mail.MemberID) (index uint64) {
+// reportedCommit returns the highest commit index that the given member has
+// reported, according to any running member.
+func (w *world) reportedCommit(id mail.MemberID) (index uint64) {
 	w.forEachProcess(func(p *process) {
 		v := p.engine.State().View()
 		defer v.Close()
@@ -246,17 +254,19 @@ func (w *world) reportedLogEnd(id mail.MemberID) (index uint64) {
 	return index
 }
 
-// checkLogEnd reports a violation if the log lost entries that the member had
-// reported before, because the others would then reject it permanently.
-func (p *process) checkLogEnd(had uint64) {
+// checkLogEnd records a violation if p's log ends before the index that the
+// member previously reported. The other members would reject it permanently in
+// that case.
+func (p *process) checkLogEnd(reported uint64) {
 	last, err := p.log.LastIndex()
 	applied, _ := p.engine.State().Applied()
-	if last = max(last, applied); err != nil || last < had {
-		p.machine.world.violate("%s: log ends at %d, but the member had reported %d: %v", p.machine.name, last, had, err)
+	if last = max(last, applied); err != nil || last < reported {
+		p.machine.world.violate("%s: log ends at %d, but the member had reported %d: %v", p.machine.name, last, reported, err)
 	}
 }
 
-// restartOnRequest restarts the process if an installed snapshot requires it.
+// restartOnRequest restarts the process if the engine requests it after
+// installing a snapshot.
 func (p *process) restartOnRequest() {
 	select {
 	case err := <-p.engine.Restart():
@@ -268,13 +278,15 @@ func (p *process) restartOnRequest() {
 	}
 }
 
-// fatal ends a process after an error from which it cannot continue safely.
+// fatal crashes the process after an unrecoverable error. It records a
+// violation unless the error was expected, for example because of an injected
+// disk fault.
 func (p *process) fatal(err error) {
 	m := p.machine
 	m.mu.Lock()
-	known := m.running != p || m.excused || m.isIntruder() || p.dead()
+	expected := m.running != p || m.mayExit || m.isIntruder() || p.dead()
 	m.mu.Unlock()
-	if !known {
+	if !expected {
 		m.world.violate("%s stopped with no fault injected: %v", m.name, err)
 	}
 	m.world.event("%s stopping: %v", m.name, err)
@@ -283,7 +295,8 @@ func (p *process) fatal(err error) {
 	}
 }
 
-// crash ends the process immediately, and discards the data that was not synced.
+// crash kills the process immediately, losing unsynced data. It returns false
+// if p wasn't running.
 func (p *process) crash() bool {
 	m := p.machine
 	m.mu.Lock()
@@ -293,9 +306,9 @@ func (p *process) crash() bool {
 	}
 	m.running = nil
 	if p.port != nil {
-		p.keepInFlight()
+		p.snapshotInFlight()
 	}
-	p.cancel() // the process has no effect from here on
+	p.cancel() // nothing the process does after this has any effect
 	p.disk.crash()
 	m.mu.Unlock()
 	m.world.net.breakConns(m.i, -1)
@@ -303,14 +316,14 @@ func (p *process) crash() bool {
 	return true
 }
 
-// closeEngine ends the goroutines of a crashed process.
+// closeEngine cleans up a crashed process's goroutines.
 func (p *process) closeEngine() {
 	p.waitUntilUnused()
 	p.engine.Close(p.ctx)
 	_ = p.trans.Close()
 }
 
-// stop shuts the process down cleanly.
+// stop shuts down m's process cleanly, if it's running.
 func (m *machine) stop() {
 	p := m.process()
 	if p == nil {

@@ -16,113 +16,115 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// The simulated mailbox server sees every delivery. So it can check that only the primary server of a message delivers it,
-// and it keeps the evidence for lost and repeated mail.
+// This file simulates the mailbox server for Run. Because it sees every
+// delivery, it can check that only a message's primary server delivers it. Its
+// records are later used to detect lost and duplicate mail.
 
-// mailbox is the mailbox server. It accepts messages and records each delivery.
+// mailbox records every delivery to the simulated mailbox server.
 type mailbox struct {
-	mu      sync.Mutex
-	taken   map[target][]delivery
-	refused map[target]mail.Time             // state machine time of the first refusal, on the delivering member
-	notices map[mail.ID]map[mail.ID]struct{} // received non-delivery reports, by the ID of the original message
+	mu         sync.Mutex
+	deliveries map[target][]delivery
+	rejected   map[target]mail.Time             // delivering member's state machine time at the first rejection
+	bounces    map[mail.ID]map[mail.ID]struct{} // original message ID -> IDs of the bounces received for it
 }
 
-// refusedMailbox is the address of a mailbox that does not exist.
-const refusedMailbox = "nobody@example.test"
+// unknownMailbox is an address that the mailbox server always rejects.
+const unknownMailbox = "nobody@example.test"
 
-// target is one recipient of one message.
+// target identifies one recipient of one message.
 type target struct {
 	id        mail.ID
 	recipient int
 }
 
-// delivery records that the mailbox server accepted a message once.
+// delivery records one successful delivery to a target.
 type delivery struct {
 	by        *process
 	at        time.Time
-	clock     mail.Time // state machine time of the delivering member
+	clock     mail.Time // delivering member's state machine time
 	uncertain bool      // the reply was lost
 }
 
 func newMailbox() *mailbox {
-	return &mailbox{taken: map[target][]delivery{}, refused: map[target]mail.Time{}, notices: map[mail.ID]map[mail.ID]struct{}{}}
+	return &mailbox{deliveries: map[target][]delivery{}, rejected: map[target]mail.Time{}, bounces: map[mail.ID]map[mail.ID]struct{}{}}
 }
 
-// refusedAt returns when a recipient was first refused, or 0 if it never was.
-func (b *mailbox) refusedAt(t target) mail.Time {
+// rejectedAt returns when t was first rejected, or 0 if it never was.
+func (b *mailbox) rejectedAt(t target) mail.Time {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.refused[t]
+	return b.rejected[t]
 }
 
-func (b *mailbox) noticesOf(id mail.ID) int {
+func (b *mailbox) bounceCount(id mail.ID) int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return len(b.notices[id])
+	return len(b.bounces[id])
 }
 
 func (b *mailbox) deliveriesTo(t target) []delivery {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return slices.Clone(b.taken[t])
+	return slices.Clone(b.deliveries[t])
 }
 
-// Deliver implements deliver.Transport. It checks each delivery before it starts
-// and before the final dot.
+// Deliver implements deliver.Transport, simulating a delivery with random
+// delays, deferrals and lost replies. It checks invariants at the start and
+// again before the final dot.
 func (p *process) Deliver(ctx context.Context, a *deliver.Attempt) []deliver.RecipientResult {
 	w := p.machine.world
-	w.referee.checkPending(p, a)
-	if !w.net.travel(p.machine.i, w.outside()) {
-		return answers(a, 451, "4.4.1", true)
+	w.checker.checkPending(p, a)
+	if !w.net.transmit(p.machine.i, w.outside()) {
+		return uniformResults(a, 451, "4.4.1", true)
 	}
-	if err := w.read(a); err != nil {
+	if err := w.readContent(a); err != nil {
 		w.event("%s cannot read %s: %v", p.machine.name, a.ID, err)
-		return answers(a, 451, "4.3.0", false)
+		return uniformResults(a, 451, "4.3.0", false)
 	}
-	if w.chance(100) {
-		return answers(a, 451, "4.2.0", false)
+	if w.oneIn(100) {
+		return uniformResults(a, 451, "4.2.0", false)
 	}
 	p.sleep(ctx, w.deliveryDelay())
 	if a.Final() != nil {
 		return make([]deliver.RecipientResult, len(a.Recipients))
 	}
-	w.referee.checkOwner(p, a)
+	w.checker.checkOwner(p, a)
 	_, now := p.engine.State().Applied()
 	p.sleep(ctx, w.deliveryDelay()/4)
-	if p.dead() && w.chance(2) || !w.net.travel(p.machine.i, w.outside()) {
-		return answers(a, 451, "4.4.2", true) // lost before the final dot
+	if p.dead() && w.oneIn(2) || !w.net.transmit(p.machine.i, w.outside()) {
+		return uniformResults(a, 451, "4.4.2", true) // connection lost before the final dot
 	}
-	uncertain := p.dead() || w.chance(200) || !w.net.travel(w.outside(), p.machine.i)
+	uncertain := p.dead() || w.oneIn(200) || !w.net.transmit(w.outside(), p.machine.i)
 	w.mailbox.record(p, a, now, uncertain)
 	if uncertain {
-		all := answers(a, 451, "4.4.2", false)
+		all := uniformResults(a, 451, "4.4.2", false)
 		for i := range all {
 			all[i].Uncertain = true
 		}
 		return all
 	}
-	all := answers(a, 250, "2.0.0", false)
+	all := uniformResults(a, 250, "2.0.0", false)
 	for i, r := range a.Recipients {
-		if r.Address == refusedMailbox {
+		if r.Address == unknownMailbox {
 			all[i].Reply = mail.Reply{Code: 550, Enhanced: "5.1.1", Text: "no such mailbox"}
 		}
 	}
 	return all
 }
 
-// Probe implements deliver.Prober. The mailbox server always answers if the
-// network lets it.
+// Probe implements deliver.Prober. The mailbox server always responds as long
+// as it's reachable.
 func (p *process) Probe(ctx context.Context, _ string) error {
 	w := p.machine.world
 	p.sleep(ctx, w.deliveryDelay()/4)
 	p.checkNoWitness()
-	if p.dead() || !w.net.travel(p.machine.i, w.outside()) || !w.net.travel(w.outside(), p.machine.i) {
+	if p.dead() || !w.net.transmit(p.machine.i, w.outside()) || !w.net.transmit(w.outside(), p.machine.i) {
 		return errors.New("no response")
 	}
 	return ctx.Err()
 }
 
-func answers(a *deliver.Attempt, code int, enhanced string, down bool) []deliver.RecipientResult {
+func uniformResults(a *deliver.Attempt, code int, enhanced string, down bool) []deliver.RecipientResult {
 	all := make([]deliver.RecipientResult, len(a.Recipients))
 	for i := range all {
 		all[i] = deliver.RecipientResult{
@@ -134,7 +136,7 @@ func answers(a *deliver.Attempt, code int, enhanced string, down bool) []deliver
 	return all
 }
 
-// sleep waits for d, or until the process ends.
+// sleep waits until d has elapsed, ctx is canceled, or the process exits.
 func (p *process) sleep(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -145,9 +147,10 @@ func (p *process) sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// read reads the content of a message as a delivery does. Wrong content is a
-// violation. An error is not, because disks fail.
-func (w *world) read(a *deliver.Attempt) error {
+// readContent reads a message's content as a real delivery would, and records a
+// violation if it differs from what was submitted. Read errors are simply
+// returned, since disks are expected to fail.
+func (w *world) readContent(a *deliver.Attempt) error {
 	r, err := a.Open()
 	if err != nil {
 		return err
@@ -170,35 +173,36 @@ func (b *mailbox) record(p *process, a *deliver.Attempt, now mail.Time, uncertai
 	origin := p.origin(a.ID)
 	for _, r := range a.Recipients {
 		t := target{a.ID, r.Index}
-		if r.Address == refusedMailbox {
-			if b.refused[t] == 0 {
-				b.refused[t] = now
+		if r.Address == unknownMailbox {
+			if b.rejected[t] == 0 {
+				b.rejected[t] = now
 			}
 			continue
 		}
-		// After a clock jump, the sender can get a delay notice and then a failure
-		// report. Count only the latter.
+		// After a clock jump, the sender may get a delay warning followed by a
+		// bounce. Only count the bounce.
 		if !origin.IsZero() && a.Fields.Subject != dsn.DelayedSubject {
-			if b.notices[origin] == nil {
-				b.notices[origin] = map[mail.ID]struct{}{}
+			if b.bounces[origin] == nil {
+				b.bounces[origin] = map[mail.ID]struct{}{}
 			}
-			b.notices[origin][a.ID] = struct{}{}
-			w.count.notices.Add(1)
+			b.bounces[origin][a.ID] = struct{}{}
+			w.count.bounces.Add(1)
 		}
-		if before := b.taken[t]; len(before) > 0 {
+		if before := b.deliveries[t]; len(before) > 0 {
 			w.count.classifyDuplicate(before[len(before)-1], p)
 		} else {
 			w.count.delivered.Add(1)
 		}
-		b.taken[t] = append(b.taken[t], delivery{p, time.Now(), now, uncertain})
+		b.deliveries[t] = append(b.deliveries[t], delivery{p, time.Now(), now, uncertain})
 	}
 }
 
-// referee checks every delivery when it begins and before its final dot.
-type referee struct{ w *world }
+// deliveryChecker verifies that a member is entitled to make a delivery, both
+// when it starts and before the final dot.
+type deliveryChecker struct{ w *world }
 
-// checkPending checks that all recipients are still pending in the member's own state.
-func (r referee) checkPending(p *process, a *deliver.Attempt) {
+// checkPending checks that all of a's recipients are still pending in p's own state.
+func (r deliveryChecker) checkPending(p *process, a *deliver.Attempt) {
 	p.checkNoWitness()
 	v := p.engine.State().View()
 	defer v.Close()
@@ -214,9 +218,10 @@ func (r referee) checkPending(p *process, a *deliver.Attempt) {
 	}
 }
 
-// checkOwner checks that no other member owns the message, in the state of any
-// member. A takeover must wait until the lease of the old owner has expired.
-func (r referee) checkOwner(p *process, a *deliver.Attempt) {
+// checkOwner checks that the message has no other owner in any state that's at
+// least as recent as p's. A takeover must not happen until the previous owner's
+// lease has expired.
+func (r deliveryChecker) checkOwner(p *process, a *deliver.Attempt) {
 	if p.dead() {
 		return
 	}
@@ -234,7 +239,8 @@ func (r referee) checkOwner(p *process, a *deliver.Attempt) {
 	}
 }
 
-// origin returns the ID of the message that a non-delivery report is about.
+// origin returns the ID of the original message if id is a DSN, and the zero ID
+// otherwise.
 func (p *process) origin(id mail.ID) mail.ID {
 	v := p.engine.State().View()
 	defer v.Close()

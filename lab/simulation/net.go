@@ -15,15 +15,16 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// network connects the machines. They are numbered from 0. The mailbox server
-// and the clients have the number after the last machine.
+// network simulates the network between machines, including latency, partitions
+// and firewalls. Nodes are identified by machine index, starting at 0. The
+// mailbox server and the clients share the index after the last machine.
 type network struct {
 	mu      sync.Mutex
 	rng     *rand.Rand
-	slow    time.Duration   // maximum delay of a message in one direction
-	cuts    map[[2]int]bool // directions that are cut, as {from, to}
-	rules   map[[2]int]rule // of firewalls, for the connections that one machine opens to another
-	changed chan struct{}   // closed when cuts or rules change
+	slow    time.Duration   // maximum extra one-way latency
+	cuts    map[[2]int]bool // partitioned directions, keyed by {from, to}
+	rules   map[[2]int]rule // firewall rules, keyed by {dialing node, accepting node}
+	changed chan struct{}   // closed and replaced when cuts or rules change
 	conns   map[*conn]struct{}
 	tasks   sync.WaitGroup // requests in flight
 }
@@ -38,8 +39,8 @@ func newNetwork(seed int64) *network {
 	}
 }
 
-// delay draws the latency of one message: usually below a millisecond, and up to
-// slow while the network is slow.
+// delay returns a random one-way latency. It's normally under a millisecond,
+// plus up to n.slow while the network is slow.
 func (n *network) delay() time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -56,18 +57,19 @@ func (n *network) isCut(from, to int) (bool, <-chan struct{}) {
 	return n.cuts[[2]int{from, to}], n.changed
 }
 
-// travel delivers a message to another machine, or returns false if it is lost.
-func (n *network) travel(from, to int) bool {
+// transmit simulates sending one packet. It sleeps for the network latency and
+// reports whether the packet arrived.
+func (n *network) transmit(from, to int) bool {
 	time.Sleep(n.delay())
 	cut, _ := n.isCut(from, to)
 	return !cut
 }
 
-// cut interrupts or restores the given directions.
-func (n *network) cut(is bool, ways ...[2]int) {
+// setCut partitions or restores the given {from, to} directions.
+func (n *network) setCut(is bool, directions ...[2]int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, w := range ways {
+	for _, w := range directions {
 		n.cuts[w] = is
 	}
 	close(n.changed)
@@ -90,8 +92,8 @@ func (n *network) heal() {
 	n.changed = make(chan struct{})
 }
 
-// breakConns resets the connections between two machines, as a restarted firewall
-// does. With to < 0 it resets all connections of from.
+// breakConns resets all connections between two machines, as a firewall restart
+// would. If to is negative, it resets all of from's connections.
 func (n *network) breakConns(from, to int) {
 	n.mu.Lock()
 	var all []*conn
@@ -108,45 +110,46 @@ func (n *network) breakConns(from, to int) {
 
 // Call implements link.Caller.
 func (p *process) Call(ctx context.Context, addr string, kind byte, body []byte) ([]byte, error) {
-	type answer struct {
+	type response struct {
 		body []byte
 		err  error
 	}
-	home := make(chan answer, 1)
+	done := make(chan response, 1)
 	w, from := p.machine.world, p.machine
 	to := w.machineAt(addr)
 	w.net.tasks.Go(func() {
-		if !w.net.travel(from.i, to.i) {
-			home <- answer{nil, link.ErrUnreachable}
+		if !w.net.transmit(from.i, to.i) {
+			done <- response{nil, link.ErrUnreachable}
 			return
 		}
-		there := to.process()
-		if there == nil || p.dead() || !there.enter() {
-			home <- answer{nil, link.ErrUnreachable}
+		peer := to.process()
+		if peer == nil || p.dead() || !peer.enter() {
+			done <- response{nil, link.ErrUnreachable}
 			return
 		}
-		defer there.leave()
-		if !there.accepts(p.id) {
-			home <- answer{nil, link.ErrUnreachable}
+		defer peer.leave()
+		if !peer.accepts(p.id) {
+			done <- response{nil, link.ErrUnreachable}
 			return
 		}
-		var a answer
-		a.body, a.err = there.engine.Handle(there.ctx, pki.Identity{Role: pki.RoleMember, Member: p.id}, kind, body)
-		if !w.net.travel(to.i, from.i) || there.dead() || p.dead() {
-			a = answer{nil, link.ErrUnknownOutcome}
+		var a response
+		a.body, a.err = peer.engine.Handle(peer.ctx, pki.Identity{Role: pki.RoleMember, Member: p.id}, kind, body)
+		if !w.net.transmit(to.i, from.i) || peer.dead() || p.dead() {
+			a = response{nil, link.ErrUnknownOutcome}
 		}
-		home <- a
+		done <- a
 	})
 	select {
-	case a := <-home:
+	case a := <-done:
 		return a.body, a.err
 	case <-ctx.Done():
 		return nil, fmt.Errorf("%w: %w", link.ErrUnknownOutcome, ctx.Err())
 	}
 }
 
-// accepts reports whether the process accepts connections of a member. It rejects
-// the certificates of members that were removed or replaced.
+// accepts reports whether p accepts connections from the given member. It
+// mimics the rejection of certificates belonging to removed or replaced
+// members.
 func (p *process) accepts(id mail.MemberID) bool {
 	if !p.enter() {
 		return false
@@ -157,30 +160,31 @@ func (p *process) accepts(id mail.MemberID) bool {
 	}
 	v := p.engine.State().View()
 	defer v.Close()
-	_, was := v.Former(id)
-	return !was
+	_, isFormer := v.FormerMember(id)
+	return !isFormer
 }
 
-// raftNet is the Raft transport of one process, subject to the faults of network.
+// raftNet is a process's Raft transport. It applies the simulated network's
+// faults to an in-memory transport.
 type raftNet struct {
 	*raft.InmemTransport
 	p *process
 }
 
-// call performs an RPC, which fails if either direction is cut.
+// call performs an RPC, which fails if either direction is partitioned.
 func (r *raftNet) call(id raft.ServerID, target raft.ServerAddress, rpc func(*raft.InmemTransport) error) error {
 	w, from := r.p.machine.world, r.p.machine
 	to := w.machineAt(string(target))
-	if !w.net.travel(from.i, to.i) {
+	if !w.net.transmit(from.i, to.i) {
 		return link.ErrUnreachable
 	}
-	there := to.process()
-	if there == nil || r.p.dead() || raft.ServerID(there.id.String()) != id || !there.accepts(r.p.id) {
+	peer := to.process()
+	if peer == nil || r.p.dead() || raft.ServerID(peer.id.String()) != id || !peer.accepts(r.p.id) {
 		return link.ErrUnreachable
 	}
-	r.Connect(target, there.trans)
+	r.Connect(target, peer.trans)
 	err := rpc(r.InmemTransport)
-	if !w.net.travel(to.i, from.i) || there.dead() || r.p.dead() {
+	if !w.net.transmit(to.i, from.i) || peer.dead() || r.p.dead() {
 		return link.ErrUnknownOutcome
 	}
 	return err

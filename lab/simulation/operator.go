@@ -10,26 +10,30 @@ import (
 	"mailraft/internal/mail"
 )
 
-// operator changes the membership, one member at a time: a member loses its disk
-// and is replaced, is drained, or is removed and joins again later. Each change
-// starts when all members are up and have all their data, because the loss of a second
-// disk before that may lose mail. Other faults can happen during the change.
+// operator simulates an administrator making membership changes, one at a time:
+// replacing a member that lost its disk, draining a member, or removing one and
+// rejoining it later.
+//
+// It waits for all members to be up and fully replicated before each change,
+// because losing a second disk any sooner could legitimately lose mail. Other
+// faults can still occur during a change.
 type operator struct {
 	*world
 	rng *rand.Rand
 	wg  sync.WaitGroup
 }
 
-// memberChanges are the names of these changes in the statistics.
+// memberChanges lists the names under which membership changes appear in Result.Faults.
 var memberChanges = []string{"disk lost", "removal", "drain"}
 
-// run starts changes until stop is closed. Use finish to wait for the last one.
+// run makes random membership changes until stop is closed. Call finish to wait
+// for the last one.
 func (o *operator) run(stop <-chan struct{}) {
 	for !sleep(stop, time.Duration(1+o.rng.IntN(8))*time.Second) {
 		members := o.members()
 		m := members[o.rng.IntN(len(members))]
 		change := o.rng.IntN(5)
-		for !o.isComplete() {
+		for !o.isFullyReplicated() {
 			if sleep(stop, 200*time.Millisecond) {
 				return
 			}
@@ -46,7 +50,8 @@ func (o *operator) run(stop <-chan struct{}) {
 	}
 }
 
-// finish waits until the last change is complete. All faults must be repaired before.
+// finish waits for the last change to complete. All faults must have been
+// cleared first.
 func (o *operator) finish() {
 	done := make(chan struct{})
 	go func() { o.wg.Wait(); close(done) }()
@@ -65,9 +70,10 @@ func (o *operator) finish() {
 	<-done
 }
 
-// isComplete reports whether all members are up and vote, and have all entries that any of them had a moment ago,
-// and the content that they must keep.
-func (o *operator) isComplete() bool {
+// isFullyReplicated reports whether it's safe to start a change. Every member
+// must be up, be a voter, have caught up with the others as of the start of the
+// call, and have all the content it should.
+func (o *operator) isFullyReplicated() bool {
 	var furthest uint64
 	o.forEachProcess(func(p *process) {
 		at, _ := p.engine.State().Applied()
@@ -88,20 +94,21 @@ func (o *operator) isComplete() bool {
 			}
 			n++
 		}
-		if n != o.Shape.Hosts() || len(b.Voters) != n {
+		if n != o.Topology.Hosts() || len(b.Voters) != n {
 			return
 		}
 		for m := range v.Messages(mail.ID{}) {
-			if p.lacks(m) {
+			if p.isMissing(m) {
 				return
 			}
 		}
 		running++
 	})
-	return running == o.Shape.Hosts()
+	return running == o.Topology.Hosts()
 }
 
-// retry retries a change every second until it succeeds.
+// retry calls do once a second until it succeeds. After 300 retries, it records
+// a violation and gives up.
 func (o *operator) retry(name string, do func() error) {
 	for tries := 0; ; tries++ {
 		err := do()
@@ -116,13 +123,13 @@ func (o *operator) retry(name string, do func() error) {
 	}
 }
 
-// loseDisk destroys the disk of a member and replaces the member.
+// loseDisk destroys m's disk and rejoins the machine as a replacement member.
 func (o *operator) loseDisk(m *machine) {
 	o.disksGone.Add(1)
-	m.setAway(true)
+	m.setDetached(true)
 	p := m.process()
 	if p == nil || !p.crash() {
-		m.setAway(false)
+		m.setDetached(false)
 		return
 	}
 	o.event("destroying disk of %s (%v)", m.name, p.id)
@@ -130,15 +137,16 @@ func (o *operator) loseDisk(m *machine) {
 	o.join(m, m.name)
 }
 
-// join lets a machine join as a new member, which replaces the named member if any.
+// join gives m an empty disk and adds it to the cluster as a new member. If
+// replaced isn't empty, it names the member being replaced.
 func (o *operator) join(m *machine, replaced string) {
 	o.mu.Lock()
-	seed, pause := o.Seed+o.lastID.Add(1)*1000, time.Duration(o.rng.IntN(20))*time.Second
+	seed, delay := o.Seed+o.lastID.Add(1)*1000, time.Duration(o.rng.IntN(20))*time.Second
 	o.mu.Unlock()
 	m.mu.Lock()
 	m.id, m.disk, m.starts = mail.MemberID(o.lastID.Load()), newDisk(seed), 0
 	m.mu.Unlock()
-	time.Sleep(pause)
+	time.Sleep(delay)
 	token := m.newToken(replaced)
 	o.retry("create token for "+m.name, o.step(command.KindToken, token))
 	o.retry("join "+m.name, func() error {
@@ -146,17 +154,18 @@ func (o *operator) join(m *machine, replaced string) {
 		return err
 	})
 	o.event("%s joined as %v", m.name, m.row().ID)
-	m.setAway(false)
+	m.setDetached(false)
 	o.restart(m)
 }
 
-// remove removes a member from the boundary, and lets its machine join again. In a shard of two, the spare machine
-// joins first instead, because the mail would otherwise stay on one disk.
+// remove removes m from the cluster, then rejoins it as a new member. In a
+// two-member shard, that would leave mail on a single disk, so the spare
+// machine joins first and m becomes the new spare.
 func (o *operator) remove(m *machine) {
 	id, role := m.row().ID, m.currentRole()
 	o.event("removing %s (%v)", m.name, id)
 	o.count.countFault("removal")
-	usesSpare := o.Shape.Size == 2 && !role.isWitness
+	usesSpare := o.Topology.Size == 2 && !role.isWitness
 	if usesSpare {
 		o.addSpare(role)
 	}
@@ -165,14 +174,14 @@ func (o *operator) remove(m *machine) {
 		if o.isFormer(id) {
 			return nil
 		}
-		if err != nil { // the boundary refuses the removal while it is not safe
+		if err != nil { // the cluster rejects the removal until it's safe
 			_, err = o.propose(command.KindMemberRemove, command.MemberRemove{Member: id})
 		}
 		return errors.Join(err, errors.New("still a member"))
 	})
 	o.checkTwoCopies(m)
 	o.disksGone.Add(1)
-	m.setAway(true)
+	m.setDetached(true)
 	m.kill()
 	if usesSpare {
 		o.spare.Store(m)
@@ -181,7 +190,8 @@ func (o *operator) remove(m *machine) {
 	}
 }
 
-// addSpare lets the spare machine join, and waits until it votes. It may still lack the delivered mail then.
+// addSpare joins the spare machine in role r and waits for it to become a
+// voter. It may still be missing delivered mail at that point.
 func (o *operator) addSpare(r role) {
 	m := o.spare.Swap(nil)
 	m.mu.Lock()
@@ -189,25 +199,25 @@ func (o *operator) addSpare(r role) {
 	m.mu.Unlock()
 	o.join(m, "")
 	o.retry("wait for promotion of "+m.name, func() error {
-		if p := m.process(); p != nil && p.engine.State().Settings().Voter(p.id) {
+		if p := m.process(); p != nil && p.engine.State().Settings().IsVoter(p.id) {
 			return nil
 		}
 		return errors.New("not a voter")
 	})
 }
 
-func (o *operator) isFormer(id mail.MemberID) (was bool) {
+func (o *operator) isFormer(id mail.MemberID) (former bool) {
 	o.forEachProcess(func(p *process) {
 		v := p.engine.State().View()
 		defer v.Close()
-		if _, ok := v.Former(id); ok {
-			was = true
+		if _, ok := v.FormerMember(id); ok {
+			former = true
 		}
 	})
-	return was
+	return former
 }
 
-// drain drains a member for at most a minute.
+// drain drains m for up to a minute, then returns it to service.
 func (o *operator) drain(m *machine, stop <-chan struct{}) {
 	id := m.row().ID
 	o.event("draining %s", m.name)
@@ -222,22 +232,22 @@ func (o *operator) drain(m *machine, stop <-chan struct{}) {
 	})
 }
 
-func (w *world) isDrained(id mail.MemberID) (is bool) {
+func (w *world) isDrained(id mail.MemberID) (drained bool) {
 	w.forEachProcess(func(p *process) {
 		row := p.engine.State().Settings().Member(id)
-		is = is || row != nil && row.Drained != 0
+		drained = drained || row != nil && row.Drained != 0
 	})
-	return is
+	return drained
 }
 
-func (m *machine) isAway() bool {
+func (m *machine) isDetached() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.away
+	return m.detached
 }
 
-func (m *machine) setAway(is bool) {
+func (m *machine) setDetached(detached bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.away = is
+	m.detached = detached
 }

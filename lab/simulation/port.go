@@ -20,44 +20,48 @@ import (
 	"mailraft/member/peering"
 )
 
-// How long a partial fault stops mail depends on the timeouts of connections, and what a copy of a member can do
-// depends on the greetings. So in episodes, the members talk through the real transports and the real package
-// peering. This file connects these parts as member.Member does, and replaces only TCP and TLS.
+// Scenarios need more realistic networking than Run does. How long a partial
+// failure stops mail depends on connection timeouts, and what a cloned member
+// can do depends on the greetings that members exchange when they connect. This
+// file therefore wires up the real transports and package peering the same way
+// member.Member does, simulating only TCP and TLS.
 
-// clusterPort is the cluster port of one process. It implements transport.Greeter.
+// clusterPort is a process's simulated cluster port. It implements transport.Greeter.
 type clusterPort struct {
 	p         *process
 	self      pki.Identity
-	listeners map[string]*listener // by protocol
+	listeners map[string]*listener // keyed by protocol
 	caller    *link.Client
 	inFlight  *datadir.InFlight
 
-	// The engine needs the port, and these parts need the state of the engine. They are set when started is closed.
+	// The fields below depend on the engine, which in turn depends on the port,
+	// so they're initialized later. They're valid once started is closed.
 	started   chan struct{}
 	addresses *peering.Addresses
 	greeter   *peering.Greeter
 	peers     *boundary.Peers
 }
 
-// portConn is a connection whose other side is known, as if by its certificate.
+// portConn is a connection with an authenticated peer, standing in for mutual TLS.
 type portConn struct {
 	*conn
 	peer pki.Identity
 }
 
-// Peer returns the identity of the other side.
+// Peer returns the identity of the remote end.
 func (c portConn) Peer() pki.Identity { return c.peer }
 
 // RemoteAddr implements net.Conn.
 func (c portConn) RemoteAddr() net.Addr { return &net.UnixAddr{Name: c.peer.Name} }
 
-// openPort gives the process a port, and returns the wires for its engine. It adds the directory of the disk to id.
+// openPort creates p's cluster port and returns the wiring for its engine. It
+// also updates id to refer to the member's directory on the real file system.
 func (p *process) openPort(id *datadir.Identity) (member.Wires, error) {
 	m, log := p.machine, p.machine.world.log.Named(p.machine.name)
 	c := &clusterPort{
 		p:         p,
 		self:      pki.Identity{Role: pki.RoleMember, Member: p.id, Name: m.name},
-		listeners: map[string]*listener{port.Raft: newListener(), port.Link: newListener(), port.Content: p.contents},
+		listeners: map[string]*listener{port.Raft: newListener(), port.Link: newListener(), port.Content: p.contentListener},
 		started:   make(chan struct{}),
 	}
 	p.port = c
@@ -69,10 +73,10 @@ func (p *process) openPort(id *datadir.Identity) (member.Wires, error) {
 		return c.dialMember(ctx, contact, port.Link)
 	}, log.Named("link"))
 	return member.Wires{
-		Received:  m.world.newDir(),
-		Transport: raftTransport,
-		Link:      c.caller,
-		Content: func(ctx context.Context, contact string) (net.Conn, error) {
+		SnapshotDir: m.world.newDir(),
+		Transport:   raftTransport,
+		Link:        c.caller,
+		DialContent: func(ctx context.Context, contact string) (net.Conn, error) {
 			return c.dialMember(ctx, contact, port.Content)
 		},
 		PeerOf: func(conn net.Conn) (mail.MemberID, bool) { return conn.(portConn).peer.Member, true },
@@ -89,7 +93,8 @@ func (p *process) openPort(id *datadir.Identity) (member.Wires, error) {
 	}, nil
 }
 
-// openFiles opens the files that the product keeps on the file system of the host.
+// openFiles opens the identity and in-flight delivery files, which mailraft can
+// only store on the real file system. It creates them on a disk's first use.
 func (c *clusterPort) openFiles(id *datadir.Identity) (err error) {
 	d, w := c.p.disk, c.p.machine.world
 	if d.identity == nil {
@@ -105,9 +110,10 @@ func (c *clusterPort) openFiles(id *datadir.Identity) (err error) {
 	return err
 }
 
-// keepInFlight keeps the record of deliveries as it is when the process is killed. The goroutines of a
-// killed process still end in order, and would clear the record.
-func (p *process) keepInFlight() {
+// snapshotInFlight preserves the in-flight delivery record as of the moment of
+// a crash. Unlike in a real crash, the process's goroutines go on to exit
+// cleanly and would clear the record.
+func (p *process) snapshotInFlight() {
 	dir := p.machine.world.newDir()
 	if err := os.CopyFS(dir, os.DirFS(p.disk.inFlightDir)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		p.machine.world.violate("%v", err)
@@ -115,7 +121,7 @@ func (p *process) keepInFlight() {
 	p.disk.inFlightDir = dir
 }
 
-// newDir returns an empty directory on the file system of the host.
+// newDir creates an empty directory on the real file system and returns its path.
 func (w *world) newDir() string {
 	dir, err := os.MkdirTemp(w.dir, "")
 	if err != nil {
@@ -124,7 +130,8 @@ func (w *world) newDir() string {
 	return dir
 }
 
-// start lets the port work until the process is killed. The engine must be open.
+// start begins serving the port until the process exits. The engine must
+// already be open.
 func (c *clusterPort) start(id *datadir.Identity) (err error) {
 	p, m, w := c.p, c.p.machine, c.p.machine.world
 	log := w.log.Named(m.name).Named("peering")
@@ -156,14 +163,15 @@ func (c *clusterPort) start(id *datadir.Identity) (err error) {
 	w.tasks.Go(func() {
 		<-p.gone
 		c.caller.Close()
-		_ = c.inFlight.Close() // keepInFlight has made a copy
+		_ = c.inFlight.Close() // snapshotInFlight has already saved a copy
 	})
 	return nil
 }
 
 var errKilled = errors.New("the process was killed")
 
-// use calls f when the port has started, and keeps the engine open meanwhile.
+// use waits for the port to start, then calls f while keeping the engine open.
+// It returns errKilled if the process has exited.
 func (c *clusterPort) use(f func() error) error {
 	select {
 	case <-c.started:
@@ -186,7 +194,7 @@ func (c *clusterPort) Accepted(conn net.Conn) error {
 	return c.use(func() error { return c.greeter.Accepted(conn) })
 }
 
-// dialMember connects to the member that a contact names, wherever it is.
+// dialMember connects to the member identified by contact, at its current address.
 func (c *clusterPort) dialMember(ctx context.Context, contact, protocol string) (conn net.Conn, err error) {
 	err = c.use(func() error {
 		conn, err = c.addresses.Dial(ctx, contact, protocol)
@@ -195,28 +203,29 @@ func (c *clusterPort) dialMember(ctx context.Context, contact, protocol string) 
 	return conn, err
 }
 
-// Dial connects to the port at an address. Both sides must allow the connection, as in a real handshake.
+// Dial connects to the cluster port at addr. As in a real handshake, each side
+// must authorize the other.
 func (c *clusterPort) Dial(ctx context.Context, addr, protocol string) (net.Conn, error) {
 	from, w := c.p.machine, c.p.machine.world
-	to := w.findMachine(addr)
+	to := w.lookupMachine(addr)
 	if to == nil {
 		return nil, errRefused
 	}
-	if err := w.net.reach(ctx, from.i, to.i); err != nil {
+	if err := w.net.handshake(ctx, from.i, to.i); err != nil {
 		return nil, err
 	}
-	there := to.process()
-	if there == nil {
+	target := to.process()
+	if target == nil {
 		return nil, errRefused
 	}
-	if err := errors.Join(c.allow(there.port.self, protocol), there.port.allow(c.self, protocol)); err != nil {
+	if err := errors.Join(c.allow(target.port.self, protocol), target.port.allow(c.self, protocol)); err != nil {
 		return nil, err
 	}
 	near, far := w.net.connect(from.i, to.i)
-	if !c.p.dead() && !there.dead() { // from here on, a kill resets the connection
+	if !c.p.dead() && !target.dead() { // checked after connecting, since any later crash resets the connection itself
 		select {
-		case there.port.listeners[protocol].come <- portConn{conn: far, peer: c.self}:
-			return portConn{conn: near, peer: there.port.self}, nil
+		case target.port.listeners[protocol].backlog <- portConn{conn: far, peer: c.self}:
+			return portConn{conn: near, peer: target.port.self}, nil
 		default:
 		}
 	}

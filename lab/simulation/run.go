@@ -11,24 +11,25 @@ import (
 	"time"
 )
 
-// This file runs one simulation from its start to its result, and counts the faults and the duplicates on the way.
+// This file runs a simulation with random faults from start to finish, and
+// collects its statistics.
 
-// counts holds the statistics of a run.
+// counts accumulates a run's statistics. It is safe for concurrent use.
 type counts struct {
 	acked     atomic.Int64 // messages acknowledged
-	refused   atomic.Int64 // attempts that the client knows were refused
+	rejected  atomic.Int64 // attempts that the client knows were rejected
 	delivered atomic.Int64 // recipients delivered to the mailbox server
 	crashes   atomic.Int64
-	stops     atomic.Int64 // processes that stopped because of an error
-	marks     atomic.Int64 // comparisons of state hashes
-	takeovers atomic.Int64 // members that were declared down
-	snapshots atomic.Int64 // installed
-	notices   atomic.Int64 // non-delivery reports that arrived
-	reads     atomic.Int64 // linearizable reads of one message
+	stops     atomic.Int64 // processes that exited on a fatal error
+	marks     atomic.Int64 // state hash comparisons
+	takeovers atomic.Int64 // times a member was declared down
+	snapshots atomic.Int64 // snapshots installed
+	bounces   atomic.Int64 // bounces delivered
+	reads     atomic.Int64 // linearizable single-message reads
 
 	mu         sync.Mutex
 	faults     map[string]int
-	duplicates map[string]int // duplicates by cause
+	duplicates map[string]int // keyed by cause
 }
 
 func (c *counts) countFault(name string) {
@@ -49,9 +50,9 @@ func (c *counts) countDuplicate(why string) {
 	c.duplicates[why]++
 }
 
-// classifyDuplicate records why the mailbox server received a message again. The referee
-// has already checked that the outcome of the first delivery was not yet in the
-// state when the second one began.
+// classifyDuplicate counts a duplicate delivery under its cause.
+// deliveryChecker has already verified that the first delivery's outcome wasn't
+// yet in the state when the second one started.
 func (c *counts) classifyDuplicate(first delivery, second *process) {
 	switch {
 	case first.uncertain:
@@ -65,25 +66,25 @@ func (c *counts) classifyDuplicate(first delivery, second *process) {
 	}
 }
 
-// Result reports the statistics of a run and the guarantees that were broken.
+// Result holds a run's statistics and any guarantees that were violated.
 type Result struct {
-	Virtual    time.Duration
-	Acked      int64
-	Refused    int64 // attempts that a running member has refused
-	Delivered  int64
-	Crashes    int64
-	Stops      int64
-	Marks      int64
-	Takeovers  int64
-	Snapshots  int64
-	Notices    int64
-	Reads      int64
-	Faults     map[string]int
-	Duplicates map[string]int
-	Violations []string
+	VirtualTime time.Duration
+	Acked       int64
+	Rejected    int64 // attempts rejected by a running member
+	Delivered   int64
+	Crashes     int64
+	Stops       int64
+	Marks       int64
+	Takeovers   int64
+	Snapshots   int64
+	Bounces     int64
+	Reads       int64
+	Faults      map[string]int
+	Duplicates  map[string]int
+	Violations  []string
 }
 
-// String formats the statistics in one line.
+// String returns a one-line summary of the statistics.
 func (r Result) String() string {
 	faults := 0
 	for _, n := range r.Faults {
@@ -100,11 +101,13 @@ func (r Result) String() string {
 		}
 	}
 	return fmt.Sprintf("%v virtual, %d acknowledged, %d rejected, %d delivered, %d faults (%s), %d crashes, %d stops, %d takeovers, %d snapshots, %d bounces, %d marks, %d reads; duplicates: %s",
-		r.Virtual.Round(time.Second), r.Acked, r.Refused, r.Delivered, faults, strings.Join(done, ", "),
-		r.Crashes, r.Stops, r.Takeovers, r.Snapshots, r.Notices, r.Marks, r.Reads, strings.Join(duplicates, ", "))
+		r.VirtualTime.Round(time.Second), r.Acked, r.Rejected, r.Delivered, faults, strings.Join(done, ", "),
+		r.Crashes, r.Stops, r.Takeovers, r.Snapshots, r.Bounces, r.Marks, r.Reads, strings.Join(duplicates, ", "))
 }
 
-// Run simulates one boundary. It must be called in a testing/synctest bubble.
+// Run simulates a cluster under random faults for o.Length, then clears the
+// faults and checks that no mail was lost. It must be called inside a
+// testing/synctest bubble.
 func Run(o Options) Result {
 	w := newWorld(o)
 	if err := w.createBoundary(); err != nil {
@@ -113,7 +116,8 @@ func Run(o Options) Result {
 		w.runClients()
 		w.heal()
 		w.ops.finish()
-		// Without a safeguard, one violation proves that the checks notice it.
+		// With a safeguard disabled, one violation is enough to prove that the
+		// checks work, so we can skip the rest.
 		if w.Without == "" || !w.hasViolations() {
 			w.check()
 		}
@@ -125,45 +129,46 @@ func Run(o Options) Result {
 	w.net.tasks.Wait()
 	c := &w.count
 	return Result{
-		Virtual:    time.Since(w.began),
-		Acked:      c.acked.Load(),
-		Refused:    c.refused.Load(),
-		Delivered:  c.delivered.Load(),
-		Crashes:    c.crashes.Load(),
-		Stops:      c.stops.Load(),
-		Marks:      c.marks.Load(),
-		Takeovers:  c.takeovers.Load(),
-		Snapshots:  c.snapshots.Load(),
-		Notices:    c.notices.Load(),
-		Reads:      c.reads.Load(),
-		Faults:     c.faults,
-		Duplicates: c.duplicates,
-		Violations: w.violations,
+		VirtualTime: time.Since(w.began),
+		Acked:       c.acked.Load(),
+		Rejected:    c.rejected.Load(),
+		Delivered:   c.delivered.Load(),
+		Crashes:     c.crashes.Load(),
+		Stops:       c.stops.Load(),
+		Marks:       c.marks.Load(),
+		Takeovers:   c.takeovers.Load(),
+		Snapshots:   c.snapshots.Load(),
+		Bounces:     c.bounces.Load(),
+		Reads:       c.reads.Load(),
+		Faults:      c.faults,
+		Duplicates:  c.duplicates,
+		Violations:  w.violations,
 	}
 }
 
-// runClients runs clients, readers and checks while faults are injected.
+// runClients injects faults for w.Length while running the clients, readers,
+// continuous checks and membership changes.
 func (w *world) runClients() {
 	if w.Without == "sync" {
 		for _, m := range w.machines {
-			m.device().set(diskUnsafe)
+			m.currentDisk().setFault(diskUnsafe)
 		}
 	}
 	stop := make(chan struct{})
 	var work sync.WaitGroup
 	for n := range w.Clients {
-		work.Go(func() { w.client(n, stop) })
+		work.Go(func() { w.runClient(n, stop) })
 	}
-	for n := range readers {
-		work.Go(func() { w.reader(n, stop) })
+	for n := range numReaders {
+		work.Go(func() { w.runReader(n, stop) })
 	}
-	work.Go(func() { w.watch(stop) })
-	work.Go(func() { w.compare(stop) })
+	work.Go(func() { w.watchInvariants(stop) })
+	work.Go(func() { w.watchStates(stop) })
 	work.Go(func() { w.restartStopped(stop) })
 	if w.Only == "" {
 		w.ops.wg.Go(func() { w.ops.run(stop) })
 	}
-	f := &faults{world: w, rng: rand.New(rand.NewPCG(uint64(w.Seed), 0)), stop: stop, end: time.Now().Add(w.Length)}
+	f := &faultInjector{world: w, rng: rand.New(rand.NewPCG(uint64(w.Seed), 0)), stop: stop, end: time.Now().Add(w.Length)}
 	f.run()
 	close(stop)
 	work.Wait()

@@ -23,7 +23,8 @@ func simulate(t *testing.T, o Options) (r Result) {
 	return r
 }
 
-// withTrace prints the log and all events if SIM_TRACE names a log level.
+// withTrace enables printing of the log and all events if SIM_TRACE is set to a
+// log level.
 func withTrace(o Options) Options {
 	if os.Getenv("SIM_TRACE") != "" {
 		o.Log = hclog.New(&hclog.LoggerOptions{Level: hclog.LevelFromString(os.Getenv("SIM_TRACE")), Output: os.Stderr, IncludeLocation: false})
@@ -34,22 +35,22 @@ func withTrace(o Options) Options {
 	return o
 }
 
-// check runs one simulation, reports the violations, and prints the command that
-// runs it again.
+// check runs one simulation. If there are violations, it reports them and
+// prints a command to reproduce the run.
 func check(t *testing.T, o Options) {
 	t.Helper()
 	began := time.Now()
 	r := simulate(t, o)
-	t.Logf("seed %d, shape %v: %v (%.1fs)", o.Seed, o.Shape, r, time.Since(began).Seconds())
+	t.Logf("seed %d, shape %v: %v (%.1fs)", o.Seed, o.Topology, r, time.Since(began).Seconds())
 	for _, v := range r.Violations {
 		t.Error(v)
 	}
 	if len(r.Violations) > 0 {
-		t.Errorf("run it again with: SIM_SEED=%d SIM_SHAPE=%v SIM_CLIENTS=%d SIM_LENGTH=%v SIM_TRACE=warn go -C lab test -v -run 'TestSeed$' ./simulation", o.Seed, o.Shape, o.Clients, o.Length)
+		t.Errorf("run it again with: SIM_SEED=%d SIM_SHAPE=%v SIM_CLIENTS=%d SIM_LENGTH=%v SIM_TRACE=warn go -C lab test -v -run 'TestSeed$' ./simulation", o.Seed, o.Topology, o.Clients, o.Length)
 	}
 }
 
-func number(t *testing.T, name string, otherwise int64) int64 {
+func envInt(t *testing.T, name string, otherwise int64) int64 {
 	t.Helper()
 	text := os.Getenv(name)
 	if text == "" {
@@ -62,7 +63,7 @@ func number(t *testing.T, name string, otherwise int64) int64 {
 	return n
 }
 
-func duration(t *testing.T, name string, otherwise time.Duration) time.Duration {
+func envDuration(t *testing.T, name string, otherwise time.Duration) time.Duration {
 	t.Helper()
 	text := os.Getenv(name)
 	if text == "" {
@@ -75,8 +76,9 @@ func duration(t *testing.T, name string, otherwise time.Duration) time.Duration 
 	return d
 }
 
-// shapeOf returns the shape in SIM_SHAPE. Without this variable, seeds use the shapes in turn.
-func shapeOf(t *testing.T, seed int64) shape.Shape {
+// topologyFor returns the topology named in SIM_SHAPE. If that's unset,
+// successive seeds cycle through all topologies.
+func topologyFor(t *testing.T, seed int64) shape.Topology {
 	t.Helper()
 	s := shape.All[seed%int64(len(shape.All))]
 	if name := os.Getenv("SIM_SHAPE"); name != "" {
@@ -90,26 +92,27 @@ func shapeOf(t *testing.T, seed int64) shape.Shape {
 // TestSimulation runs two seeds briefly. TestSeeds runs more of them for longer.
 func TestSimulation(t *testing.T) {
 	for _, o := range []Options{
-		{Seed: 1, Shape: shape.Three, Length: 30 * time.Second},
-		{Seed: 2, Shape: shape.TwoPairs, Length: 20 * time.Second},
+		{Seed: 1, Topology: shape.Three, Length: 30 * time.Second},
+		{Seed: 2, Topology: shape.TwoPairs, Length: 20 * time.Second},
 	} {
-		t.Run(fmt.Sprintf("%v/%d", o.Shape, o.Seed), func(t *testing.T) {
+		t.Run(fmt.Sprintf("%v/%d", o.Topology, o.Seed), func(t *testing.T) {
 			o.Clients = 3
 			check(t, o)
 		})
 	}
 }
 
-// TestSeeds runs many seeds, in the shapes of shapeOf. SIM_SEEDS sets their
-// number, SIM_LENGTH the virtual time of each (default 2m; half of it with more than five members),
-// and SIM_TIME=1h continues with further seeds for one hour.
+// TestSeeds runs many seeds, in the topologies chosen by topologyFor. SIM_SEEDS
+// sets the number of seeds, and SIM_LENGTH the virtual time for each (default
+// 2m, halved with more than five members). SIM_TIME=1h keeps running more seeds
+// for an hour.
 func TestSeeds(t *testing.T) {
-	n, length := number(t, "SIM_SEEDS", 0), duration(t, "SIM_LENGTH", 2*time.Minute)
-	end := time.Now().Add(duration(t, "SIM_TIME", 0))
+	n, length := envInt(t, "SIM_SEEDS", 0), envDuration(t, "SIM_LENGTH", 2*time.Minute)
+	end := time.Now().Add(envDuration(t, "SIM_TIME", 0))
 	if n == 0 && !time.Now().Before(end) {
 		t.Skip("neither SIM_SEEDS nor SIM_TIME is set")
 	}
-	first := number(t, "SIM_FIRST", 1)
+	first := envInt(t, "SIM_FIRST", 1)
 	next := atomic.Int64{}
 	next.Store(first)
 	for worker := range runtime.GOMAXPROCS(0) {
@@ -117,11 +120,11 @@ func TestSeeds(t *testing.T) {
 			t.Parallel() // one simulation cannot use two processors
 			for seed := next.Add(1) - 1; seed < first+n || time.Now().Before(end); seed = next.Add(1) - 1 {
 				t.Run(fmt.Sprint(seed), func(t *testing.T) {
-					o := Options{Seed: seed, Shape: shapeOf(t, seed), Clients: 4, Length: length}
-					if o.Shape.Hosts() > 3 {
+					o := Options{Seed: seed, Topology: topologyFor(t, seed), Clients: 4, Length: length}
+					if o.Topology.Hosts() > 3 {
 						o.Clients = 2 // because each message costs time on each member
 					}
-					if o.Shape.Hosts() > 5 {
+					if o.Topology.Hosts() > 5 {
 						o.Length /= 2
 					}
 					check(t, o)
@@ -131,13 +134,13 @@ func TestSeeds(t *testing.T) {
 	}
 }
 
-// TestWithoutGuards disables one safeguard at a time. The checks must report
-// violations, because otherwise they would prove nothing.
+// TestWithoutGuards disables one safeguard at a time. The checks must then
+// report violations, or they wouldn't prove anything.
 func TestWithoutGuards(t *testing.T) {
 	for guard, fault := range map[string]string{"lease": "isolate", "sync": "power loss everywhere", "linearize": "isolate"} {
 		t.Run(guard, func(t *testing.T) {
 			for seed := range int64(5) {
-				o := Options{Seed: seed, Shape: shape.Three, Clients: 3, Length: time.Minute, Span: 6 * time.Second}
+				o := Options{Seed: seed, Topology: shape.Three, Clients: 3, Length: time.Minute, Span: 6 * time.Second}
 				o.Without, o.Only = guard, fault
 				if r := simulate(t, o); len(r.Violations) > 0 {
 					t.Logf("seed %d: %v\nnoticed: %s", seed, r, r.Violations[0])
@@ -154,7 +157,7 @@ func TestSeed(t *testing.T) {
 	if os.Getenv("SIM_SEED") == "" {
 		t.Skip("SIM_SEED is not set")
 	}
-	seed := number(t, "SIM_SEED", 0)
-	check(t, Options{Seed: seed, Shape: shapeOf(t, seed), Clients: int(number(t, "SIM_CLIENTS", 4)),
-		Length: duration(t, "SIM_LENGTH", 2*time.Minute)})
+	seed := envInt(t, "SIM_SEED", 0)
+	check(t, Options{Seed: seed, Topology: topologyFor(t, seed), Clients: int(envInt(t, "SIM_CLIENTS", 4)),
+		Length: envDuration(t, "SIM_LENGTH", 2*time.Minute)})
 }

@@ -10,41 +10,42 @@ import (
 	"mailraft/cluster"
 )
 
-// A client that retries hides an outage. So in an episode each member gets messages at a fixed pace, and each
-// message gets one attempt. This file sends these messages, and compares their times with docs/reference/guarantees.md.
+// This file generates a scenario's mail and checks its timing against
+// docs/reference/guarantees.md. Retries would hide an outage, so each member is
+// sent messages at a fixed rate, with only one attempt per message.
 
 const (
-	acceptLimit  = 40 * time.Second // from the fault until a healthy majority accepts mail again
-	deliverLimit = 2 * time.Minute  // from the 250 until the mailbox server has the message
-	promptLimit  = 3 * time.Second  // a later 250 counts like a refusal; below slowSync
-	sendInterval = 2 * time.Second  // for each member
+	acceptLimit  = 40 * time.Second // from the start of the fault until a healthy majority accepts mail again
+	deliverLimit = 2 * time.Minute  // from the 250 reply until the message reaches the mailbox server
+	promptLimit  = 3 * time.Second  // a slower 250 reply counts toward an outage; must be less than slowSync
+	sendInterval = 2 * time.Second  // per member
 )
 
-// traffic is the mail of an episode.
+// traffic sends and tracks a scenario's messages.
 type traffic struct {
 	*world
 	done     chan struct{} // closed to stop sending
 	clients  sync.WaitGroup
-	byMember [][]*letter // oldest first, without the witness; may be read after stop
+	byMember [][]*testMessage // indexed by machine, excluding the witness; oldest first; only safe to read after stop
 }
 
-// letter is a message that is submitted once.
-type letter struct {
-	field    string // Message-ID
-	sent     time.Time
-	accepted time.Time // zero if the message was not accepted
-	err      error
+// testMessage is a message that is submitted once, without retries.
+type testMessage struct {
+	messageID string
+	sent      time.Time
+	accepted  time.Time // zero if the message wasn't accepted
+	err       error
 }
 
-func (l *letter) wasPrompt() bool { return l.err == nil && l.accepted.Sub(l.sent) <= promptLimit }
+func (l *testMessage) wasPrompt() bool { return l.err == nil && l.accepted.Sub(l.sent) <= promptLimit }
 
 func (w *world) startTraffic() *traffic {
 	members := w.mailMembers()
-	t := &traffic{world: w, done: make(chan struct{}), byMember: make([][]*letter, len(members))}
+	t := &traffic{world: w, done: make(chan struct{}), byMember: make([][]*testMessage, len(members))}
 	t.clients.Go(func() {
 		for n := 0; !sleep(t.done, sendInterval/time.Duration(len(members))); n++ {
 			m := members[n%len(members)]
-			l := &letter{field: fmt.Sprintf("<%d.%s@episode>", n, m.name), sent: time.Now()}
+			l := &testMessage{messageID: fmt.Sprintf("<%d.%s@episode>", n, m.name), sent: time.Now()}
 			t.byMember[m.i] = append(t.byMember[m.i], l)
 			t.clients.Go(func() { l.send(m) })
 		}
@@ -52,27 +53,29 @@ func (w *world) startTraffic() *traffic {
 	return t
 }
 
-// stop sends no more messages, and waits for the replies.
+// stop stops sending and waits for outstanding replies.
 func (t *traffic) stop() {
 	close(t.done)
 	t.clients.Wait()
 }
 
-func (l *letter) send(m *machine) {
-	if l.err = m.sendOnce(&submission{field: l.field, rcpts: []string{"user@example.test"}}); l.err == nil {
+func (l *testMessage) send(m *machine) {
+	if l.err = m.sendOnce(&submission{messageID: l.messageID, rcpts: []string{"user@example.test"}}); l.err == nil {
 		l.accepted = time.Now()
 	}
 }
 
-// queuedField is the Message-ID of the letter that the victim has in its queue when the fault begins.
-const queuedField = "<queued@episode>"
+// queuedMessageID identifies the message that's in the victim's queue when the
+// fault begins.
+const queuedMessageID = "<queued@episode>"
 
-// queueLetter gives a member a letter that the mailbox server defers for as long as a lease lasts. Otherwise a member
-// that loses its lease would have delivered all its mail by then, and the others would have nothing to take over.
-func (t *traffic) queueLetter(m *machine) *letter {
-	t.lmtp.defers.Store(true)
-	time.AfterFunc(cluster.LeaseMax, func() { t.lmtp.defers.Store(false) })
-	l := &letter{field: queuedField, sent: time.Now()}
+// queueDeferred submits a message to m and has the mailbox server defer it for
+// one lease period. Without it, a member would finish delivering all its mail
+// before losing its lease, leaving nothing for the others to take over.
+func (t *traffic) queueDeferred(m *machine) *testMessage {
+	t.lmtp.deferQueued.Store(true)
+	time.AfterFunc(cluster.MaxLease, func() { t.lmtp.deferQueued.Store(false) })
+	l := &testMessage{messageID: queuedMessageID, sent: time.Now()}
 	l.send(m)
 	if l.err != nil {
 		t.violate("%s rejected mail before the fault: %v", m.name, l.err)
@@ -80,13 +83,15 @@ func (t *traffic) queueLetter(m *machine) *letter {
 	return l
 }
 
-// findHealthy returns the members that must accept mail during the fault: all that have not failed. If no member is
-// known to have failed, the one with the longest outage is excused, because either end of a broken link may be left out.
-func (t *traffic) findHealthy(failed []*machine, began time.Time) []*machine {
+// healthyMembers returns the members that must keep accepting mail during the
+// fault, which is all of those not in failed. If failed is empty, it excludes
+// the member with the longest outage instead, because the cluster may drop
+// either end of a broken link.
+func (t *traffic) healthyMembers(failed []*machine, began time.Time) []*machine {
 	members := t.mailMembers()
 	if len(failed) == 0 {
 		outageOf := func(m *machine) time.Duration {
-			outage, _ := findOutage(t.byMember[m.i], began)
+			outage, _ := measureOutage(t.byMember[m.i], began)
 			return outage
 		}
 		failed = []*machine{slices.MaxFunc(members, func(a, b *machine) int { return cmp.Compare(outageOf(a), outageOf(b)) })}
@@ -94,10 +99,11 @@ func (t *traffic) findHealthy(failed []*machine, began time.Time) []*machine {
 	return slices.DeleteFunc(members, func(m *machine) bool { return slices.Contains(failed, m) })
 }
 
-// checkAccepting returns how long after the fault the healthy members have accepted each further message promptly.
+// checkAccepting checks that every healthy member resumed accepting mail
+// promptly within acceptLimit of began. It returns the longest outage.
 func (t *traffic) checkAccepting(healthy []*machine, began time.Time) (longest time.Duration) {
 	for _, m := range healthy {
-		outage, last := findOutage(t.byMember[m.i], began)
+		outage, last := measureOutage(t.byMember[m.i], began)
 		if outage > acceptLimit {
 			t.violate("%s is still slow or rejecting mail after %v (error: %v)", m.name, last.sent.Sub(began), last.err)
 		}
@@ -106,56 +112,63 @@ func (t *traffic) checkAccepting(healthy []*machine, began time.Time) (longest t
 	return longest
 }
 
-// findRefused returns the letters that the healthy members have not accepted.
-func (t *traffic) findRefused(healthy []*machine) (refused []*letter) {
+// rejectedBy returns the messages that the given members didn't accept.
+func (t *traffic) rejectedBy(healthy []*machine) (rejected []*testMessage) {
 	for _, m := range healthy {
 		for _, l := range t.byMember[m.i] {
 			if l.err != nil {
-				refused = append(refused, l)
+				rejected = append(rejected, l)
 			}
 		}
 	}
-	return refused
+	return rejected
 }
 
-// findOutage returns the last letter that a member has not accepted promptly, and how long after began the member has
-// accepted the next one. It returns zero and nil if all were prompt, and never if there is no next one.
-func findOutage(letters []*letter, began time.Time) (outage time.Duration, last *letter) {
-	for i, l := range slices.Backward(letters) {
+// measureOutage finds the last message that wasn't accepted promptly. It
+// returns the time from began until the following message was accepted, along
+// with the message it found. If there is no following message, outage is the
+// constant never. If every message was prompt, it returns 0 and nil.
+func measureOutage(messages []*testMessage, began time.Time) (outage time.Duration, last *testMessage) {
+	for i, l := range slices.Backward(messages) {
 		switch {
 		case l.wasPrompt():
-		case i == len(letters)-1:
+		case i == len(messages)-1:
 			return never, l
 		default:
-			return max(letters[i+1].accepted.Sub(began), 0), l
+			return max(messages[i+1].accepted.Sub(began), 0), l
 		}
 	}
 	return 0, nil
 }
 
-// checkDelivering waits until the accepted letters have arrived, and returns the longest time that one has taken.
-func (t *traffic) checkDelivering(letters ...*letter) (longest time.Duration) {
-	for _, l := range letters {
+// checkDelivering checks that each accepted message arrives within
+// deliverLimit, waiting if necessary. It returns the longest delivery time.
+func (t *traffic) checkDelivering(messages ...*testMessage) (longest time.Duration) {
+	for _, l := range messages {
 		if l.err != nil {
 			continue
 		}
 		took := t.awaitArrival(l)
-		// If the end of the message was sent, the server may have it, so no other member may send it meanwhile.
-		if _, isUnanswered := t.lmtp.unanswered.Load(l.field); took == never && isUnanswered {
+		// Exempt a message whose final dot is still awaiting a reply. The
+		// server may have it, so no other member is allowed to send it in the
+		// meantime.
+		if _, awaitingReply := t.lmtp.awaitingReply.Load(l.messageID); took == never && awaitingReply {
 			continue
 		}
 		if took > deliverLimit {
-			t.violate("%s, accepted at %v, was not delivered within %v", l.field, l.accepted.Sub(t.began), deliverLimit)
+			t.violate("%s, accepted at %v, was not delivered within %v", l.messageID, l.accepted.Sub(t.began), deliverLimit)
 		}
 		longest = max(longest, took)
 	}
 	return longest
 }
 
-// awaitArrival returns how long after its 250 a letter has arrived, or never if that takes more than deliverLimit.
-func (t *traffic) awaitArrival(l *letter) time.Duration {
+// awaitArrival waits for l to reach the mailbox server and returns the time
+// since its 250 reply. It returns the constant never if l still hasn't arrived
+// after deliverLimit.
+func (t *traffic) awaitArrival(l *testMessage) time.Duration {
 	for {
-		if at, ok := t.lmtp.arrivals.Load(l.field); ok {
+		if at, ok := t.lmtp.arrivals.Load(l.messageID); ok {
 			return at.(time.Time).Sub(l.accepted)
 		}
 		if time.Since(l.accepted) > deliverLimit {

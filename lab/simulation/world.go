@@ -21,29 +21,33 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A world is everything that one simulation consists of. This file builds it, founds the boundary in it, and has the
-// helpers that faults, clients and checks share.
+// This file sets up a simulation's machines, bootstraps the cluster on them,
+// and provides the helpers shared by faults, clients and checks.
 
-// Options describe the boundary and the faults of a run.
+// Options configures the cluster and faults for [Run] or [RunScenario].
 type Options struct {
-	Seed    int64
-	Shape   shape.Shape
-	Clients int
-	Length  time.Duration // how long faults are injected
-	Span    time.Duration // shadow-resubmit-time-span; 0 lets the seed choose
-	Dir     string        // for snapshots while they are received
-	Log     hclog.Logger
-	// Event receives each fault and each violation. It may be nil.
+	Seed     int64
+	Topology shape.Topology
+	Clients  int
+	Length   time.Duration // how long to inject faults, in virtual time
+	Span     time.Duration // shadow-resubmit-time-span; if 0, it's derived from Seed
+	Dir      string        // real directory for scratch files, such as incoming snapshots
+	Log      hclog.Logger
+	// Event, if non-nil, is called for each fault and violation, with the
+	// virtual time since the start of the run.
 	Event func(at time.Duration, text string)
-	// Without disables one safeguard, to prove that the checks notice: "lease",
-	// "sync", or "linearize", which lets readers read from any member.
+	// Without disables one safeguard, to prove that the checks catch the
+	// resulting violations. It's "lease" (leases never expire), "sync" (content
+	// isn't synced), "linearize" (any member serves reads from its local
+	// state), or empty.
 	Without string
-	Only    string // repeats this fault only; "" injects all faults at random
+	Only    string // name of a single fault to repeat; if empty, faults are random
 
-	episode string // set by RunEpisode
+	scenario string // fault name; set by RunScenario
 }
 
-// world is the simulated boundary with its clients, network and mailbox server.
+// world holds the state of one simulation: the cluster, its clients, the
+// network and the mailbox server.
 type world struct {
 	Options
 	log      hclog.Logger
@@ -51,31 +55,32 @@ type world struct {
 	dir      string
 	span     time.Duration
 	machines []*machine
-	// spare is the machine that is no member now, or nil. Shards of two need it, because their mail stays on
-	// two disks only if a new member joins before an old one leaves.
+	// spare is the machine that's currently outside the cluster, or nil.
+	// Two-member shards need one, because a new member must join before an old
+	// one leaves in order to keep mail on two disks.
 	spare atomic.Pointer[machine]
 	hold  time.Duration // safety-net-hold-time
-	// shortLogs makes members truncate their logs early, so that a member that
-	// was away for a few seconds needs a snapshot.
+	// shortLogs makes members truncate their logs aggressively, so that even a
+	// few seconds of downtime requires a snapshot.
 	shortLogs  bool
 	refillRate string // content.refill-rate; empty for the default
 	net        *network
 	mailbox    *mailbox
 	ledger     *ledger
 	history    *history
-	referee    referee
+	checker    deliveryChecker
 	lastID     atomic.Int64 // highest member ID in use
-	disksGone  atomic.Int64 // disks that were lost, or have left with their members
+	disksGone  atomic.Int64 // number of disks lost or removed along with their members
 	count      counts
 	tasks      sync.WaitGroup
 	ops        operator
-	lmtp       lmtpServer              // in episodes
-	intruder   atomic.Pointer[machine] // in episodes; see images.go
+	lmtp       lmtpServer              // only used in scenarios
+	intruder   atomic.Pointer[machine] // only used in scenarios; see images.go
 
 	mu         sync.Mutex
 	rng        *rand.Rand
 	violations []string
-	ahead      time.Duration // how far the clocks of a majority were ever ahead
+	maxSkew    time.Duration // furthest that a majority's clocks have ever been ahead
 }
 
 func newWorld(o Options) *world {
@@ -92,22 +97,22 @@ func newWorld(o Options) *world {
 		ledger:  newLedger(),
 		rng:     rand.New(rand.NewPCG(uint64(o.Seed+2), 0)),
 	}
-	w.referee, w.history = referee{w}, newHistory(w.began)
+	w.checker, w.history = deliveryChecker{w}, newHistory(w.began)
 	w.ops = operator{world: w, rng: rand.New(rand.NewPCG(uint64(o.Seed+3), 0))}
-	w.hold, w.shortLogs = 2*days, o.Seed%3 != 0 && o.episode == ""
+	w.hold, w.shortLogs = 2*days, o.Seed%3 != 0 && o.scenario == ""
 	if o.Seed%5 == 1 {
 		w.hold = time.Minute
 	}
 	w.span = o.Span
 	if w.span == 0 {
-		w.span = []time.Duration{6, 10, 30}[w.number(3)] * time.Second
+		w.span = []time.Duration{6, 10, 30}[w.randIntN(3)] * time.Second
 	}
-	for i := range o.Shape.Hosts() {
-		w.addMachine(o.Shape.Name(i)).role = w.roleOf(i)
+	for i := range o.Topology.Hosts() {
+		w.addMachine(o.Topology.Name(i)).role = w.roleOf(i)
 	}
-	if o.Shape.Size == 2 && o.episode == "" {
+	if o.Topology.Size == 2 && o.scenario == "" {
 		spare := w.addMachine("spare")
-		spare.away = true
+		spare.detached = true
 		w.spare.Store(spare)
 	}
 	w.lastID.Store(int64(len(w.machines)))
@@ -128,20 +133,20 @@ func (w *world) addMachine(name string) *machine {
 	return m
 }
 
-// outside returns the network position of the mailbox server and the clients.
+// outside returns the network node shared by the mailbox server and the clients.
 func (w *world) outside() int { return len(w.machines) }
 
 func (w *world) machineAt(contact string) *machine {
 	_, addr := mail.SplitContact(contact)
-	m := w.findMachine(addr)
+	m := w.lookupMachine(addr)
 	if m == nil {
 		panic("no machine has the address " + addr)
 	}
 	return m
 }
 
-// findMachine returns the machine that has an address now, or nil.
-func (w *world) findMachine(addr string) *machine {
+// lookupMachine returns the machine that currently has addr, or nil if there isn't one.
+func (w *world) lookupMachine(addr string) *machine {
 	if m := w.intruder.Load(); m != nil && m.name == addr {
 		return m
 	}
@@ -153,25 +158,25 @@ func (w *world) findMachine(addr string) *machine {
 	return nil
 }
 
-func (w *world) number(below int) int {
+func (w *world) randIntN(n int) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.rng.IntN(below)
+	return w.rng.IntN(n)
 }
 
-// chance returns true once in the given number of calls, on average.
-func (w *world) chance(in int) bool { return w.number(in) == 0 }
+// oneIn returns true with probability 1/n.
+func (w *world) oneIn(n int) bool { return w.randIntN(n) == 0 }
 
-// deliveryDelay draws the duration of one step of a delivery: usually a few
-// milliseconds, sometimes far longer than a lease.
+// deliveryDelay returns a random duration for one step of a delivery. It's
+// usually a few milliseconds, but occasionally far longer than a lease.
 func (w *world) deliveryDelay() time.Duration {
-	d := time.Duration(1+w.number(20)) * time.Millisecond
+	d := time.Duration(1+w.randIntN(20)) * time.Millisecond
 	rare := 100
 	if w.Without != "" {
-		rare = 10 // provoke the situations that the disabled safeguard handles
+		rare = 10 // make the races that the disabled safeguard prevents more likely
 	}
-	if w.chance(rare) {
-		d = time.Duration(w.number(int(2 * w.span)))
+	if w.oneIn(rare) {
+		d = time.Duration(w.randIntN(int(2 * w.span)))
 	}
 	return d
 }
@@ -179,14 +184,14 @@ func (w *world) deliveryDelay() time.Duration {
 func (w *world) violate(format string, a ...any) {
 	text := fmt.Sprintf("%v: %s", time.Since(w.began).Round(time.Millisecond), fmt.Sprintf(format, a...))
 	w.mu.Lock()
-	if len(w.violations) < violationsMax {
+	if len(w.violations) < maxViolations {
 		w.violations = append(w.violations, text)
 	}
 	w.mu.Unlock()
 	w.event("VIOLATION %s", text)
 }
 
-const violationsMax = 20
+const maxViolations = 20
 
 func (w *world) hasViolations() bool {
 	w.mu.Lock()
@@ -200,37 +205,40 @@ func (w *world) event(format string, a ...any) {
 	}
 }
 
-// lease returns the lease that a process uses for its deliveries.
+// lease returns the lease to use for deliveries. That's own, unless the lease
+// safeguard is disabled.
 func (w *world) lease(own deliver.Lease) deliver.Lease {
 	if w.Without == "lease" {
-		return always{own}
+		return permanentLease{own}
 	}
 	return own
 }
 
-// always is a lease that never expires.
-type always struct{ deliver.Lease }
+// permanentLease is a lease that never expires.
+type permanentLease struct{ deliver.Lease }
 
-func (always) Valid() bool { return true }
-func (always) Run() uint64 { return 1 }
+func (permanentLease) Valid() bool { return true }
+func (permanentLease) Run() uint64 { return 1 }
 
-var errSlow = errors.New("timeout")
+var errTimeout = errors.New("timeout")
 
-// waitFor polls a condition until it is true, or returns an error after limit. It polls
-// less and less often, because some conditions read the whole state of every member.
-func (w *world) waitFor(what string, limit time.Duration, is func() bool) error {
-	end := time.Now().Add(limit)
-	for pause := 200 * time.Millisecond; !is(); pause = min(pause+pause/4, 5*time.Second) {
+// waitFor polls cond until it returns true, or returns an error after timeout.
+// It backs off between polls, because some conditions scan every member's
+// entire state.
+func (w *world) waitFor(what string, timeout time.Duration, cond func() bool) error {
+	end := time.Now().Add(timeout)
+	for interval := 200 * time.Millisecond; !cond(); interval = min(interval+interval/4, 5*time.Second) {
 		if time.Now().After(end) {
-			return fmt.Errorf("%s: %w", what, errSlow)
+			return fmt.Errorf("%s: %w", what, errTimeout)
 		}
-		time.Sleep(pause)
+		time.Sleep(interval)
 	}
 	return nil
 }
 
-// propose executes a command on any running member, preferably on the leader.
-func (w *world) propose(k command.Kind, body any) (a command.Answer, err error) {
+// propose submits a command through a running member, preferring one with a
+// valid lease. A rejection is returned as an error.
+func (w *world) propose(k command.Kind, body any) (a command.Result, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
 	for _, leased := range []bool{true, false} {
@@ -243,8 +251,8 @@ func (w *world) propose(k command.Kind, body any) (a command.Answer, err error) 
 			if leased && !p.engine.Node().Lease().Valid() {
 				continue
 			}
-			if a, err = p.engine.Propose(ctx, k, body); err == nil && a.Refused != nil {
-				err = a.Refused
+			if a, err = p.engine.Propose(ctx, k, body); err == nil && a.Rejected != nil {
+				err = a.Rejected
 			}
 			return a, err
 		}
@@ -252,11 +260,12 @@ func (w *world) propose(k command.Kind, body any) (a command.Answer, err error) 
 	return a, errors.New("no members are running")
 }
 
-// expiration is long enough that no message expires before the end of a run,
-// although clocks jump by days.
+// expiration is the message-expiration-timeout. It's long enough that no
+// message expires during a run, even when clocks jump by several days.
 const expiration = 30 * days
 
-// createBoundary creates the boundary: the first member, and then the others with a token.
+// createBoundary bootstraps the cluster on the first machine, joins the others
+// using tokens, and waits until all members are ready.
 func (w *world) createBoundary() error {
 	first := w.machines[0]
 	if err := first.start(); err != nil {
@@ -291,10 +300,11 @@ func (w *world) createBoundary() error {
 
 const boundaryName = "simulated"
 
-// parameters returns the parameters of the boundary. Episodes keep the defaults, for which the times are promised.
+// parameters returns the cluster's parameters. Scenarios use the default
+// timeouts, because the timing guarantees are stated for those.
 func (w *world) parameters() map[string]string {
-	minVoters := fmt.Sprint(w.Shape.Hosts())
-	if w.episode != "" {
+	minVoters := fmt.Sprint(w.Topology.Hosts())
+	if w.scenario != "" {
 		return map[string]string{"min-voters": minVoters}
 	}
 	return map[string]string{
@@ -317,7 +327,8 @@ func (m *machine) row() tables.Member {
 	return tables.Member{ID: m.id, Name: m.name, Addr: m.name, Site: m.role.site, Host: m.name + ".example.test"}
 }
 
-// newToken returns the command that invites the machine. If it replaces a member, it inherits the role from that one.
+// newToken returns the command that creates a join token for m. If replaced
+// isn't empty, m will inherit the role of the member with that name.
 func (m *machine) newToken(replaced string) command.TokenAdd {
 	token := command.TokenAdd{
 		Hash:    sha256.Sum256([]byte(m.row().ID.String())),
@@ -332,7 +343,7 @@ func (m *machine) newToken(replaced string) command.TokenAdd {
 	return token
 }
 
-// ready reports whether every member runs and is ready.
+// ready reports whether every member is running and ready.
 func (w *world) ready() bool {
 	for _, m := range w.members() {
 		p := m.process()

@@ -13,13 +13,14 @@ import (
 	"strings"
 )
 
-// Check returns an error for each alternative of pattern that matches no test in
-// the packages, which are relative to root and may end in "/...". Subtests
-// aren't checked, and alternatives can't be nested in parentheses.
+// Check returns an error for each "|"-separated alternative in pattern that
+// doesn't match a test in packages. Package paths are relative to root and may
+// end in "/...". Subtests aren't checked, and alternatives can't be nested in
+// parentheses.
 func Check(root, pattern string, packages ...string) error {
 	var names []string
 	for _, pkg := range packages {
-		found, err := list(filepath.Join(root, pkg))
+		found, err := listTests(filepath.Join(root, pkg))
 		if err != nil {
 			return err
 		}
@@ -42,7 +43,7 @@ func Check(root, pattern string, packages ...string) error {
 
 var declaration = regexp.MustCompile(`\nfunc (Test\w*)\(\w+ \*testing\.T\)`)
 
-func list(pkg string) (names []string, err error) {
+func listTests(pkg string) (names []string, err error) {
 	dir, recursive := strings.CutSuffix(pkg, "/...")
 	err = filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
 		switch {

@@ -18,30 +18,32 @@ import (
 	"mailraft/internal/ledger"
 )
 
-// This file judges a run after its last fault. Each message that got 250 must be in a mailbox unchanged, and each duplicate
-// needs a cause that the guarantees allow. Anything else is called a violation.
+// This file verifies the delivery guarantees once the last fault has been
+// cleared. Every message acknowledged with 250 must reach a mailbox unchanged,
+// and every duplicate must have a cause that the guarantees allow. A failed
+// check is recorded as a violation.
 
-// heal ends all faults, and waits until the boundary has recovered and all mail is
-// delivered.
+// heal restarts any stopped mailbox servers and members, then waits for the
+// cluster to recover and its queues to drain.
 func (r *run) heal() {
-	r.log("healing: %d steps, %d messages accepted", r.report.Steps, r.ledger.Accepted())
+	r.log("healing: %d steps, %d messages accepted", r.result.Steps, r.ledger.Accepted())
 	for _, s := range r.sinks {
 		r.logError(s.start())
 	}
-	r.startStopped()
+	r.restartStopped()
 	if err := r.awaitRecovery(); err != nil {
 		r.violation("members did not recover: %v", err)
 	}
 	r.eventually("the queues are empty and all resubmit requests have finished", func() error {
 		var l api.List[api.Message]
-		if err := r.read(&l, "message", "list", "--limit", "5"); err != nil {
+		if err := r.cliJSON(&l, "message", "list", "--limit", "5"); err != nil {
 			return err
 		}
 		if len(l.Items) > 0 {
 			return fmt.Errorf("messages still queued, including %s: %s", l.Items[0].ID, l.Items[0].Reason)
 		}
 		var q api.List[api.Request]
-		if err := r.read(&q, "resubmit", "list"); err != nil {
+		if err := r.cliJSON(&q, "resubmit", "list"); err != nil {
 			return err
 		}
 		if len(q.Items) > 0 {
@@ -51,35 +53,39 @@ func (r *run) heal() {
 	})
 }
 
-// settleTime limits each step of the recovery.
-const settleTime = 90 * time.Second
+// settleTimeout is how long eventually waits for a condition.
+const settleTimeout = 90 * time.Second
 
-// eventually retries f for settleTime, and then reports its error as a violation.
+// eventually polls f until it returns nil. If settleTimeout passes or the run
+// is canceled first, it records f's last error as a violation. what describes
+// the condition being waited for.
 func (r *run) eventually(what string, f func() error) {
-	end := time.Now().Add(settleTime)
+	end := time.Now().Add(settleTimeout)
 	for {
 		err := f()
 		if err == nil {
 			return
 		}
 		if time.Now().After(end) || r.ctx.Err() != nil {
-			r.violation("timed out after %s waiting until %s: %v", settleTime, what, err)
+			r.violation("timed out after %s waiting until %s: %v", settleTimeout, what, err)
 			return
 		}
-		r.pause(300 * time.Millisecond)
+		r.sleep(300 * time.Millisecond)
 	}
 }
 
-// check compares the state of the boundary with its guarantees.
+// check runs the final checks on a healed cluster. Besides lost or duplicated
+// mail, it looks for diverged state, missing content, resource leaks, panics
+// and 5xx replies to valid mail.
 func (r *run) check() {
-	r.report.Accepted = r.ledger.Accepted()
+	r.result.Accepted = r.ledger.Accepted()
 	r.checkMail()
 	r.eventually("all members have the same state hash", func() error {
 		var h api.Hashes
-		if err := r.read(&h, "state", "hash"); err != nil {
+		if err := r.cliJSON(&h, "state", "hash"); err != nil {
 			return err
 		}
-		if len(h.Items) != r.Shape.Hosts() || !h.Equal {
+		if len(h.Items) != r.Topology.Hosts() || !h.Equal {
 			return fmt.Errorf("%+v", h.Items)
 		}
 		return nil
@@ -87,21 +93,23 @@ func (r *run) check() {
 	if err := r.awaitRecovery(); err != nil {
 		r.violation("some members are missing content: %v", err)
 	}
-	for i, was := range r.baseline {
-		r.eventually("resource usage is back to normal", func() error { return r.measureOne(i).compare(was, r.b.Members[i].Name) })
+	for i, baseline := range r.baseline {
+		r.eventually("resource usage is back to normal", func() error {
+			return r.memberUsage(i).checkGrowth(baseline, r.b.Members[i].Name)
+		})
 	}
 	for _, m := range r.b.Members {
 		r.checkLog(m)
 	}
-	if n := r.ledger.Refusals(); len(n) > 0 {
+	if n := r.ledger.Rejections(); len(n) > 0 {
 		r.violation("%d permanent rejections of valid mail, such as %q", len(n), n[0])
 	}
 }
 
-// checkMail checks that each acknowledged message is in the active copy, with its
-// original content, and that every duplicate has a cause.
+// checkMail verifies that every acknowledged message is in the active copy,
+// that no message was altered, and that every duplicate has a cause.
 func (r *run) checkMail() {
-	active, err := r.active()
+	active, err := r.activeSink()
 	if err != nil {
 		r.violation("cannot find the active copy: %v", err)
 		return
@@ -109,7 +117,7 @@ func (r *run) checkMail() {
 	c := api.NewClient(r.b.Members[0].Socket)
 	defer c.Close()
 	for _, e := range r.ledger.Entries() {
-		if len(r.report.Violations) > 20 {
+		if len(r.result.Violations) > 20 {
 			r.log("too many violations; skipping the remaining messages")
 			return
 		}
@@ -132,7 +140,8 @@ func (r *run) checkMail() {
 	}
 }
 
-// checkState checks that the mailbox server has the message if the state says "delivered".
+// checkState verifies that the cluster records e as delivered, and that the
+// copy it names really has the message.
 func (r *run) checkState(c *api.Client, e ledger.Entry) {
 	var one api.OneMessage
 	ctx, cancel := context.WithTimeout(r.ctx, 10*time.Second)
@@ -155,32 +164,35 @@ func (r *run) checkState(c *api.Client, e ledger.Entry) {
 	r.violation("message %s is recorded as %q on copy %q, but is missing from that copy", e.QueueID, rc.State, rc.Copy)
 }
 
-// slack is the time after a fault in which it can still cause duplicates, by a
-// takeover, an expired lease or a retry.
-const slack = 20 * time.Second
+// duplicateWindow is how long after being cleared a fault can still cause
+// duplicates through a takeover, lease expiry or retry.
+const duplicateWindow = 20 * time.Second
 
-// countDuplicates counts the duplicates of a message by cause.
+// countDuplicates tallies, by cause, the repeat deliveries of e to s.
+// Resubmitted messages are counted separately.
 func (r *run) countDuplicates(s *sink, e ledger.Entry) {
 	first := time.Time{}
 	for _, d := range s.deliveries(e.Marker) {
 		switch {
-		case d.resent:
-			r.report.Resent++
+		case d.resubmitted:
+			r.result.Resubmitted++
 		case first.IsZero():
 			first = d.at
 		case e.Attempts > 1:
-			r.report.Duplicates["the client sent it again"]++
+			r.result.Duplicates["the client sent it again"]++
 		default:
 			r.explainDuplicate(s, e, first, d.at)
 		}
 	}
 }
 
-// explainDuplicate finds the fault that caused a duplicate. Without one it is a violation.
+// explainDuplicate attributes a duplicate to a fault that was active between
+// the two deliveries, or within duplicateWindow before the first. If there was
+// no such fault, it records a violation.
 func (r *run) explainDuplicate(s *sink, e ledger.Entry, first, again time.Time) {
 	for _, v := range r.events {
-		if v.at.Before(again) && v.until.Add(slack).After(first) {
-			r.report.Duplicates["in flight during: "+string(v.fault)]++
+		if v.at.Before(again) && v.until.Add(duplicateWindow).After(first) {
+			r.result.Duplicates["in flight during: "+string(v.fault)]++
 			return
 		}
 	}
@@ -188,49 +200,55 @@ func (r *run) explainDuplicate(s *sink, e ledger.Entry, first, again time.Time) 
 		e.Marker, e.QueueID, s.name, first.Format(time.TimeOnly), again.Format(time.TimeOnly))
 }
 
-// checkLog reports a violation if a member has panicked.
+// checkLog records a violation if m's log contains a panic or fatal runtime error.
 func (r *run) checkLog(m *loopback.Member) {
 	text, err := os.ReadFile(filepath.Join(m.Dir, "mailraft.log"))
 	r.logError(err)
 	for _, trace := range []string{"\npanic: ", "\nfatal error: "} {
-		// Pebble panics if it cannot create a new write-ahead log on a full disk. This is
-		// harmless, because the process has to stop in this case.
+		// Pebble panics when a full disk prevents it from creating a new
+		// write-ahead log. Ignore that, since the process would have to exit
+		// anyway.
 		if i := bytes.Index(text, []byte(trace)); i >= 0 && !bytes.Contains(text[i:], []byte("rotateWAL")) {
 			r.violation("%s crashed: %.300q", m.Name, text[i:])
 		}
 	}
 }
 
-// usage is the resource usage of a process.
+// usage is a snapshot of a member's resource usage, for detecting leaks.
 type usage struct{ goroutines, descriptors float64 }
 
 func (l usage) String() string {
 	return fmt.Sprintf("%.0f goroutines, %.0f file descriptors", l.goroutines, l.descriptors)
 }
 
-// A member may use somewhat more than at the start, because it has more segments and
-// tables, and keeps some connections open.
+// Allowed growth over the baseline. By the end of a run, a member has more
+// segments and tables, and is keeping some connections open.
 const (
-	moreGoroutines  = 60
-	moreDescriptors = 200
+	maxExtraGoroutines  = 60
+	maxExtraDescriptors = 200
 )
 
-func (l usage) compare(was usage, name string) error {
-	if l.goroutines == 0 || l.goroutines > was.goroutines+moreGoroutines || l.descriptors > was.descriptors+moreDescriptors {
-		return fmt.Errorf("%s is using %s; baseline was %s", name, l, was)
+// checkGrowth returns an error if l is too far above baseline, or if the
+// measurement failed. name identifies the member in the error.
+func (l usage) checkGrowth(baseline usage, name string) error {
+	if l.goroutines == 0 || l.goroutines > baseline.goroutines+maxExtraGoroutines ||
+		l.descriptors > baseline.descriptors+maxExtraDescriptors {
+		return fmt.Errorf("%s is using %s; baseline was %s", name, l, baseline)
 	}
 	return nil
 }
 
-func (r *run) measure() (all []usage) {
+// measureUsage returns each member's current resource usage.
+func (r *run) measureUsage() (all []usage) {
 	for i := range r.b.Members {
-		all = append(all, r.measureOne(i))
+		all = append(all, r.memberUsage(i))
 	}
 	return all
 }
 
-// measureOne reads the metrics of a member. All values are zero if it does not answer.
-func (r *run) measureOne(i int) (l usage) {
+// memberUsage scrapes member i's metrics. It returns the zero value if the
+// member doesn't respond.
+func (r *run) memberUsage(i int) (l usage) {
 	ctx, cancel := context.WithTimeout(r.ctx, 5*time.Second)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+r.b.Members[i].HTTP+"/metrics", nil)
@@ -254,19 +272,20 @@ func (r *run) measureOne(i int) (l usage) {
 	return l
 }
 
-// finish stops the boundary. If there were violations, it keeps the directories for
-// analysis. Otherwise the caller removes them.
+// finish stops the cluster and unmounts the members' disks. If there were
+// violations, it preserves the data for debugging and sets Result.Kept.
+// Removing r.Dir is left to the caller.
 func (r *run) finish() (err error) {
 	r.b.Stop()
-	if len(r.report.Violations) > 0 {
-		r.report.Kept = r.Dir
+	if len(r.result.Violations) > 0 {
+		r.result.Kept = r.Dir
 	}
 	if !r.disks {
 		return nil
 	}
-	if r.report.Kept != "" {
-		r.report.Kept = filepath.Join(r.Dir, "kept")
-		err = keepDisks(r.Dir, r.report.Kept, r.Shape)
+	if r.result.Kept != "" {
+		r.result.Kept = filepath.Join(r.Dir, "kept")
+		err = keepDisks(r.Dir, r.result.Kept, r.Topology)
 	}
-	return errors.Join(err, unmountDisks(r.Dir, r.Shape))
+	return errors.Join(err, unmountDisks(r.Dir, r.Topology))
 }

@@ -1,11 +1,21 @@
-// Package torture runs a boundary of real processes under load and injects random
-// faults. After the last fault it waits until the boundary has recovered, and
-// checks that every message that was acknowledged with 250 was delivered.
+// Package torture injects faults into a cluster of real mailraft processes
+// while clients send mail. Afterwards, it waits for the cluster to recover and
+// verifies that every message acknowledged with 250 was delivered. A broken
+// guarantee is reported as a violation.
 //
-// It stays within the delivery guarantees: any number of processes, links, clocks
-// and full disks can fail at the same time, but only one disk is damaged or wiped
-// at a time, and only when all members have all content.
+// There are two kinds of test:
 //
-// An episode has only one fault, which leaves a member half alive for a long time.
-// It also checks that mail flows meanwhile, and that the status tells the truth.
+//   - [Run] tests durability. It injects a random sequence of short faults,
+//     generated from a seed, and returns a [Result].
+//   - [RunScenario] tests availability. It leaves one member partially failed
+//     for a long time, and also verifies that mail keeps flowing and that the
+//     cluster reports its status accurately. It returns an [Outcome].
+//
+// The faults never exceed what the delivery guarantees cover. Any number of
+// processes, links and clocks may fail at once, and any number of disks may
+// fill up. However, only one disk is corrupted or wiped at a time, and only
+// after every member has all of its content.
+//
+// Network and disk space faults require root; see [RunInNamespaces]. Start
+// reading at Run in torture.go.
 package torture

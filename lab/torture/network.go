@@ -11,16 +11,20 @@ import (
 	"mailraft/lab/shape"
 )
 
-// To cut links and fill disks without harm to the machine, the test runs in Linux namespaces. This file creates a network
-// and a small disk for each member.
+// The tests run in Linux namespaces so that they can partition the network and
+// fill disks without affecting the rest of the machine. This file gives each
+// member its own network namespace and a small tmpfs disk.
 
-// envInside is set while the command runs in its own namespaces.
+// envInside is the environment variable that marks a process started by
+// RunInNamespaces.
 const envInside = "MAILRAFT_TORTURE_INSIDE"
 
-// RunInNamespaces runs this command again in its own network and mount namespaces, so that
-// links can be cut and disks filled without affecting the machine. It returns false
-// if this is not possible, or if the command already runs there. The caller then
-// continues itself.
+// RunInNamespaces re-executes the current command in new network and mount
+// namespaces and waits for it to exit. It then returns true and the child's
+// error, if any.
+//
+// It returns false if the process is already that child, isn't running as root,
+// or can't create namespaces. The caller should then run the test itself.
 func RunInNamespaces() (ran bool, err error) {
 	if os.Getenv(envInside) != "" || os.Getuid() != 0 {
 		return false, nil
@@ -35,20 +39,22 @@ func RunInNamespaces() (ran bool, err error) {
 	return true, cmd.Run()
 }
 
-// network connects one network namespace per member. The namespace of this process
-// is the router between them.
+// network is a virtual network with one namespace per member. This process's
+// namespace acts as the router between them.
 type network struct {
-	loss *loss // nil if packets cannot be lost
+	lossMethod *lossMethod // nil if packet loss isn't supported
 }
 
-// loss has the commands that begin and end the loss of 5% of the packets of a host.
-type loss struct{ begin, end string }
+// lossMethod is a pair of commands that start and stop 5% packet loss on a
+// host's link. Both are format strings that take the host index.
+type lossMethod struct{ begin, end string }
 
-// losses lists the methods in order of preference. The first needs netem, which many
-// kernels lack. It also delays packets, but only those to the host. The second drops
-// packets in both directions. Both work on the router, because a host would notice
-// packets that its own rules drop.
-var losses = []loss{
+// lossMethods is in order of preference. The first requires netem, which many
+// kernels don't have. It also adds latency, but only affects packets going to
+// the host. The second uses nftables to drop packets in both directions. Both
+// run on the router, because a host would notice if its own rules dropped a
+// packet.
+var lossMethods = []lossMethod{
 	{"tc qdisc add dev v%[1]d root netem delay 40ms 20ms loss 5%%", "tc qdisc del dev v%[1]d root"},
 	{"nft add table ip lossy%[1]d ; " +
 		"add chain ip lossy%[1]d from { type filter hook prerouting priority 0 ; } ; add rule ip lossy%[1]d from iifname v%[1]d numgen random mod 20 0 drop ; " +
@@ -57,13 +63,15 @@ var losses = []loss{
 }
 
 const (
-	mailboxHost = "10.78.99.1" // address of the mailbox servers, which all members can always reach
+	mailboxHost = "10.78.99.1" // the mailbox servers' address; still reachable when links between members are cut
 	subnet      = "10.78.%d.0/24"
 )
 
 func hostAddr(i int) string { return fmt.Sprintf("10.78.%d.2", i) }
 
-func command(line string, a ...any) error {
+// runCommand formats a command line, splits it on whitespace and runs it
+// without a shell. On failure, the error includes the command's output.
+func runCommand(line string, a ...any) error {
 	words := strings.Fields(fmt.Sprintf(line, a...))
 	if out, err := exec.Command(words[0], words[1:]...).CombinedOutput(); err != nil {
 		return fmt.Errorf("%s: %w: %s", strings.Join(words, " "), err, strings.TrimSpace(string(out)))
@@ -71,7 +79,9 @@ func command(line string, a ...any) error {
 	return nil
 }
 
-// newNetwork creates the namespaces. It returns nil outside of RunInNamespaces.
+// newNetwork creates a network namespace for each host and picks a packet loss
+// method. It returns nil, nil unless the process was started by
+// RunInNamespaces.
 func newNetwork(hosts int) (*network, error) {
 	if os.Getenv(envInside) == "" {
 		return nil, nil
@@ -89,35 +99,36 @@ func newNetwork(hosts int) (*network, error) {
 		host("ip -n h%d route add default via 10.78.%d.1", i, i)
 	}
 	for _, line := range lines {
-		if err := command("%s", line); err != nil {
+		if err := runCommand("%s", line); err != nil {
 			return nil, err
 		}
 	}
 	if err := os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0); err != nil {
 		return nil, fmt.Errorf("enable IP forwarding: %w", err)
 	}
-	for _, l := range losses {
-		if command(l.begin, 0) == nil {
-			return &network{&l}, command(l.end, 0)
+	for _, l := range lossMethods {
+		if runCommand(l.begin, 0) == nil {
+			return &network{&l}, runCommand(l.end, 0)
 		}
 	}
 	return &network{}, nil
 }
 
-// cut silently drops the packets from host i to host k. heal ends this.
+// cut silently drops packets from host i to host k until heal is called.
 func (n *network) cut(i, k int) error  { return n.rule("add", i, k) }
 func (n *network) heal(i, k int) error { return n.rule("del", i, k) }
 
 func (n *network) rule(verb string, i, k int) error {
-	return command("ip rule %s from "+subnet+" to "+subnet+" blackhole", verb, i, k)
+	return runCommand("ip rule %s from "+subnet+" to "+subnet+" blackhole", verb, i, k)
 }
 
-func (n *network) startLoss(i int) error { return command(n.loss.begin, i) }
-func (n *network) stopLoss(i int) error  { return command(n.loss.end, i) }
+func (n *network) startLoss(i int) error { return runCommand(n.lossMethod.begin, i) }
+func (n *network) stopLoss(i int) error  { return runCommand(n.lossMethod.end, i) }
 
-// mountDisks mounts a small file system for each member below dir. It returns false
-// outside of RunInNamespaces.
-func mountDisks(dir string, s shape.Shape) (bool, error) {
+// mountDisks mounts a tmpfs of diskSize bytes under dir for each member, and
+// reports whether it did so. It does nothing unless the process was started by
+// RunInNamespaces.
+func mountDisks(dir string, s shape.Topology) (bool, error) {
 	if os.Getenv(envInside) == "" {
 		return false, nil
 	}
@@ -126,28 +137,28 @@ func mountDisks(dir string, s shape.Shape) (bool, error) {
 		if err := os.MkdirAll(d, 0o700); err != nil {
 			return false, fmt.Errorf("create disk: %w", err)
 		}
-		if err := command("mount -t tmpfs -o size=%d tmpfs %s", diskSize, d); err != nil {
+		if err := runCommand("mount -t tmpfs -o size=%d tmpfs %s", diskSize, d); err != nil {
 			return false, err
 		}
 	}
 	return true, nil
 }
 
-// unmountDisks unmounts the file systems of mountDisks.
-func unmountDisks(dir string, s shape.Shape) error {
+// unmountDisks undoes mountDisks.
+func unmountDisks(dir string, s shape.Topology) error {
 	var errs []error
 	for i := range s.Hosts() {
-		errs = append(errs, command("umount -l %s", filepath.Join(dir, s.Name(i))))
+		errs = append(errs, runCommand("umount -l %s", filepath.Join(dir, s.Name(i))))
 	}
 	return errors.Join(errs...)
 }
 
-// keepDisks copies the data of all members, because their file systems end with this
-// process.
-func keepDisks(dir, to string, s shape.Shape) error {
+// keepDisks copies the members' data from dir to dest, since their tmpfs mounts
+// won't outlive this process.
+func keepDisks(dir, dest string, s shape.Topology) error {
 	var errs []error
 	for i := range s.Hosts() {
-		errs = append(errs, os.CopyFS(filepath.Join(to, s.Name(i)), os.DirFS(filepath.Join(dir, s.Name(i)))))
+		errs = append(errs, os.CopyFS(filepath.Join(dest, s.Name(i)), os.DirFS(filepath.Join(dir, s.Name(i)))))
 	}
 	return errors.Join(errs...)
 }

@@ -5,74 +5,76 @@ import (
 	"time"
 )
 
-// A failed run must be repeatable. So this file derives the whole sequence of faults from a seed, and faults.go carries it
-// out.
+// This file generates a run's sequence of faults from a seed, so that a failing
+// run can be repeated. faults.go injects them.
 
-// Fault is a kind of fault, or an action of an operator.
+// Fault is a kind of failure or operator action that Run can inject.
 type Fault string
 
-// The faults of one member, unless the comment names others.
+// Faults affect a single member unless noted otherwise.
 const (
-	Kill     Fault = "kill"            // SIGKILL of one member
-	KillMost Fault = "kill a majority" // at the same time
-	KillAll  Fault = "kill all"        // at the same time
-	Freeze   Fault = "freeze"          // SIGSTOP, SIGCONT
-	Restart  Fault = "restart"         // clean stop and start
-	Isolate  Fault = "isolate"         // cut off from the other members, but not from clients and mailbox servers
-	Deaf     Fault = "deaf"            // receives nothing from the other members
-	Mute     Fault = "mute"            // the other members receive nothing from it
-	Lossy    Fault = "lossy link"      // loses packets, and delays them if the kernel supports it
-	Full     Fault = "disk full"       // no space left
-	Tight    Fault = "disk tight"      // less free space than space-min
-	SlowDisk Fault = "slow disk"       // slow syncs
-	BadDisk  Fault = "failing disk"    // writes fail
-	Clock    Fault = "clock"           // clock jumps
-	Wipe     Fault = "wipe"            // disk is lost, and the member is replaced
-	FlipMail Fault = "flip content"    // flipped bits in content segments
-	CutMail  Fault = "cut content"     // truncated content segment
-	FlipLog  Fault = "flip log"        // flipped bits in the Raft log
-	FlipRows Fault = "flip state"      // flipped bits in the state tables
-	Failover Fault = "failover"        // the mailbox server of the active copy stops
-	Activate Fault = "activate"        // the operator activates the other copy
-	Resubmit Fault = "resubmit"        // the operator resubmits the mail of the last 30 seconds
-	Lead     Fault = "transfer"        // the operator transfers the leadership
+	Kill            Fault = "kill"            // SIGKILL
+	KillMajority    Fault = "kill a majority" // SIGKILL to a majority of members at once
+	KillAll         Fault = "kill all"        // SIGKILL to all members at once
+	Freeze          Fault = "freeze"          // SIGSTOP, then SIGCONT
+	Restart         Fault = "restart"         // clean shutdown and restart
+	Isolate         Fault = "isolate"         // partitioned from other members, but not from clients or mailbox servers
+	Deaf            Fault = "deaf"            // packets from other members are dropped
+	Mute            Fault = "mute"            // packets to other members are dropped
+	Lossy           Fault = "lossy link"      // packet loss, plus latency if the kernel supports it
+	DiskFull        Fault = "disk full"       // no free space
+	DiskLow         Fault = "disk tight"      // free space below space-min
+	SlowDisk        Fault = "slow disk"       // syncs are delayed
+	FailingDisk     Fault = "failing disk"    // writes fail
+	ClockJump       Fault = "clock"           // wall clock jumps by up to 48 hours either way
+	Wipe            Fault = "wipe"            // disk is lost and the member is replaced
+	FlipContent     Fault = "flip content"    // bit flips in a content segment
+	TruncateContent Fault = "cut content"     // truncated content segment
+	FlipLog         Fault = "flip log"        // bit flips in the Raft log
+	FlipState       Fault = "flip state"      // bit flips in the state tables
+	Failover        Fault = "failover"        // the active copy's mailbox server stops
+	Activate        Fault = "activate"        // the operator activates the other copy
+	Resubmit        Fault = "resubmit"        // the operator resubmits the last 30 seconds of mail
+	TransferLeader  Fault = "transfer"        // the operator transfers Raft leadership
 )
 
-// faults lists the faults with their relative frequency.
+// faults lists the choices for Step.Fault, weighted by relative frequency.
 var faults = []struct {
 	fault  Fault
 	weight int
 }{
-	{Kill, 6}, {KillMost, 3}, {KillAll, 2}, {Freeze, 4}, {Restart, 2}, {Isolate, 4}, {Deaf, 3}, {Mute, 3}, {Lossy, 3},
-	{Full, 2}, {Tight, 2}, {SlowDisk, 3}, {BadDisk, 3}, {Clock, 2}, {Wipe, 3},
-	{FlipMail, 3}, {CutMail, 2}, {FlipLog, 2}, {FlipRows, 2}, {Failover, 4}, {Activate, 2}, {Lead, 2},
+	{Kill, 6}, {KillMajority, 3}, {KillAll, 2}, {Freeze, 4}, {Restart, 2}, {Isolate, 4}, {Deaf, 3}, {Mute, 3}, {Lossy, 3},
+	{DiskFull, 2}, {DiskLow, 2}, {SlowDisk, 3}, {FailingDisk, 3}, {ClockJump, 2}, {Wipe, 3},
+	{FlipContent, 3}, {TruncateContent, 2}, {FlipLog, 2}, {FlipState, 2}, {Failover, 4}, {Activate, 2}, {TransferLeader, 2},
 }
 
-// secondFaults lists the faults that can happen at the same time as another one.
-var secondFaults = []Fault{"", "", Failover, Activate, Resubmit, Lead}
+// secondFaults lists the choices for Step.Second. The empty entries leave a
+// third of the steps without one.
+var secondFaults = []Fault{"", "", Failover, Activate, Resubmit, TransferLeader}
 
-// damages reports whether the fault damages a disk. Before such a fault, all members
-// must have all content.
-func (f Fault) damages() bool {
+// destroysData reports whether f corrupts or wipes a disk. Such a fault is only
+// safe to inject once every member has all of its content.
+func (f Fault) destroysData() bool {
 	switch f {
-	case Wipe, FlipMail, CutMail, FlipLog, FlipRows:
+	case Wipe, FlipContent, TruncateContent, FlipLog, FlipState:
 		return true
 	}
 	return false
 }
 
-// Step is one step of a run, with one or two faults.
+// Step is one step of a run: a fault, optionally accompanied by a second one.
 type Step struct {
-	Fault  Fault
-	Second Fault
-	Member int           // index of the affected member, from 0
-	For    time.Duration // duration of the faults
-	Pause  time.Duration // before the next step
-	Draw   uint64        // random value for the details of the fault
+	Fault    Fault
+	Second   Fault
+	Member   int           // zero-based index of the affected member
+	Duration time.Duration // how long the faults last
+	Delay    time.Duration // delay before the next step
+	Rand     uint64        // random value that determines the fault's details
 }
 
-// plan draws the steps of a seed. They are the same on every machine. Steps that a
-// machine does not support are skipped.
+// plan generates an endless sequence of steps from a seed. The sequence is the
+// same on every machine, so it may include faults that the caller has to skip
+// as unsupported.
 type plan struct {
 	rng   *rand.Rand
 	hosts int
@@ -95,8 +97,8 @@ func (p *plan) next() Step {
 		}
 	}
 	s.Second = secondFaults[p.rng.IntN(len(secondFaults))]
-	s.Member, s.Draw = p.rng.IntN(p.hosts), p.rng.Uint64()
-	s.For = time.Duration(1000+p.rng.IntN(7000)) * time.Millisecond
-	s.Pause = time.Duration(p.rng.IntN(3000)) * time.Millisecond
+	s.Member, s.Rand = p.rng.IntN(p.hosts), p.rng.Uint64()
+	s.Duration = time.Duration(1000+p.rng.IntN(7000)) * time.Millisecond
+	s.Delay = time.Duration(p.rng.IntN(3000)) * time.Millisecond
 	return s
 }

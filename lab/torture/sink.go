@@ -15,62 +15,64 @@ import (
 	"mailraft/internal/ledger"
 )
 
-// sink is a mailbox server with LMTP that records all deliveries. It can be stopped
-// for a while.
+// sink is a fake LMTP mailbox server that records every delivery. It can be
+// stopped and restarted to simulate an outage, without losing its records. It's
+// safe for concurrent use.
 type sink struct {
 	name, addr string
 
-	mu    sync.Mutex
-	l     net.Listener // nil while it is stopped
-	conns map[net.Conn]bool
-	got   map[string][]delivery // by marker of the message
+	mu       sync.Mutex
+	listener net.Listener // nil while stopped
+	conns    map[net.Conn]bool
+	received map[string][]delivery // keyed by the message's ledger marker
 
-	heldHost string // the deliveries of this host wait until released is closed
+	heldHost string // deliveries from this address block until released is closed
 	released chan struct{}
 }
 
-// delivery records one delivery.
+// delivery records one arrival of a message at a sink.
 type delivery struct {
-	at     time.Time
-	sum    [sha256.Size]byte
-	resent bool // by a resubmit request
+	at          time.Time
+	sum         [sha256.Size]byte
+	resubmitted bool // sent by a resubmit request
 }
 
 func newSink(name, addr string) (*sink, error) {
-	s := &sink{name: name, addr: addr, conns: map[net.Conn]bool{}, got: map[string][]delivery{}}
+	s := &sink{name: name, addr: addr, conns: map[net.Conn]bool{}, received: map[string][]delivery{}}
 	return s, s.start()
 }
 
-// start starts the server unless it is running.
+// start starts listening. It does nothing if the server is already running.
 func (s *sink) start() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.l != nil {
+	if s.listener != nil {
 		return nil
 	}
 	l, err := net.Listen("tcp", s.addr)
 	if err != nil {
 		return fmt.Errorf("mailbox server %s: %w", s.name, err)
 	}
-	s.l = l
+	s.listener = l
 	go s.accept(l)
 	return nil
 }
 
-// stop stops the server and closes its connections.
+// stop closes the listener and all open connections.
 func (s *sink) stop() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.l != nil {
-		s.l.Close()
+	if s.listener != nil {
+		s.listener.Close()
 	}
-	s.l = nil
+	s.listener = nil
 	for c := range s.conns {
 		c.Close()
 	}
 }
 
-// hold lets the deliveries of a host wait before their content is sent. release may be called more than once.
+// hold stalls deliveries from host at the DATA command, before any content is
+// sent, until release is called. It's safe to call release more than once.
 func (s *sink) hold(host string) (release func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -79,7 +81,7 @@ func (s *sink) hold(host string) (release func()) {
 	return sync.OnceFunc(func() { close(released) })
 }
 
-// awaitRelease blocks while the deliveries of the host of c are held.
+// awaitRelease blocks while deliveries from c's remote host are on hold.
 func (s *sink) awaitRelease(c net.Conn) {
 	host, _, _ := net.SplitHostPort(c.RemoteAddr().String())
 	s.mu.Lock()
@@ -97,7 +99,7 @@ func (s *sink) accept(l net.Listener) {
 			return
 		}
 		s.mu.Lock()
-		alive := s.l == l
+		alive := s.listener == l
 		if alive {
 			s.conns[c] = true
 		}
@@ -139,7 +141,7 @@ func (s *sink) serve(c net.Conn) {
 		case "DATA":
 			s.awaitRelease(c)
 			reply("354 end data with <CR><LF>.<CR><LF>")
-			text, err := t.ReadDotBytes() // converts line ends to LF
+			text, err := t.ReadDotBytes() // converts CRLF to LF
 			if err != nil {
 				return
 			}
@@ -155,18 +157,18 @@ func (s *sink) serve(c net.Conn) {
 }
 
 func (s *sink) record(text []byte) {
-	marker, sum := ledger.Read(text)
+	marker, sum := ledger.Fingerprint(text)
 	if marker == "" {
 		return
 	}
 	head, _, _ := bytes.Cut(text, []byte("\n\n"))
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.got[marker] = append(s.got[marker], delivery{time.Now(), sum, bytes.Contains(head, []byte("X-Mailraft-Resubmit:"))})
+	s.received[marker] = append(s.received[marker], delivery{time.Now(), sum, bytes.Contains(head, []byte("X-Mailraft-Resubmit:"))})
 }
 
 func (s *sink) deliveries(marker string) []delivery {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.Clone(s.got[marker])
+	return slices.Clone(s.received[marker])
 }

@@ -13,7 +13,7 @@ import (
 	"mailraft/internal/ledger"
 )
 
-// Repeated runs of a seed must be equal, and all faults must occur.
+// The same seed must always produce the same plan, and every kind of fault must occur.
 func TestPlan(t *testing.T) {
 	same, other := 0, 0
 	const hosts = 5
@@ -22,10 +22,10 @@ func TestPlan(t *testing.T) {
 	for range 2000 {
 		s := a.next()
 		seen[s.Fault]++
-		if s.Second != "" && s.Second.damages() {
+		if s.Second != "" && s.Second.destroysData() {
 			t.Fatalf("%s secondFaults %s", s.Second, s.Fault)
 		}
-		if s.Member < 0 || s.Member >= hosts || s.For <= 0 || s.Pause < 0 {
+		if s.Member < 0 || s.Member >= hosts || s.Duration <= 0 || s.Delay < 0 {
 			t.Fatalf("%+v", s)
 		}
 		if s == b.next() {
@@ -45,13 +45,13 @@ func TestPlan(t *testing.T) {
 	}
 }
 
-// The mailbox server must record each delivery, and recognize resubmitted messages.
+// The sink must record every delivery and recognize resubmitted messages.
 func TestSink(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &sink{name: "a", addr: l.Addr().String(), l: l, conns: map[net.Conn]bool{}, got: map[string][]delivery{}}
+	s := &sink{name: "a", addr: l.Addr().String(), listener: l, conns: map[net.Conn]bool{}, received: map[string][]delivery{}}
 	go s.accept(l)
 	defer s.stop()
 	body := ledger.Marker + ": m1\nSubject: x\n\ntext\n.dot\n"
@@ -59,7 +59,7 @@ func TestSink(t *testing.T) {
 		deliver(t, s.addr, head+body)
 	}
 	got := s.deliveries("m1")
-	if len(got) != 2 || got[0].resent || !got[1].resent || got[0].sum != sha256.Sum256([]byte(body)) || got[1].sum != got[0].sum {
+	if len(got) != 2 || got[0].resubmitted || !got[1].resubmitted || got[0].sum != sha256.Sum256([]byte(body)) || got[1].sum != got[0].sum {
 		t.Errorf("%+v", got)
 	}
 }
@@ -95,36 +95,36 @@ func deliver(t *testing.T, addr, text string) {
 	}
 }
 
-// The checks must notice duplicates without a cause, and leaked resources.
-func TestChecksNoticeFaults(t *testing.T) {
-	s := &sink{name: "a", got: map[string][]delivery{}}
+// The checks must detect unexplained duplicates and resource leaks.
+func TestChecksDetectDuplicatesAndLeaks(t *testing.T) {
+	s := &sink{name: "a", received: map[string][]delivery{}}
 	r := &run{ledger: ledger.New(), Options: Options{Out: os.Stderr}, sinks: []*sink{s}}
-	r.report.Duplicates = map[string]int{}
+	r.result.Duplicates = map[string]int{}
 	e := ledger.Entry{Marker: "m1", Attempts: 1}
 	s.record([]byte(ledger.Marker + ": m1\n\nx\n"))
 	r.countDuplicates(s, e)
-	if len(r.report.Violations) != 0 {
-		t.Errorf("once: %v", r.report.Violations)
+	if len(r.result.Violations) != 0 {
+		t.Errorf("once: %v", r.result.Violations)
 	}
 	s.record([]byte(ledger.Marker + ": m1\n\nx\n"))
 	r.countDuplicates(s, e)
-	if len(r.report.Violations) != 1 {
-		t.Errorf("duplicate without a fault: %v", r.report.Violations)
+	if len(r.result.Violations) != 1 {
+		t.Errorf("duplicate without a fault: %v", r.result.Violations)
 	}
 	e.Attempts = 2
 	r.countDuplicates(s, e)
-	if len(r.report.Violations) != 1 || r.report.Duplicates["the client sent it again"] != 1 {
-		t.Errorf("duplicate sent by the client: %v, %v", r.report.Violations, r.report.Duplicates)
+	if len(r.result.Violations) != 1 || r.result.Duplicates["the client sent it again"] != 1 {
+		t.Errorf("duplicate sent by the client: %v, %v", r.result.Violations, r.result.Duplicates)
 	}
-	if err := (usage{500, 40}).compare(usage{80, 40}, "m1"); err == nil {
+	if err := (usage{500, 40}).checkGrowth(usage{80, 40}, "m1"); err == nil {
 		t.Error("400 leaked goroutines are not noticed")
 	}
-	if err := (usage{}).compare(usage{80, 40}, "m1"); err == nil {
+	if err := (usage{}).checkGrowth(usage{80, 40}, "m1"); err == nil {
 		t.Error("a member that does not answer is not noticed")
 	}
 }
 
-// Damage must change the file, and truncation must shorten it.
+// Corruption must change the file, and truncation must shorten it.
 func TestCorruptFile(t *testing.T) {
 	for _, cut := range []bool{false, true} {
 		file := filepath.Join(t.TempDir(), "f")

@@ -10,15 +10,16 @@ import (
 	"mailraft/lab/shape"
 )
 
-// observeFlow returns three minutes in which all members accept and deliver all mail, and say that they are healthy.
-// The first member is the victim. The functions change what happens in each second.
+// observeFlow returns a three-minute observation in which all members accept
+// and deliver all mail and report being healthy. The first member is the
+// victim. The callbacks can modify each second's attempts and samples.
 func observeFlow(changeAttempt func(second int, a *attempt), changeSample func(second int, s *sample)) observation {
 	const seconds = 180
 	began := time.Unix(1000, 0)
-	o := observation{shape: shape.Three, began: began, ended: began.Add(seconds * time.Second)}
+	o := observation{topology: shape.Three, began: began, ended: began.Add(seconds * time.Second)}
 	for second := range seconds {
 		at := began.Add(time.Duration(second) * time.Second)
-		for member := range o.shape.Members() {
+		for member := range o.topology.Members() {
 			a := attempt{member: member, begin: at, end: at.Add(time.Millisecond), arrived: at.Add(2 * time.Millisecond)}
 			s := sample{member: member, begin: at, end: at.Add(time.Millisecond), health: api.Healthy}
 			changeAttempt(second, &a)
@@ -51,10 +52,10 @@ func TestVerdictFindsEachViolationAndNoOther(t *testing.T) {
 	sayOK := func(int, *sample) {}
 	warn := func(_ int, s *sample) { s.health = api.Degraded }
 	sayStopped := func(until int) func(int, *sample) {
-		return func(second int, s *sample) { s.health, s.saysStopped = api.Critical, second < until }
+		return func(second int, s *sample) { s.health, s.reportsStopped = api.Critical, second < until }
 	}
 	elect := func(second int, s *sample) {
-		s.saysStopped = second == 20
+		s.reportsStopped = second == 20
 		if second > 20 {
 			s.term++
 		}
@@ -78,7 +79,7 @@ func TestVerdictFindsEachViolationAndNoOther(t *testing.T) {
 		"mail waits too long":             {attempts: delayOne(130 * time.Second), samples: warn, want: "not delivered"},
 		"mail never arrives":              {attempts: strand, samples: sayStopped(180), want: "not delivered"},
 	} {
-		got := observeFlow(c.attempts, c.samples).judge().Violations
+		got := observeFlow(c.attempts, c.samples).evaluate().Violations
 		switch {
 		case c.want == "" && len(got) > 0:
 			t.Errorf("%s: violations are %q, want none", name, got)

@@ -1,7 +1,13 @@
 // Package configfile finds, reads and replaces the configuration files that
-// should be identical on both servers: Postfix maps, Dovecot password files,
-// global Sieve scripts, filter configuration and DKIM keys.
+// should be identical on both mailbox servers: Postfix maps, Dovecot password
+// files, global Sieve scripts, filter configuration and DKIM keys.
 //
-// It works on one host only. Package drift compares the results and carries
-// files between the servers.
+// Start with [Scan], which determines the paths to compare (the [Scope]) and
+// returns an [Inventory] of their digests. To copy a file, call
+// [Inventory.Export] on one server and pass the resulting [File] to
+// [Scope.Install] on the other.
+//
+// This package only works on the local host. Package drift compares inventories
+// and transfers files between the servers. See DESIGN.md for the security rules
+// and limitations.
 package configfile

@@ -10,8 +10,9 @@ import (
 	"mailraft/internal/system"
 )
 
-// Export reads a file for the other server. It refuses files that aren't
-// compared, and files that no longer have the digest that the admin confirmed.
+// Export reads a file so that it can be installed on the other server. It fails
+// unless the file's state is Custom or Default and its contents still match
+// digest, which identifies the version that the admin confirmed.
 func (in Inventory) Export(name string, digest [sha256.Size]byte) (File, error) {
 	if state := in.Entry(name).State; state != Custom && state != Default {
 		return File{}, fmt.Errorf("%s is not included in the comparison", name)
@@ -37,8 +38,8 @@ func (in Inventory) Export(name string, digest [sha256.Size]byte) (File, error) 
 	return f, nil
 }
 
-// checkExposure returns an error if every user of this host could read f, while
-// a private directory protects it on the server that exported it.
+// checkExposure returns an error if f is protected by a private directory on
+// the exporting server, but would be world-readable on this one.
 func (f File) checkExposure() error {
 	const worldRead, worldSearch = 0o004, 0o001
 
@@ -62,8 +63,8 @@ func (f File) checkExposure() error {
 	return fmt.Errorf("the file would be world-readable here; give %s the same owner and mode as on the other server", privateDir)
 }
 
-// resolveNames sets User and Group. An ID without a name stays a number, which
-// resolveIDs will reject.
+// resolveNames sets User and Group from the numeric IDs. An ID without a name
+// is left as a number, which resolveIDs will reject.
 func (a *Access) resolveNames() {
 	a.User, a.Group = strconv.Itoa(a.uid), strconv.Itoa(a.gid)
 	if u, err := system.LookupUserID(a.User); err == nil {
@@ -74,7 +75,7 @@ func (a *Access) resolveNames() {
 	}
 }
 
-// resolveIDs looks up User and Group on this host.
+// resolveIDs sets the numeric IDs by looking up User and Group on this host.
 func (a *Access) resolveIDs() error {
 	u, userErr := system.LookupUser(a.User)
 	g, groupErr := system.LookupGroup(a.Group)

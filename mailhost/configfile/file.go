@@ -16,12 +16,15 @@ import (
 	"mailraft/internal/system"
 )
 
-// We run as root in directories that accounts such as _rspamd own, and they can
-// swap any path component for a symlink at any time. os.Root alone isn't enough,
-// because it follows symlinks that stay inside the root. So we open one
-// component at a time, and verify that we got the inode that Lstat saw.
+// This file reads and writes files without following symlinks.
+//
+// We run as root in directories owned by accounts such as _rspamd, which can
+// swap any path component for a symlink at any time. os.Root alone isn't
+// enough, because it follows symlinks that stay inside the root. Instead we
+// open one component at a time, and verify that we got the inode that Lstat
+// saw.
 
-// maxFileSize is in bytes. Files are held in memory.
+// maxFileSize is the size limit in bytes, since whole files are held in memory.
 const maxFileSize = 128 << 20
 
 var errSpecial = errors.New("the path contains a symlink or special file")
@@ -31,14 +34,15 @@ type File struct {
 	Path    string // absolute
 	Data    []byte
 	Access  *Access
-	Parents map[string]*Access // by path; used to create missing directories
-	Usage   Usage              // on the server that exported the file
+	Parents map[string]*Access // ancestor directories by path; used to create missing ones
+	Usage   Usage              // how the exporting server uses the file
 
 	modTime time.Time // zero means the time of writing
 }
 
-// Access is the ownership and mode of a file. Only the names cross the link,
-// because numeric IDs depend on the order in which packages were installed.
+// Access is a file's ownership and mode. Only the user and group names are sent
+// to the other server, because numeric IDs depend on the order in which
+// packages were installed.
 type Access struct {
 	User, Group string
 	Mode        fs.FileMode
@@ -51,8 +55,8 @@ func accessOf(info fs.FileInfo) *Access {
 	return &Access{Mode: info.Mode().Perm(), uid: int(stat.Uid), gid: int(stat.Gid)}
 }
 
-// openDir opens a directory without following symlinks. It creates the missing
-// components that are listed in create.
+// openDir opens a directory without following symlinks. Missing components are
+// created if they have an entry in create.
 func openDir(name string, create map[string]*Access) (*os.Root, error) {
 	if name == "/" {
 		return os.OpenRoot(system.Path("/"))

@@ -16,26 +16,27 @@ import (
 	"mailraft/internal/program"
 )
 
-// maxBackups is the number of runs whose replaced files are kept.
+// maxBackups is the number of Install runs whose backups are kept.
 const maxBackups = 10
 
-// validators has the syntax check for each service that needs a reload. Dovecot
-// isn't listed: it notices new password files and Sieve scripts by itself, and a
-// reload would disconnect its users.
+// validators maps each service that needs a reload to its syntax check. Dovecot
+// isn't listed: it picks up new password files and Sieve scripts automatically,
+// and a reload would disconnect its users.
 var validators = map[string][]string{
 	"postfix":  {"postfix", "check"},
 	"rspamd":   {"rspamadm", "configtest"},
 	"opendkim": {"opendkim", "-n"},
 }
 
-// compiledSuffixes has the file name suffix of each indexed Postfix table type.
+// compiledSuffixes maps each indexed Postfix table type to its filename suffix.
 var compiledSuffixes = map[string]string{"hash": ".db", "btree": ".db", "lmdb": ".lmdb", "cdb": ".cdb"}
 
 // Install writes files exported by the other server, rebuilds their compiled
-// forms, and validates and reloads the affected services. If a step fails or ctx
-// is canceled, it restores the previous files.
+// forms, and validates and reloads the affected services. If a step fails or
+// ctx is canceled, it restores the previous files.
 //
 // It returns the new subdirectory of backupDir that holds the replaced files.
+// backupDir is locked for the duration of the call.
 func (s Scope) Install(ctx context.Context, incoming []File, backupDir string) (backup string, err error) {
 	unlock, err := files.LockDir(backupDir)
 	if err != nil {
@@ -66,7 +67,8 @@ func (s Scope) Install(ctx context.Context, incoming []File, backupDir string) (
 	return tx.backup, nil
 }
 
-// transaction is one run of Install. Only root can access its three paths.
+// transaction tracks one run of Install so that it can be rolled back. The
+// three paths are only accessible to root.
 type transaction struct {
 	backup  string // directory for the replaced files
 	scratch string // directory for compiler output, since compilers follow symlinks
@@ -125,8 +127,9 @@ func (tx *transaction) install(ctx context.Context, f File, usage Usage) error {
 		return err
 	}
 
-	// Write the index first, so that a crash in between leaves a difference that
-	// the next run will fix. Postfix warns unless the source looks older.
+	// Write the index before the source. After a crash in between, the source
+	// will still differ, so the next run will fix both. Backdate the source,
+	// because Postfix warns unless it's older than the index.
 	if suffix, isIndexed := compiledSuffixes[usage.MapType]; isIndexed {
 		f.modTime = time.Now().Add(-time.Second)
 		compiler, source := "postmap", filepath.Join(tx.scratch, "map")
@@ -214,7 +217,8 @@ func (f File) saveAs(name string) error {
 	return os.Chtimes(name, f.modTime, f.modTime)
 }
 
-// rollBack restores the previous files, and returns cause along with the outcome.
+// rollBack restores the previous files. It returns cause, wrapped to say
+// whether the rollback succeeded.
 func (tx *transaction) rollBack(ctx context.Context, cause error) error {
 	var err error
 	for _, undo := range slices.Backward(tx.undo) {
@@ -237,7 +241,7 @@ func (tx *transaction) run(ctx context.Context, words ...string) error {
 	return nil
 }
 
-// reload reloads those of the services that are running.
+// reload reloads the given services, skipping any that aren't running.
 func reload(ctx context.Context, services []string) error {
 	if len(services) == 0 {
 		return nil

@@ -15,7 +15,8 @@ import (
 
 const keyPath = "/var/lib/rspamd/dkim/a.key"
 
-// preparePull returns an outdated host, and files exported by another one.
+// preparePull returns an out-of-date host and the files that another host
+// exported for it.
 func preparePull(t *testing.T) (target *testHost, incoming []File) {
 	source := newTestHost(t)
 	source.output["postconf -x"] = "alias_maps = hash:/etc/aliases\nproxy_read_maps = hash:/etc/aliases hash:/etc/postfix/virtual\n"

@@ -29,7 +29,7 @@ type Entry struct {
 	IsSecret bool // holds passwords or a private key
 }
 
-// State says what a server has at a path.
+// State classifies what a server has at a path.
 type State int
 
 // A path is only worth comparing if it's Custom on at least one server.
@@ -50,7 +50,8 @@ func (s State) String() string {
 	}[s]
 }
 
-// Entry returns the entry for any path.
+// Entry returns the entry for name. Unlike indexing Entries, it distinguishes
+// paths outside the scope (Uncovered) from missing files.
 func (in Inventory) Entry(name string) Entry {
 	if !in.Covers(name) {
 		return Entry{State: Uncovered}
@@ -103,11 +104,13 @@ var (
 	certificate = regexp.MustCompile(`-----BEGIN [A-Z0-9 ]*(CERTIFICATE|PARAMETERS|CRL)`)
 	tlsKeyPath  = regexp.MustCompile(`^/etc/(postfix|dovecot)/|\b(ssl|tls)\b`)
 
-	// Both halves of a key pair must be treated alike. If we only replaced
-	// mail_crypt's public key, Dovecot would store mail that it can't decrypt.
+	// pemKey matches both halves of a key pair, which must be treated alike. If
+	// we only replaced mail_crypt's public key, Dovecot would store mail that
+	// it can't decrypt.
 	pemKey = regexp.MustCompile(`-----BEGIN [A-Z ]*(PRIVATE|PUBLIC) KEY`)
 
-	// Rspamd stores Ed25519 keys as bare base64, so only the path gives them away.
+	// secretPath matches paths that suggest a secret. Rspamd stores Ed25519
+	// keys as bare base64, so only the path gives them away.
 	secretPath = regexp.MustCompile(`passw|\.(key|private)$|^/var/lib/.*dkim/`)
 	// passwordLine matches a database password or a passwd-file entry.
 	passwordLine = regexp.MustCompile(`(?m)^\s*((password|bind_pw)\s*=|[^\s:#]+:[{$])`)

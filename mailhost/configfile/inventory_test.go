@@ -18,7 +18,7 @@ import (
 // testHost is a temporary root directory with fake programs.
 type testHost struct {
 	t        *testing.T
-	output   map[string]string // by command line
+	output   map[string]string // keyed by command line
 	failing  string            // name of a program that fails
 	commands []string
 }
@@ -69,7 +69,7 @@ func (h *testHost) scan() Inventory {
 	return in
 }
 
-// dovecotSettings mixes the syntax of 2.3 and 2.4.
+// dovecotSettings mixes Dovecot 2.3 and 2.4 syntax.
 const dovecotSettings = `passdb {
   args = /srv/sql
   driver = sql
@@ -170,7 +170,7 @@ func TestScanRejectsBadPatterns(t *testing.T) {
 	}
 }
 
-func TestExportRefuses(t *testing.T) {
+func TestExportRejectsUnsafeOrChangedFiles(t *testing.T) {
 	h := newTestHost(t)
 	for _, name := range []string{"/etc/shadow", "/etc/postfix/main.cf", "/etc/postfix/edited", "/var/lib/other/dkim/key"} {
 		h.write(name, "same")

@@ -20,6 +20,9 @@ const PathsFile = "/etc/mailraft/compare-paths"
 
 // Scope is the set of paths that a server compares, whether or not they exist.
 // Patterns use path.Match syntax, and a directory includes everything below it.
+// Sites keep their tables and keys in many places, so besides the standard
+// directories, the scope includes the files that the Postfix, Dovecot, OpenDKIM
+// and Rspamd configurations refer to.
 type Scope struct {
 	Included map[string]Usage // by pattern
 	Excluded []string
@@ -56,7 +59,7 @@ var forbiddenPath = regexp.MustCompile(strings.Join([]string{
 	`[[:cntrl:]]`,
 }, "|"))
 
-// Excludes reports whether a path is ignored by default or by the admin.
+// Excludes reports whether a path is excluded by a built-in rule or by s.Excluded.
 func (s Scope) Excludes(name string) bool {
 	if usage := s.Included[name]; usage.MapType == "" && !usage.IsSecret && ignoredPath.MatchString(name) {
 		return true
@@ -115,7 +118,7 @@ func readScope(ctx context.Context) (Scope, error) {
 			continue
 		}
 		out, err := program.Run(ctx, "", words...)
-		if err != nil { // its message could quote a secret
+		if err != nil { // don't wrap err, which could quote a secret
 			return s, fmt.Errorf("%q failed; run it to see why", command)
 		}
 		add(out)

@@ -17,27 +17,34 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Only the active Dovecot logs wrong passwords, so only the fail2ban of that server bans their source. The attacker could go on
-// through the HAProxy of the other server. So each server keeps sending its bans to the other one, whose firewall applies them.
-// They expire there unless they are sent again, so that no failure keeps a user out for long.
+// This file shares fail2ban bans between the two servers.
+//
+// Only the active Dovecot logs failed logins, so only that server's fail2ban
+// bans the attacker, who could carry on through the other server's HAProxy.
+// Each server therefore sends its bans to the other, which adds them to its
+// firewall. They expire there unless they're refreshed, so a failure can't lock
+// a user out for long.
 
 const (
 	banInterval = 10 * time.Second
 	banLifetime = time.Minute
 )
 
-// loginJail matches the names of the jails that usually guard Dovecot's ports. fail2ban does not say which ports a jail closes.
+// loginJail matches the names of jails that usually protect Dovecot's ports. We
+// have to go by name because fail2ban doesn't report which ports a jail blocks.
 var loginJail = regexp.MustCompile(`(?i)dovecot|imap|pop3|sieve|sasl|recidive`)
 
-// shareBans sends the bans of this server to the other one, until the context ends.
+// shareBans periodically sends this server's bans to the other server until ctx
+// is done.
 func shareBans(ctx context.Context, log hclog.Logger) {
-	// The next look at fail2ban must not wait for the other server, which a ban may have cut off.
+	// Send from a separate goroutine. If a ban has cut off the other server, we
+	// need to keep polling fail2ban in order to lift it.
 	outgoing := make(chan []netip.Addr)
 	defer close(outgoing)
 	go keepSendingBans(ctx, log, outgoing)
 
 	for {
-		saved, _ := hostconfig.ReadHost() // sendBans reports a failure
+		saved, _ := hostconfig.ReadHost() // sendBans hits the same error and returns it
 		select {
 		case outgoing <- readBans(ctx, log, saved.Hosts):
 		default:
@@ -51,7 +58,8 @@ func shareBans(ctx context.Context, log hclog.Logger) {
 	}
 }
 
-// keepSendingBans sends each list, except an empty one that follows another empty one.
+// keepSendingBans sends each list from outgoing to the other server, skipping
+// consecutive empty lists. It logs only the first of a series of failures.
 func keepSendingBans(ctx context.Context, log hclog.Logger, outgoing <-chan []netip.Addr) {
 	var hadBans, hasFailed bool
 	for bans := range outgoing {
@@ -76,15 +84,19 @@ func sendBans(ctx context.Context, bans []netip.Addr) error {
 	if err != nil || len(saved.Servers) != 2 {
 		return err
 	}
-	end, err := hostconfig.ReadLink(ctx)
+	link, err := hostconfig.ReadLink(ctx)
 	if err != nil {
 		return err
 	}
-	return end.Call(ctx, saved.Servers.Peer().Addr, "Bans.Replace", bans, new(struct{}))
+	return link.Call(ctx, saved.Servers.Peer().Addr, "Bans.Replace", bans, new(struct{}))
 }
 
-// readBans returns the addresses that fail2ban keeps from logging in, and none if it does not run. It ends the bans of loopback
-// and of our hosts, because all users of a webmail share such an address, and a ban of all ports would split the boundary.
+// readBans returns the addresses banned in fail2ban's login jails, or nil if
+// fail2ban isn't running.
+//
+// It also lifts any bans on loopback addresses or on hosts, the site's own
+// servers. All webmail users share such an address, and a ban on all ports
+// would partition the cluster.
 func readBans(ctx context.Context, log hclog.Logger, hosts []string) (bans []netip.Addr) {
 	ctx, cancel := context.WithTimeout(ctx, banLifetime)
 	defer cancel()
@@ -92,7 +104,8 @@ func readBans(ctx context.Context, log hclog.Logger, hosts []string) (bans []net
 		return program.Run(ctx, "", append([]string{"fail2ban-client"}, words...)...)
 	}
 
-	// The output is in the notation of Python, such as [{'sshd': []}, {'dovecot': ['203.0.113.7']}].
+	// The output is a Python literal, such as [{'sshd': []}, {'dovecot':
+	// ['203.0.113.7']}].
 	var jails []map[string][]string
 	out, _ := fail2ban("banned")
 	_ = json.Unmarshal([]byte(strings.ReplaceAll(out, "'", `"`)), &jails)
@@ -100,14 +113,14 @@ func readBans(ctx context.Context, log hclog.Logger, hosts []string) (bans []net
 	for _, jail := range jails {
 		for name, banned := range jail {
 			for _, text := range banned {
-				addr, err := netip.ParseAddr(text) // a jail can also ban networks and names
+				addr, err := netip.ParseAddr(text) // jails can also ban networks and hostnames
 				switch {
 				case err != nil || !loginJail.MatchString(name):
 				case addr.IsLoopback() || slices.Contains(hosts, addr.String()):
-					_, notIgnored := fail2ban("set", name, "addignoreip", text)
-					_, notEnded := fail2ban("set", name, "unbanip", text)
+					_, ignoreErr := fail2ban("set", name, "addignoreip", text)
+					_, unbanErr := fail2ban("set", name, "unbanip", text)
 					log.Warn("fail2ban banned one of this site's hosts, lifting the ban", "address", text, "jail", name,
-						"error", errors.Join(notIgnored, notEnded))
+						"error", errors.Join(ignoreErr, unbanErr))
 				default:
 					bans = append(bans, addr)
 				}
@@ -117,17 +130,18 @@ func readBans(ctx context.Context, log hclog.Logger, hosts []string) (bans []net
 	return bans
 }
 
-// banReceiver has the method that the other server calls by net/rpc.
+// banReceiver is the net/rpc service that receives the other server's bans.
 type banReceiver struct{ ctx context.Context }
 
-// Replace replaces the banned addresses in the firewall, in one transaction.
+// Replace atomically replaces the firewall's sets of banned addresses. Each
+// entry expires after banLifetime.
 func (r banReceiver) Replace(bans []netip.Addr, _ *struct{}) error {
 	var script strings.Builder
 	script.WriteString("flush set inet mailraft banned_ip\nflush set inet mailraft banned_ip6\n")
 	for _, ban := range bans {
 		addr := ban.WithZone("").String()
 		fmt.Fprintf(&script, "add element inet mailraft banned_%s { %s timeout %.0fs }\n",
-			hostconfig.NameFamily(addr), addr, banLifetime.Seconds())
+			hostconfig.NftFamily(addr), addr, banLifetime.Seconds())
 	}
 
 	_, err := program.Run(r.ctx, script.String(), "nft", "-f", "-")

@@ -15,37 +15,49 @@ import (
 	"mailraft/mailhost/hostconfig"
 )
 
-// To the other hosts, a reboot looks like a crash, in which users wait and miss their last changes. So a server that shuts down
-// announces that, and asks for a handover. After its boot, it asks for the failback. The members decide whether users move.
+// This file moves users off a server before it reboots, and back again
+// afterward.
+//
+// To the other hosts, a reboot would look like a crash, leaving users waiting
+// for a failover and missing their latest changes. Instead, the server
+// announces its shutdown and requests a switchover, then requests a failback
+// once it has booted. The cluster members decide whether to move the users.
 
-// The sum of these times stays below TimeoutStopSec of mailraft-handover.service.
+// These must add up to less than TimeoutStopSec in mailraft-handover.service.
 const (
 	keepalivedTimeout = 3 * time.Second
 	handoverTimeout   = 22 * time.Second
-	// lingerTime lets HAProxy and the synchronization learn the new roles, because the quorum may end with this host.
+	// lingerTime gives HAProxy and the replication service time to see the new
+	// roles, since the cluster may lose its quorum when this host goes down.
 	lingerTime = 2 * time.Second
 )
 
-// HandOver moves the users to the other server if this host is shutting down. It needs only the member and the logger.
+// HandOver moves users to the other server if this host is shutting down, and
+// otherwise does nothing. It returns an error if the request fails or times
+// out. A switchover that the cluster chooses to skip is only logged.
+//
+// Only o.Member and o.Logger are used.
 func HandOver(ctx context.Context, o Options) error {
-	if !hostconfig.IsConnected() { // no service would announce the boot
+	if !hostconfig.IsConnected() { // nothing would announce the next boot
 		return nil
 	}
 
-	// An administrator or an update can stop the unit too. The command fails in each state but "running".
+	// The unit can also be stopped by an admin or an upgrade, so check for a
+	// real shutdown. Ignore the error: systemctl fails in every state but
+	// "running".
 	if state, _ := program.Run(ctx, "", "systemctl", "is-system-running"); strings.TrimSpace(state) != "stopping" {
 		return nil
 	}
 
 	releaseAddress(ctx)
 
-	limited, cancel := context.WithTimeout(ctx, handoverTimeout)
+	handoverCtx, cancel := context.WithTimeout(ctx, handoverTimeout)
 	defer cancel()
-	change, err := o.changeOwnHost(limited, ops.Shutdown, "")
+	change, err := o.changeOwnHost(handoverCtx, ops.Shutdown, "")
 	if err == nil {
-		change, err = o.changeOwnHost(limited, ops.Handover, "server shutdown")
+		change, err = o.changeOwnHost(handoverCtx, ops.Handover, "server shutdown")
 	}
-	if err != nil && limited.Err() != nil { // the client would blame the member
+	if err != nil && handoverCtx.Err() != nil { // the API client's error would blame the member
 		err = fmt.Errorf("switchover timed out after %s", handoverTimeout)
 	}
 	if err != nil {
@@ -64,25 +76,31 @@ func HandOver(ctx context.Context, o Options) error {
 	return nil
 }
 
-// releaseAddress stops keepalived, so that mail programs reconnect to the HAProxy that stays.
+// releaseAddress stops keepalived to release the floating IP address, so that
+// mail clients reconnect to the other server's HAProxy.
 func releaseAddress(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, keepalivedTimeout)
 	defer cancel()
 
-	// Without the job mode, systemd would first wait for our own unit. The command fails if keepalived is not installed.
+	// Without --job-mode, systemd would wait for our own unit to stop first.
+	// Ignore errors, since keepalived may not be installed.
 	_, _ = program.Run(ctx, "", "systemctl", "stop", "--job-mode=ignore-dependencies", "keepalived")
 }
 
-// The pauses between two requests for the failback.
+// Intervals between failback requests.
 const (
-	failbackPause = 3 * time.Second
-	// idlePause applies while the users are where they belong. They can still leave if Dovecot fails to start after the boot.
-	idlePause = time.Minute
+	failbackInterval = 3 * time.Second
+	// idleInterval applies when there's nothing to fail back. We keep polling
+	// because users can still be moved away if Dovecot fails to start after the
+	// boot.
+	idleInterval = time.Minute
 )
 
-// reclaimUsers announces the boot, and then asks for the users whenever a reboot has left them on the other server.
-func (o Options) reclaimUsers(ctx context.Context) {
-	for { // the member may need minutes for a quorum
+// runFailback announces that this host has booted, then polls until ctx is
+// done, requesting a failback whenever a reboot has left users on the other
+// server.
+func (o Options) runFailback(ctx context.Context) {
+	for { // it can take minutes to reach a quorum
 		if _, err := o.changeOwnHost(ctx, ops.Boot, ""); err == nil || !await.Sleep(ctx, time.Second) {
 			break
 		}
@@ -91,32 +109,34 @@ func (o Options) reclaimUsers(ctx context.Context) {
 	for ctx.Err() == nil {
 		change, err := o.changeOwnHost(ctx, ops.Failback, "server startup")
 
-		// The status shows each obstacle, so only the results of switchovers are logged.
-		pause := failbackPause
+		// Only log the results of actual switchover attempts. Anything that
+		// blocks an attempt is already shown in the status.
+		delay := failbackInterval
 		switch problem, isProblem := errors.AsType[*api.Problem](err); {
 		case isProblem && problem.Forceable:
 			o.Logger.Warn("cannot fail back to this server", "error", err)
 		case change.Count > 0:
 			o.Logger.Info("failback to this server completed")
 		case err == nil && len(change.Items) == 0:
-			pause = idlePause
+			delay = idleInterval
 		}
-		await.Sleep(ctx, pause)
+		await.Sleep(ctx, delay)
 	}
 }
 
-// changeOwnHost applies an operation to the copies on this host, on behalf of its shutdown or its boot.
+// changeOwnHost asks the cluster to apply op, a shutdown or boot operation, to
+// the database copies on this host.
 func (o Options) changeOwnHost(ctx context.Context, op ops.Op, reason string) (change api.Change, err error) {
-	place, _, err := o.findPlace(ctx)
+	place, _, err := o.queryPlace(ctx)
 	if err != nil {
 		return change, err
 	}
-	own, err := url.Parse(place.Database.FindCopy(place.Servers.Self().Copy).Addr)
+	own, err := url.Parse(place.Database.LookupCopy(place.Servers.Self().Copy).Addr)
 	if err != nil {
 		return change, err
 	}
 
-	order := api.HostOrder{Order: api.Order{Reason: reason}}
-	err = o.Member.Post(ctx, "/v1/mailbox-hosts/"+url.PathEscape(own.Hostname())+"/"+string(op), nil, order, &change)
+	req := api.HostRequest{ChangeRequest: api.ChangeRequest{Reason: reason}}
+	err = o.Member.Post(ctx, "/v1/mailbox-hosts/"+url.PathEscape(own.Hostname())+"/"+string(op), nil, req, &change)
 	return change, err
 }

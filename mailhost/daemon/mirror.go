@@ -18,18 +18,27 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// This file runs the mirror of Postfix's queue (package queuemirror) at boot, and connects it with the boundary.
+// This file integrates the Postfix queue mirror (package queuemirror) with the
+// host's boot sequence and with the cluster.
 
 const (
-	// fenceTimeout is how long Postfix waits at boot for the other server. A duplicate is better than no mail.
-	fenceTimeout = 30 * time.Second
-	// routeTimeout is how long Postfix waits before that for a slow network, as with DHCP.
+	// reconcileTimeout limits how long we delay Postfix at boot while waiting
+	// for the other server. After that, we'd rather risk duplicates than hold
+	// up mail.
+	reconcileTimeout = 30 * time.Second
+	// routeTimeout limits the preceding wait for the network to come up, which
+	// can be slow with DHCP.
 	routeTimeout = time.Minute
 	probeTimeout = 5 * time.Second
 )
 
-// Fence moves the mail aside that the other server has taken over. It runs at boot, before Postfix.
-func Fence(ctx context.Context, log hclog.Logger) error {
+// ReconcileQueue sets aside queued messages that the other server took over
+// while this one was down, so they aren't delivered twice. It must run at boot,
+// before Postfix starts.
+//
+// If the other server can't be reached, it logs a warning and returns nil. It
+// fails only if the host configuration is unreadable.
+func ReconcileQueue(ctx context.Context, log hclog.Logger) error {
 	saved, err := hostconfig.ReadHost()
 	if err != nil || !saved.HasMirror() {
 		return err
@@ -38,28 +47,30 @@ func Fence(ctx context.Context, log hclog.Logger) error {
 	if err := awaitRoute(ctx, saved.Servers.Peer().Addr); err != nil {
 		log.Warn("no route to the other server", "error", err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
+	ctx, cancel := context.WithTimeout(ctx, reconcileTimeout)
 	defer cancel()
 
-	// If both servers boot, each must answer the other before its own service runs.
+	// Serve the mirror's RPCs while we wait. If both servers are booting, each
+	// needs a response from the other before mailraft-host has started.
 	mirror, methods := saved.NewMirror(log), rpc.NewServer()
 	mirror.Register(ctx, methods)
 	go sshlink.Server{Logger: log, ReadConfig: hostconfig.ReadLink, Methods: methods}.Serve(ctx)
 
-	if err := mirror.Fence(ctx); err != nil {
+	if err := mirror.Reconcile(ctx); err != nil {
 		log.Warn("cannot check whether the other server took over queued mail, starting Postfix anyway", "error", err)
 	}
 	return nil
 }
 
-// awaitRoute waits until this host has a route to an address, for at most routeTimeout. The unit does not wait for
-// network-online.target instead, because an unused interface can delay that target for minutes.
+// awaitRoute waits up to routeTimeout for a route to addr. We do this instead
+// of depending on network-online.target, which an unused interface can delay
+// for minutes.
 func awaitRoute(ctx context.Context, addr string) error {
 	ctx, cancel := context.WithTimeout(ctx, routeTimeout)
 	defer cancel()
 
 	for {
-		conn, err := system.DialWith(new(net.Dialer), ctx, "udp", net.JoinHostPort(addr, "25")) // sends no packet
+		conn, err := system.DialWith(new(net.Dialer), ctx, "udp", net.JoinHostPort(addr, "25")) // dialing UDP sends no packets
 		if err == nil {
 			return conn.Close()
 		}
@@ -69,9 +80,10 @@ func awaitRoute(ctx context.Context, addr string) error {
 	}
 }
 
-// askQuorum returns the state of the member that has been at an address since a time. A member that has joined later is on a
-// new disk, and proves nothing about the old one.
-func (o Options) askQuorum(ctx context.Context, addr string, since time.Time) queuemirror.MemberState {
+// queryMemberState returns the quorum's view of the member at IP address addr.
+// It ignores members that are retired or joined after since: a replacement has
+// a new disk, so it tells us nothing about the queue that we mirrored.
+func (o Options) queryMemberState(ctx context.Context, addr string, since time.Time) queuemirror.MemberState {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var status api.Status
@@ -80,11 +92,11 @@ func (o Options) askQuorum(ctx context.Context, addr string, since time.Time) qu
 	}
 
 	for _, m := range status.Members {
-		at, _, _ := net.SplitHostPort(m.Address)
+		host, _, _ := net.SplitHostPort(m.Address)
 		isOtherDisk := m.State == api.MemberRetired || m.Joined.Std().After(since)
 		switch {
-		case at != addr || isOtherDisk:
-			// The copies did not come from the disk of this member.
+		case host != addr || isOtherDisk:
+			// This member's disk isn't the source of the mirrored messages.
 		case m.Reach == api.ReachHeard:
 			return queuemirror.MemberUp
 		case m.Reach == api.ReachUnheard:
@@ -94,16 +106,17 @@ func (o Options) askQuorum(ctx context.Context, addr string, since time.Time) qu
 	return queuemirror.MemberUnknown
 }
 
-// addMirrorStatus adds the numbers of the mirror to a report of the watchdog.
+// addMirrorStatus adds the queue mirror's counts and findings to a watchdog report.
 func addMirrorStatus(r *api.ServerReport, s queuemirror.Status) {
-	// The watchdog counts only once a minute, and the two numbers must fit together.
+	// Prefer the mirror's count of queued messages. The watchdog's is only
+	// updated once a minute, so it could be inconsistent with Uncopied.
 	r.IsMirrorOff, r.Uncopied = s.IsOff, r.Queued
-	if s.IsCounted {
-		r.Queued, r.Uncopied = s.Waiting, s.Uncopied
+	if s.HasCounts {
+		r.Queued, r.Uncopied = s.Queued, s.Unmirrored
 	}
 
-	if s.Trouble != nil {
-		r.Findings = append(r.Findings, api.Finding{Kind: api.FindingSpoolUncopied, Detail: s.Trouble.Error()})
+	if s.Problem != nil {
+		r.Findings = append(r.Findings, api.Finding{Kind: api.FindingSpoolUncopied, Detail: s.Problem.Error()})
 	}
 	if s.Stranded > 0 {
 		kind := api.FindingSpoolStranded

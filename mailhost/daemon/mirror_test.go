@@ -8,7 +8,7 @@ import (
 	"mailraft/mailhost/queuemirror"
 )
 
-func TestFenceWaitsForARouteButNotForEver(t *testing.T) {
+func TestFenceWaitsForARouteWithTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		if err := awaitRoute(t.Context(), "127.0.0.1"); err != nil {
 			t.Errorf("an address with a route gets %v", err)

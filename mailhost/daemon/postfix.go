@@ -17,26 +17,31 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// After an outage of the members, Postfix would hold the mail for mailboxes for minutes, even new mail. This file polls the two
-// members to which Postfix passes mail, and lets Postfix retry when one of them has become ready.
+// This file gets mail moving again after a cluster outage. Left alone, Postfix
+// would keep deferring mailbox deliveries for minutes, even for new mail. We
+// poll the two members that Postfix delivers to, and trigger retries when one
+// becomes ready.
 
 const (
 	readinessInterval = 2 * time.Second
 	listingTimeout    = 5 * time.Second
 	retryInterval     = 7 * time.Second
-	// retryWindow covers the attempts that have begun during the outage, and that time out after it.
+	// retryWindow is how long we keep retrying after a member becomes ready. It
+	// covers delivery attempts that started during the outage and time out
+	// later.
 	retryWindow = time.Minute
 
-	noneReady = -1 // instead of the index of a server
+	noneReady = -1 // returned by findReadyMember in place of an index
 )
 
-// resumePostfix ends the backoff of Postfix after each outage, until the context ends.
+// resumePostfix makes Postfix retry deferred mailbox deliveries after each
+// outage. It runs until ctx is done.
 func resumePostfix(ctx context.Context, log hclog.Logger, saved hostconfig.Host) {
 	if !saved.HasPostfixPair() {
 		return
 	}
 
-	lastReady := noneReady // a boot is an outage too
+	lastReady := noneReady // treat startup as the end of an outage
 	var readySince, retriedAt time.Time
 	var users []string
 	for await.Sleep(ctx, readinessInterval) {
@@ -51,7 +56,7 @@ func resumePostfix(ctx context.Context, log hclog.Logger, saved hostconfig.Host)
 
 		if users == nil {
 			listing, cancel := context.WithTimeout(ctx, listingTimeout)
-			users, _ = doveadm.Server{}.ListUsers(listing) // the watchdog reports a failure
+			users, _ = doveadm.Server{}.ListUsers(listing) // the watchdog reports this error
 			cancel()
 		}
 		if err := postfix.RetryMailboxMail(ctx, users, saved.Servers.Peer().Addr); err != nil {
@@ -61,7 +66,8 @@ func resumePostfix(ctx context.Context, log hclog.Logger, saved hostconfig.Host)
 	}
 }
 
-// findReadyMember returns the index of the first server whose member accepts mail, or noneReady.
+// findReadyMember returns the index of the first server whose member is
+// accepting mail, or noneReady.
 func findReadyMember(servers hostconfig.Servers) int {
 	member, err := config.LoadDraft(system.Path(config.DefaultPath))
 	if err != nil {

@@ -1,8 +1,15 @@
-// Package daemon is mailraft-host, the daemon that both servers of a pair run. It serves the link, and supervises the
-// synchronization of the mailboxes. After "host connect", it also runs the watchdog, the mirror of Postfix's queue and the
-// sharing of bans.
+// Package daemon implements mailraft-host, the service that runs on both
+// mailbox servers in a pair. It serves the SSH link between them and supervises
+// mailbox replication. Once "mailraft host connect" has been run, it also runs
+// the watchdog and the Postfix queue mirror, shares fail2ban bans, and requests
+// a failback after a reboot.
 //
-// It must also start while the member or Dovecot is down, because it restores the firewall. It changes no settings.
+// Start reading at [Serve]. [ReconcileQueue] and [HandOver] are run separately,
+// at boot and at shutdown. DESIGN.md explains how outages are kept short.
+//
+// The daemon must be able to start while the local member or Dovecot is down,
+// because it's responsible for restoring the firewall. It never changes
+// settings.
 package daemon
 
 import (
@@ -32,27 +39,29 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// settleTime is the time after an activation in which HAProxy may still lead users to the former server.
+// settleTime is how long after an activation HAProxy may still route users to
+// the previously active server.
 const settleTime = 5 * time.Second
 
-// Options are what Serve needs from the command line.
+// Options configures the daemon.
 type Options struct {
-	Dovecot doveadm.Server   // with another one than the usual one, only the pair is served
-	Every   time.Duration    // the usual time between two runs of a check
-	Member  *api.Client      // of the member on this host
-	Reload  <-chan os.Signal // runs all checks at once
-	Logger  hclog.Logger
+	Dovecot       doveadm.Server   // if Config is set, only replication and the SSH link run
+	CheckInterval time.Duration    // normal interval between runs of a watchdog check
+	Member        *api.Client      // client for the local member
+	Reload        <-chan os.Signal // a signal runs all checks immediately
+	Logger        hclog.Logger
 
-	LostAfter time.Duration // after which this server sends the mail that has waited in the Postfix of a dead one
+	TakeoverAfter time.Duration // how long the other server must be down before we take over its Postfix queue
 }
 
-// Serve runs the service of this server until the context ends.
+// Serve runs the daemon until ctx is done. It returns an error only at startup,
+// if it isn't running as root or can't read the saved configuration.
 func Serve(ctx context.Context, o Options) error {
 	if system.Geteuid() != 0 {
 		return errors.New("this command must be run as root")
 	}
 	saved, hostErr := hostconfig.ReadHost()
-	driven, syncErr := hostconfig.ReadSync(o.Dovecot)
+	syncConfig, syncErr := hostconfig.ReadSync(o.Dovecot)
 	if err := errors.Join(hostErr, syncErr); err != nil {
 		return err
 	}
@@ -61,17 +70,17 @@ func Serve(ctx context.Context, o Options) error {
 		Logger:     o.Logger,
 		ReadConfig: func(ctx context.Context) (sshlink.Config, error) { return dovecot.ReadLink(ctx, o.Dovecot) },
 		Methods:    rpc.NewServer(),
-		Subsystems: map[string]sshlink.Subsystem{remote.Service: o.runFarEnd, scheduler.ControlService: o.serveControl},
+		Subsystems: map[string]sshlink.Subsystem{remote.Service: o.serveRemoteCommands, scheduler.ControlService: o.serveControl},
 	}
 
 	var running sync.WaitGroup
-	if driven != nil {
-		running.Go(func() { o.superviseSync(ctx, *driven) })
+	if syncConfig != nil {
+		running.Go(func() { o.superviseSync(ctx, *syncConfig) })
 	} else {
 		running.Go(func() { scheduler.FollowActivations(ctx, o.Dovecot, o.Member, o.Logger) })
 	}
 	if o.Dovecot.Config == "" && hostconfig.IsConnected() {
-		w := o.startConnectedParts(ctx, saved, server.Methods)
+		w := o.startHostServices(ctx, saved, server.Methods)
 		running.Go(func() { w.Run(ctx, o.Reload) })
 	}
 
@@ -80,30 +89,32 @@ func Serve(ctx context.Context, o Options) error {
 	return nil
 }
 
-// startConnectedParts starts the mirror and the sharing of bans, and returns the watchdog, which reports on them.
-func (o Options) startConnectedParts(ctx context.Context, saved hostconfig.Host, methods *rpc.Server) *watchdog.Watchdog {
+// startHostServices starts the background tasks that require "host connect",
+// and registers their RPCs with methods. It returns the watchdog, which the
+// caller must run.
+func (o Options) startHostServices(ctx context.Context, saved hostconfig.Host, methods *rpc.Server) *watchdog.Watchdog {
 	server := drift.NewServer(hostconfig.ReadLink, system.Path(hostconfig.AcceptedFile))
 	server.Register(ctx, methods)
 
 	mirror := saved.NewMirror(o.Logger)
-	mirror.LostAfter = o.LostAfter
-	mirror.AskQuorum = func(ctx context.Context, at time.Time) queuemirror.MemberState {
-		return o.askQuorum(ctx, saved.Servers.Peer().Addr, at)
+	mirror.LostAfter = o.TakeoverAfter
+	mirror.PeerMemberState = func(ctx context.Context, at time.Time) queuemirror.MemberState {
+		return o.queryMemberState(ctx, saved.Servers.Peer().Addr, at)
 	}
 	mirror.Register(ctx, methods)
-	_ = methods.RegisterName("Bans", banReceiver{ctx: ctx}) // fails only for a type without methods
+	_ = methods.RegisterName("Bans", banReceiver{ctx: ctx}) // can only fail if the type has no RPC methods
 	go shareBans(ctx, o.Logger)
 	go mirror.Run(ctx)
-	go o.reclaimUsers(ctx)
+	go o.runFailback(ctx)
 	go resumePostfix(ctx, o.Logger, saved)
 
-	send := func(ctx context.Context, database string, order api.ServerOrder) error {
-		addMirrorStatus(&order.ServerReport, mirror.Status())
-		return o.sendReport(ctx, database, order)
+	send := func(ctx context.Context, database string, req api.ServerRequest) error {
+		addMirrorStatus(&req.ServerReport, mirror.Status())
+		return o.sendReport(ctx, database, req)
 	}
 
 	return &watchdog.Watchdog{
-		Every:        o.Every,
+		Interval:     o.CheckInterval,
 		Postfix:      saved.Postfix,
 		Logger:       o.Logger,
 		StateDir:     hostconfig.StateDir,
@@ -111,7 +122,7 @@ func (o Options) startConnectedParts(ctx context.Context, saved hostconfig.Host,
 		ProxySocket:  hostconfig.ProxySocket,
 		Locate:       o.locate,
 		Send:         send,
-		Rehearse:     rehearseUnlessSkipped,
+		SelfTest:     runSelfTest,
 		Compare:      func(ctx context.Context) (api.Comparison, bool, error) { return o.compareServers(ctx, server) },
 		CompareFiles: func(ctx context.Context) ([]string, error) { return o.compareFiles(ctx, server) },
 
@@ -120,46 +131,49 @@ func (o Options) startConnectedParts(ctx context.Context, saved hostconfig.Host,
 	}
 }
 
-// rehearseUnlessSkipped returns an error only for a rehearsal that has failed. A stopped Dovecot is a finding of its own.
-func rehearseUnlessSkipped(ctx context.Context) error {
+// runSelfTest runs the self-test, treating a skipped test as a success. If it
+// was skipped because Dovecot is stopped, the watchdog reports that separately.
+func runSelfTest(ctx context.Context) error {
 	if err := selftest.Run(ctx, doveadm.Server{}); !errors.Is(err, selftest.ErrSkipped) {
 		return err
 	}
 	return nil
 }
 
-// findPlace asks the member of this host for the database that has a copy here, and for the servers of that database.
-func (o Options) findPlace(ctx context.Context) (place hostconfig.Place, status api.Status, err error) {
+// queryPlace asks the local member which database has a copy on this host, and
+// which servers hold that database. It fails if there is no such database.
+func (o Options) queryPlace(ctx context.Context) (place hostconfig.Placement, status api.Status, err error) {
 	if err := o.Member.Get(ctx, "/v1/status", url.Values{"recent": {"true"}}, &status); err != nil {
 		return place, status, err
 	}
-	if place = hostconfig.FindPlace(ctx, status, status.Member.Name); !place.HasOwnCopy {
+	if place = hostconfig.FindPlacement(ctx, status, status.Member.Name); !place.HasOwnCopy {
 		err = errors.New("no database has a copy on this host")
 	}
 	return place, status, err
 }
 
-// compareServers compares this server with the one that has the other copy.
+// compareServers compares this server's configuration with its peer's.
 func (o Options) compareServers(ctx context.Context, server *drift.Server) (c api.Comparison, isEqual bool, err error) {
-	place, _, err := o.findPlace(ctx)
+	place, _, err := o.queryPlace(ctx)
 	if err != nil {
 		return c, false, err
 	}
 
-	if len(place.Servers) != 2 { // the other copy was removed, so nothing can differ
+	if len(place.Servers) != 2 { // the other copy was removed, so there's nothing to compare
 		return api.Comparison{At: mail.At(time.Now())}, true, nil
 	}
-	return server.Compare(ctx, place.DescribePeer())
+	return server.Compare(ctx, place.DriftPeer())
 }
 
-// compareFiles returns the paths of configuration files with unaccepted differences.
+// compareFiles returns the configuration files that differ between the servers,
+// except for differences that the admin has accepted.
 func (o Options) compareFiles(ctx context.Context, server *drift.Server) (paths []string, err error) {
-	place, _, err := o.findPlace(ctx)
+	place, _, err := o.queryPlace(ctx)
 	if err != nil || len(place.Servers) != 2 {
 		return nil, err
 	}
 
-	differences, err := server.CompareFiles(ctx, place.DescribePeer())
+	differences, err := server.CompareFiles(ctx, place.DriftPeer())
 	for _, d := range differences {
 		if !d.IsAccepted {
 			paths = append(paths, d.Name)
@@ -168,34 +182,36 @@ func (o Options) compareFiles(ctx context.Context, server *drift.Server) (paths 
 	return paths, err
 }
 
-// locate asks the member of this host for the place of this server in the boundary.
+// locate queries the local member for what the watchdog needs to know about the
+// pair: which copy this server holds, which server is active, and the health of
+// each. ActiveAddr is left empty while users are being moved.
 func (o Options) locate(ctx context.Context) (watchdog.Site, error) {
-	place, status, err := o.findPlace(ctx)
+	place, status, err := o.queryPlace(ctx)
 	if err != nil {
 		return watchdog.Site{}, err
 	}
 
 	db, own := place.Database, place.Servers.Self()
-	found := watchdog.Site{Database: db.Name, Copy: own.Copy, OwnAddr: own.Addr}
-	areUsersMoving := db.Switchover != 0 || time.Since(db.Since.Std()).Abs() < settleTime
+	site := watchdog.Site{Database: db.Name, Copy: own.Copy, OwnAddr: own.Addr}
+	switching := db.Switchover != 0 || time.Since(db.Since.Std()).Abs() < settleTime
 	for _, s := range place.Servers {
-		if s.Copy == db.Active && !areUsersMoving {
-			found.ActiveAddr = s.Addr
+		if s.Copy == db.Active && !switching {
+			site.ActiveAddr = s.Addr
 		}
 	}
 
 	for _, s := range status.Servers {
 		if s.Database == db.Name && s.Active {
 			hasDovecotFault := s.Users == api.UsersFailed || s.Has(api.FindingDovecotPort, api.FindingDovecotSettings)
-			found.IsActiveFaulty = s.Silent || hasDovecotFault
+			site.IsActiveFaulty = s.Silent || hasDovecotFault
 		}
 		if s.Database == db.Name && s.Copy != own.Copy {
-			found.IsPeerUp = !s.Silent && s.Users != api.UsersFailed
+			site.IsPeerUp = !s.Silent && s.Users != api.UsersFailed
 		}
 	}
-	return found, nil
+	return site, nil
 }
 
-func (o Options) sendReport(ctx context.Context, database string, order api.ServerOrder) error {
-	return o.Member.Post(ctx, "/v1/databases/"+url.PathEscape(database)+"/server", nil, order, new(api.Change))
+func (o Options) sendReport(ctx context.Context, database string, req api.ServerRequest) error {
+	return o.Member.Post(ctx, "/v1/databases/"+url.PathEscape(database)+"/server", nil, req, new(api.Change))
 }

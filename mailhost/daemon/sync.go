@@ -15,18 +15,26 @@ import (
 	"mailraft/mailhost/replication/scheduler"
 )
 
-// Users decide how much doveadm prints, and the synchronization holds that in memory on both servers. So each of its two ends is a
-// child process. If the unit reaches its memory limit, the kernel ends such a child, and the watchdog goes on.
+// This file runs mailbox replication in child processes: the replication
+// service on one server, and the helper that executes its commands on the
+// other.
+//
+// Both hold doveadm's output in memory, and users control how large that gets.
+// If the systemd unit reaches its memory limit, the kernel kills a child and
+// the watchdog keeps running.
 
 const (
 	restartDelay = 5 * time.Second
-	// stopTimeout lets a child end its doveadm, which then removes its lock files.
+	// stopTimeout gives a child time to stop its doveadm processes cleanly, so
+	// that they remove their lock files.
 	stopTimeout = 10 * time.Second
-	// childOOMScore makes the kernel choose a child before this process; see oom_score_adj in proc(5).
+	// childOOMScore makes the OOM killer prefer a child to this process. See
+	// oom_score_adj in proc(5).
 	childOOMScore = "200"
 )
 
-// superviseSync keeps the synchronization running until ctx ends.
+// superviseSync runs the replication service, restarting it whenever it exits,
+// until ctx is done.
 func (o Options) superviseSync(ctx context.Context, s hostconfig.Sync) {
 	for ctx.Err() == nil {
 		err := o.runSync(ctx, nil, "--peer", s.Peer, "--database", s.Database, "--copy", s.Copy, "--peer-copy", s.PeerCopy,
@@ -38,15 +46,17 @@ func (o Options) superviseSync(ctx context.Context, s hostconfig.Sync) {
 	}
 }
 
-// runFarEnd runs the commands that the driver sends over a channel of the link.
-func (o Options) runFarEnd(ctx context.Context, channel io.ReadWriteCloser, from string) {
+// serveRemoteCommands starts a child to execute the commands that the other
+// server's replication service sends over channel. See package remote.
+func (o Options) serveRemoteCommands(ctx context.Context, channel io.ReadWriteCloser, from string) {
 	defer channel.Close()
 	if err := o.runSync(ctx, channel, "--peer", "-"); err != nil && ctx.Err() == nil {
 		o.Logger.Warn("cannot run commands for the other server", "address", from, "error", err)
 	}
 }
 
-// serveControl answers the commands for mailboxes that the administrator types on the other server.
+// serveControl handles mailbox administration commands that were entered on the
+// other server.
 func (o Options) serveControl(ctx context.Context, channel io.ReadWriteCloser, from string) {
 	defer channel.Close()
 	control, err := scheduler.OpenControl(ctx, o.Dovecot)
@@ -57,7 +67,8 @@ func (o Options) serveControl(ctx context.Context, channel io.ReadWriteCloser, f
 	control.ServePeer(ctx, channel, from)
 }
 
-// runSync runs "mailraft dovecot sync" until it ends, or ctx does. stdio may be nil.
+// runSync runs "mailraft dovecot sync" until it exits or ctx is done. If stdio
+// is non-nil, it's connected to the child's stdin and stdout.
 func (o Options) runSync(ctx context.Context, stdio io.ReadWriter, flags ...string) error {
 	self, err := os.Executable()
 	if err != nil {
@@ -71,7 +82,8 @@ func (o Options) runSync(ctx context.Context, stdio io.ReadWriter, flags ...stri
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.WaitDelay = stopTimeout
 
-	// With cmd.Stdin, Wait would not return for a dead child until the driver sends more.
+	// Copy the input ourselves. If we set cmd.Stdin, Wait would block after the
+	// child died until the other server sent more data.
 	if stdio != nil {
 		input, err := cmd.StdinPipe()
 		if err != nil {

@@ -7,20 +7,23 @@ import (
 	"strings"
 )
 
-// This file asks the user database for the owner of a mailbox. The answer includes the defaults from Dovecot's settings.
+// This file looks up a mailbox's owner in Dovecot's user database. The results
+// include any defaults from Dovecot's settings.
 
-// Account is the system user and the home directory of a mail user. A field is empty if Dovecot does not name it.
+// Account holds a mail user's system owner and home directory. Fields that
+// Dovecot doesn't report are empty.
 type Account struct {
-	UID, GID string // a number, or a name from the settings
+	UID, GID string // numeric, or a name if the settings use one
 	Home     string
 }
 
-// BuildLookup returns the command whose result ParseAccount reads.
-func BuildLookup(user string) Command {
+// LookupCommand returns the command that looks up user. Pass its result to
+// ParseAccount.
+func LookupCommand(user string) Command {
 	return Command{Args: []string{"-f", "tab", "user", "--", user}}
 }
 
-// ParseAccount returns the account from the result of BuildLookup.
+// ParseAccount parses the output of a LookupCommand. It passes err through unchanged.
 func ParseAccount(out []byte, err error) (Account, error) {
 	fields := map[string]string{}
 	for line := range strings.Lines(string(out)) {
@@ -30,26 +33,29 @@ func ParseAccount(out []byte, err error) (Account, error) {
 	return Account{UID: fields["uid"], GID: fields["gid"], Home: fields["home"]}, err
 }
 
-// IsOneUser reports whether a name is neither empty, nor one that doveadm would take for a pattern.
-func IsOneUser(name string) bool { return name != "" && !strings.ContainsAny(name, "*?") }
+// IsLiteralUser reports whether doveadm would treat name as a single user,
+// meaning that it's non-empty and has no wildcards.
+func IsLiteralUser(name string) bool { return name != "" && !strings.ContainsAny(name, "*?") }
 
-// LookUp returns the account of a user. It returns an error unless IsOneUser accepts the name.
-func (s Server) LookUp(ctx context.Context, user string) (Account, error) {
-	if !IsOneUser(user) {
+// LookupAccount returns user's account. It fails if the name is empty or
+// contains wildcards.
+func (s Server) LookupAccount(ctx context.Context, user string) (Account, error) {
+	if !IsLiteralUser(user) {
 		return Account{}, fmt.Errorf("%q is not a valid username", user)
 	}
 
-	// The doveadm server answers in JSON, and has no exit code. So only its success counts.
+	// Try the doveadm server first, which responds in JSON. It doesn't provide
+	// an exit code, so on any failure we fall back to the doveadm program.
 	if s.pool != nil && s.pool.isPreferred {
 		var reply strings.Builder
 		var users map[string]map[string]any
 		o := s.pool.execute(ctx, Command{Name: "user", Args: []string{"--", user}, sink: &reply})
-		hasAnswered := o != nil && o.Failure == "" && json.Unmarshal([]byte(reply.String()), &users) == nil
+		ok := o != nil && o.Failure == "" && json.Unmarshal([]byte(reply.String()), &users) == nil
 
 		get := func(name string) string { value, _ := users[user][name].(string); return value }
-		if hasAnswered && get("uid") != "" {
+		if ok && get("uid") != "" {
 			return Account{UID: get("uid"), GID: get("gid"), Home: get("home")}, nil
 		}
 	}
-	return ParseAccount(s.Execute(ctx, BuildLookup(user)))
+	return ParseAccount(s.Execute(ctx, LookupCommand(user)))
 }

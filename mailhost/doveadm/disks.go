@@ -10,37 +10,47 @@ import (
 	"mailraft/mailhost/userfiles"
 )
 
-// Dovecot does not notice a disk that is not mounted. It creates empty mailboxes below the mount point, usually on the disk of the
-// queues, and the mount hides them later. So each server remembers the mount points below which it has had mailboxes.
+// This file detects missing mail disks. If a disk isn't mounted, Dovecot just
+// creates empty mailboxes under the mount point, usually on the disk that holds
+// the queues, and they're hidden once the disk is mounted again. To catch this,
+// each server records the mount points under which it has seen mailboxes.
 //
-// /etc/fstab would not do, because a missing line there is a usual cause. Neither would a look at the files, because an old copy of
-// the mail is often left below the mount point.
+// We can't rely on /etc/fstab, because a missing entry there is a common cause.
+// Nor can we check for mail files, because an old copy of the mail is often
+// left underneath the mount point.
 
-// DisksFile is the file in our state directory that has a server's Disks. An administrator deletes it to give up a disk.
+// DisksFile is the file in mailraft's state directory that stores Disks. An
+// admin deletes it to stop mailraft from expecting a decommissioned disk.
 const DisksFile = "disks.json"
 
-// Disks is what a server remembers about the disks of its mailboxes. A Surveyor writes it.
+// Disks records which disks hold a server's mailboxes. It's kept up to date by
+// a Surveyor.
 type Disks struct {
-	Mailboxes int            `json:"Mailboxes"` // the number of mailboxes whose location is known
-	Mounts    map[string]int `json:"Mounts"`    // the number of these mailboxes below each mount point
+	Mailboxes int            `json:"Mailboxes"` // number of mailboxes with a known location
+	Mounts    map[string]int `json:"Mounts"`    // number of mailboxes under each mount point
 	Loss      MassLoss       `json:"Loss"`
 }
 
-// MassLoss says that the active server lacks most of its mailboxes, although no known disk is missing. It is usually zero.
+// MassLoss describes the disappearance of most of the active server's mailboxes
+// while no known disk is missing. The zero value means there is no such loss.
 type MassLoss struct {
-	Dir   string    `json:"Dir"`   // the mailboxes were below this directory
-	Since time.Time `json:"Since"` // they were still complete at this time
+	Dir   string    `json:"Dir"`   // common parent directory of the lost mailboxes
+	Since time.Time `json:"Since"` // when they were last known to be intact
 }
 
-// ReadDisks returns the zero value if the file is missing or corrupt.
+// ReadDisks reads DisksFile from stateDir. It returns the zero value if the
+// file is missing or corrupt.
 func ReadDisks(stateDir string) Disks { return readJSON[Disks](filepath.Join(stateDir, DisksFile)) }
 
-// ListUnmounted returns the mount points whose disk is missing now, sorted. A broken disk can block it.
+// ListUnmounted returns the recorded mount points that aren't currently
+// mounted, in sorted order. It can block on a failing disk.
 func (d Disks) ListUnmounted() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(d.Mounts)), userfiles.IsMountPoint)
 }
 
-// listParents returns the directories above a mailbox. It leaves out those of the user, who could mount and unmount there.
+// listParents returns the ancestors of the mailbox's directories. It omits the
+// home directory and anything inside it, where the user could mount and unmount
+// filesystems.
 func (l Location) listParents() (parents []string) {
 	for _, own := range []string{l.Home, userfiles.TrimInbox(l.Mail), userfiles.TrimInbox(l.Index)} {
 		for dir := filepath.Dir(own); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
@@ -52,7 +62,8 @@ func (l Location) listParents() (parents []string) {
 	return parents
 }
 
-// FindMount returns the first of some mount points below which the mailbox has files, or "".
+// FindMount returns the first of mounts that contains any of the mailbox's
+// directories, or "" if none does.
 func (l Location) FindMount(mounts []string) string {
 	for _, dir := range mounts {
 		if IsInside(l.Home, dir) || IsInside(l.Mail, dir) || IsInside(l.Index, dir) {
@@ -62,7 +73,8 @@ func (l Location) FindMount(mounts []string) string {
 	return ""
 }
 
-// IsInside reports whether a path is a directory, or lies below it. It returns false if dir is empty.
+// IsInside reports whether path is dir or lies under it, comparing them
+// lexically. It returns false if dir is empty.
 func IsInside(path, dir string) bool {
 	return dir != "" && strings.HasPrefix(filepath.Clean(path)+"/", strings.TrimSuffix(filepath.Clean(dir), "/")+"/")
 }

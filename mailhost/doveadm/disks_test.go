@@ -7,14 +7,16 @@ import (
 	"testing"
 )
 
-// linkDisk imitates a mount without root, by a link to another file system.
+// linkDisk simulates a mount by symlinking to another file system, which
+// doesn't require root.
 func linkDisk(t *testing.T, dir string) {
 	if err := os.Symlink("/dev", dir); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// leaveOldCopy replaces such a disk by a directory that has an index of a mailbox.
+// leaveOldCopy "unmounts" a disk created by linkDisk, leaving a plain directory
+// that contains a stale mailbox index.
 func leaveOldCopy(t *testing.T, dir string, l Location) {
 	_ = os.Remove(dir)
 	_ = os.MkdirAll(l.Index, 0o700)
@@ -23,7 +25,7 @@ func leaveOldCopy(t *testing.T, dir string, l Location) {
 	}
 }
 
-func TestOnlyADiskAboveTheHomeIsMissed(t *testing.T) {
+func TestOnlyADiskAboveTheHomeIsReportedUnmounted(t *testing.T) {
 	for name, c := range map[string]struct {
 		home, mail string // relative to the mount point
 		isMissed   bool

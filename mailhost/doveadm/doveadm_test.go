@@ -20,17 +20,17 @@ func TestLoggedErrorFailsACommandOnAConnection(t *testing.T) {
 		{reply: "\n-\n", log: warning, hasFailed: true, exitCode: ExitIncomplete},
 	} {
 		values, verdict, _ := strings.Cut(strings.TrimSuffix(c.reply, "\n"), "\n")
-		if o := parseReply(Command{}, values, verdict, c.log); (o.Failure != "") != c.hasFailed || o.ExitCode != c.exitCode {
+		if o := parseResponse(Command{}, values, verdict, c.log); (o.Failure != "") != c.hasFailed || o.ExitCode != c.exitCode {
 			t.Errorf("%q with the log %q: %+v", c.reply, c.log, *o)
 		}
 	}
 }
 
-func TestOnlyNamesThatAreNoFoldersAreSkipped(t *testing.T) {
+func TestOnlyNonFoldersAreSkipped(t *testing.T) {
 	const parent = "\x04Mailbox Work: Failed to lookup mailbox status: Mailbox doesn't exist: Work\n"
 	const unreadable = "\x04Mailbox Sent: Failed to lookup mailbox status: Permission denied\n"
 	for log, hasFailed := range map[string]bool{parent: false, parent + unreadable: true, "": true} {
-		if o := parseReply(Command{SkipsNonFolders: true}, "a\t", "-NOTFOUND", log); (o.Failure != "") != hasFailed {
+		if o := parseResponse(Command{SkipsNonFolders: true}, "a\t", "-NOTFOUND", log); (o.Failure != "") != hasFailed {
 			t.Errorf("with the log %q: %+v", log, *o)
 		}
 	}
@@ -51,7 +51,7 @@ func TestSearcherFindsATextAcrossWrites(t *testing.T) {
 	}
 }
 
-func TestSearcherKeepsLittleOfAHugeField(t *testing.T) {
+func TestSearcherUsesBoundedMemory(t *testing.T) {
 	s := &searcher{wanted: []byte("wanted")}
 	_, _ = s.Write(make([]byte, 1<<20))
 	if len(s.tail) > len(s.wanted) {

@@ -11,53 +11,64 @@ import (
 	"mailraft/mailhost/userfiles"
 )
 
-// The service of a pair must know every few seconds which mailboxes have changed.
+// This file detects mailbox changes by calling stat on a few files. The
+// replication service checks every mailbox every few seconds, which would be
+// too expensive to do through Dovecot.
 //
-// Asking Dovecot about each mailbox would cost too much, so the service only looks at files. Dovecot records each change of
-// INBOX in the index log of that folder, and each change of another folder in the log of the folder list. It does so before
-// it confirms a delivery, and its own IMAP NOTIFY watches the same two files. Unlike events, files cannot be missed
-// while the service is down.
+// Dovecot records changes to INBOX in that folder's index log, and changes to
+// other folders in the folder list's log. It does so before acknowledging a
+// delivery, and its own IMAP NOTIFY watches the same two files. Unlike change
+// events, these can't be missed while the service is down.
 //
-// There is one exception: a delivery to a Maildir folder that another process has locked is not recorded until the folder is
-// read. So our hook touches a file in the user's home, the marker, before each delivery. The fingerprint shows that such a
-// delivery has begun, and changes again when it must have ended.
+// There's one exception: a delivery to a Maildir folder that another process
+// has locked isn't recorded until the folder is next read. To cover that, the
+// hook touches the marker file in the user's home directory before each
+// delivery. The fingerprint changes when the delivery starts, and again once it
+// must have finished.
 
-// A delivery takes less than usualDelivery, unless the disk hangs. The members give up after longestDelivery.
-const usualDelivery, longestDelivery = 10 * time.Second, 10 * time.Minute
+// A delivery finishes within usualDeliveryTime unless the disk hangs. Cluster
+// members time it out after maxDeliveryTime.
+const usualDeliveryTime, maxDeliveryTime = 10 * time.Second, 10 * time.Minute
 
-// Location says where a server keeps a mailbox.
+// Location holds a mailbox's directories on one server.
 type Location struct {
-	User  string `json:"User"`  // only in a survey
-	Index string `json:"Index"` // the directory with the index of INBOX; empty if it is unknown
-	Mail  string `json:"Mail"`  // the directory with the messages of INBOX, which may be on another disk
-	Home  string `json:"Home"`  // the directory with the marker
+	User  string `json:"User"`  // set only in surveys
+	Index string `json:"Index"` // INBOX index directory; empty if unknown
+	Mail  string `json:"Mail"`  // INBOX message directory, possibly on another disk
+	Home  string `json:"Home"`  // home directory, which holds the marker
 }
 
-// IsDbox reports whether the mailbox is an sdbox or an mdbox, to which each delivery writes the index. The path decides, because the
-// user database can override the format of the settings.
+// IsDbox reports whether the mailbox is in sdbox or mdbox format, where every
+// delivery updates the index. It goes by the path, because the user database
+// can override the format in Dovecot's settings.
 func (l Location) IsDbox() bool { return strings.HasSuffix(l.Mail, "/dbox-Mails") }
 
-// Fingerprint changes whenever Dovecot changes a mailbox, and sometimes when it only reads. Zero means that the index files
-// are missing, so the service must ask Dovecot.
+// Fingerprint is a hash that changes whenever Dovecot modifies a mailbox, and
+// sometimes when it only reads one. Zero means the index files are missing, so
+// the caller has to query Dovecot instead.
 //
-// Its high bits follow the index files, and its low bits the deliveries.
+// The high bits track the index files, and the low bits track deliveries.
 type Fingerprint uint64
 
 const (
-	deliveryBits Fingerprint = 1<<24 - 1
-	underWayBit  Fingerprint = 1
+	deliveryBits  Fingerprint = 1<<24 - 1
+	inProgressBit Fingerprint = 1
 )
 
-// IndexPart returns the part that changes with the index files.
+// IndexPart returns the bits that track the index files.
 func (f Fingerprint) IndexPart() Fingerprint { return f &^ deliveryBits }
 
-// DeliveryPart returns the part that changes when a delivery begins, and when it must have ended. It is zero if there was none.
+// DeliveryPart returns the bits that change when a delivery starts, and again
+// once it must have finished. They are zero if there have been no deliveries.
 func (f Fingerprint) DeliveryPart() Fingerprint { return f & deliveryBits }
 
-// IsDelivering reports whether a delivery may still be storing its message without a change of the fingerprint.
-func (f Fingerprint) IsDelivering() bool { return f&underWayBit != 0 }
+// IsDelivering reports whether a delivery may be in progress. If so, a message
+// could still be stored without changing the fingerprint.
+func (f Fingerprint) IsDelivering() bool { return f&inProgressBit != 0 }
 
-// NewFingerprint combines any description of the index files with the start of the last delivery, which may be zero.
+// NewFingerprint computes a fingerprint from index, an arbitrary description of
+// the index files' state, and deliveredAt, the start of the last delivery (zero
+// if none). The result also depends on how long ago that delivery started.
 func (l Location) NewFingerprint(index string, deliveredAt time.Time) Fingerprint {
 	f := hashText(index).IndexPart()
 	if deliveredAt.IsZero() {
@@ -65,10 +76,10 @@ func (l Location) NewFingerprint(index string, deliveredAt time.Time) Fingerprin
 	}
 
 	age := time.Since(deliveredAt).Abs()
-	mayHang := age <= longestDelivery && !l.IsDbox()
-	f |= hashText(fmt.Sprint(deliveredAt.UnixNano(), mayHang)).DeliveryPart() &^ underWayBit
-	if age < usualDelivery {
-		f |= underWayBit
+	mayHang := age <= maxDeliveryTime && !l.IsDbox()
+	f |= hashText(fmt.Sprint(deliveredAt.UnixNano(), mayHang)).DeliveryPart() &^ inProgressBit
+	if age < usualDeliveryTime {
+		f |= inProgressBit
 	}
 	return f
 }
@@ -91,5 +102,5 @@ func (l Location) takeFingerprint() Fingerprint {
 	if inbox, err := os.Stat(l.Index + "/dovecot.index.log"); err == nil {
 		index += fmt.Sprintln(inbox.Size(), inbox.ModTime().UnixNano())
 	}
-	return l.NewFingerprint(index, userfiles.FindLastDelivery(l.Home))
+	return l.NewFingerprint(index, userfiles.LastDelivery(l.Home))
 }

@@ -5,33 +5,39 @@ import (
 	"context"
 )
 
-// A user decides how long the header fields of her mail are. So a search through them must not keep the output in memory.
+// This file implements Command.FindsPrefix. Users control the size of their
+// messages' headers, so we search doveadm's output as it streams in rather than
+// buffering it.
 
-// findPrefix runs a command with FindsPrefix.
+// findPrefix runs a command that has FindsPrefix set.
 func (s Server) findPrefix(ctx context.Context, c Command) *Outcome {
-	// The doveadm server ends each value with a tab, and escapes the tabs within.
+	// The doveadm server terminates each value with a tab and escapes any tabs
+	// inside it, so a tab always marks the start of the next value.
 	if s.pool != nil && s.pool.isPreferred {
 		values := &searcher{wanted: []byte("\t" + c.FindsPrefix), tail: []byte("\t")}
 		c.sink = values
 		if o := s.pool.execute(ctx, c); o != nil {
-			return values.complete(o)
+			return values.setOutput(o)
 		}
 	}
 
-	// The program prints JSON, in which no value can imitate the start of the next one, because its quotes are escaped.
+	// The doveadm program prints JSON. Quotes inside values are escaped, so a
+	// value can't forge the start of another row.
 	rows := &searcher{wanted: []byte(`{"` + c.Columns + `":"` + c.FindsPrefix)}
 	c.sink = rows
-	return rows.complete(s.startProgram(ctx, c))
+	return rows.setOutput(s.startProgram(ctx, c))
 }
 
-// searcher looks for a text in all that is written to it, and keeps only as much as may be the start of that text.
+// searcher is an io.Writer that looks for wanted in a stream. It retains only
+// enough data to detect a match that spans writes.
 type searcher struct {
 	wanted, tail []byte
 	isFound      bool
 }
 
-// complete gives an outcome its output, which is empty unless the text was found.
-func (s *searcher) complete(o *Outcome) *Outcome {
+// setOutput replaces o.Output with the search text if it was found, or nil if
+// not, and returns o.
+func (s *searcher) setOutput(o *Outcome) *Outcome {
 	if o.Output = nil; s.isFound {
 		o.Output = s.wanted
 	}

@@ -20,15 +20,17 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// The update of an installer can rewrite the files of Dovecot, and an edit can override our settings. This file lets a service
-// find that out. It changes no setting.
+// This file lets the watchdog detect when Dovecot has lost our settings, for
+// example because a third-party installer rewrote its configuration or an admin
+// overrode them. Nothing here modifies the configuration.
 
-// CheckSetup returns an error if Dovecot lacks settings that "mailraft host connect" would give it now. Comments and the text
-// of our own files do not count, because they differ between versions of mailraft.
+// CheckSetup returns an error if Dovecot is missing any settings that "mailraft
+// host connect" would apply now. It compares parsed settings rather than text,
+// because comments and formatting vary between mailraft versions.
 func CheckSetup(ctx context.Context, server doveadm.Server) error {
 	s, err := NewSetup(ctx, server)
 	if err != nil {
-		return hideSettings(err)
+		return redactConfigError(err)
 	}
 
 	if err := s.checkIncluded(); err != nil {
@@ -39,16 +41,17 @@ func CheckSetup(ctx context.Context, server doveadm.Server) error {
 	if err != nil {
 		return err
 	}
-	// s.Moved has the ports as they were when HAProxy took them over.
+	// s.Moved records the ports as they were when HAProxy took them over.
 	if !reflect.DeepEqual(ports, s.Moved) {
 		return errors.New("the mail client ports have changed")
 	}
 
-	// Plan the setup again, without asking the user database. The plan lists only the files that would change.
-	s.skipsUsers = true
+	// A fresh plan lists exactly the files that are out of date. Skip the
+	// userdb checks, since a userdb outage isn't a configuration problem.
+	s.skipUserdb = true
 	plan, err := s.Plan(ctx)
 	if err != nil {
-		return hideSettings(err)
+		return redactConfigError(err)
 	}
 	for _, f := range plan.Files {
 		if err := s.checkFile(ctx, f); err != nil {
@@ -58,9 +61,10 @@ func CheckSetup(ctx context.Context, server doveadm.Server) error {
 	return nil
 }
 
-// checkIncluded returns an error unless Dovecot uses the files of an earlier setup.
+// checkIncluded returns an error unless setup has been run and the main
+// configuration file still includes our settings.
 func (s *Setup) checkIncluded() error {
-	text, _ := system.ReadFile(s.Config) // NewSetup has read it
+	text, _ := system.ReadFile(s.Config) // NewSetup already read it successfully
 	if !includePattern.Match(text) {
 		return fmt.Errorf("%s no longer includes mailraft/mailraft.conf", s.Config)
 	}
@@ -70,43 +74,47 @@ func (s *Setup) checkIncluded() error {
 	return nil
 }
 
-// PlanRenewal returns the changes that bring our files to this version of mailraft, with the options of the last setup. The plan
-// needs no user database, and leaves the administrator's main file alone.
-func (s *Setup) PlanRenewal(ctx context.Context) (*Plan, error) {
+// PlanReconfigure returns a plan that regenerates our files for this version of
+// mailraft, using the saved options. It doesn't query the userdb or touch the
+// main configuration file, and it fails if that file no longer includes ours.
+func (s *Setup) PlanReconfigure(ctx context.Context) (*Plan, error) {
 	if err := s.checkIncluded(); err != nil {
 		return nil, fmt.Errorf(`%w; run "mailraft dovecot setup"`, err)
 	}
 
-	s.skipsUsers = true
+	s.skipUserdb = true
 	plan, err := s.Plan(ctx)
 	if err != nil {
-		return nil, hideSettings(err)
+		return nil, redactConfigError(err)
 	}
 	plan.Files = slices.DeleteFunc(plan.Files, func(f File) bool { return f.Path == s.Config })
 	return plan, nil
 }
 
-// checkFile returns an error if a planned change of a file would change what Dovecot does.
+// checkFile returns an error if f is missing or if applying it would change any
+// settings.
 func (s *Setup) checkFile(ctx context.Context, f File) error {
-	var wanted, present settings
+	var want, got settings
 	switch {
 	case !f.exists:
 		return fmt.Errorf("%s is missing", f.Path)
 	case f.Path == s.Config:
-		// Lines follow ours. They do no harm if the settings are the same as with our line at the end.
+		// The admin has probably added lines after our include. That's harmless
+		// as long as moving the include back to the end yields the same
+		// settings.
 		err := s.withConfig(f.New, func(path string) (err error) {
-			wanted, err = readSettings(ctx, path)
+			want, err = readSettings(ctx, path)
 			return err
 		})
 		if err != nil {
-			return hideSettings(err)
+			return redactConfigError(err)
 		}
-		present = s.current
+		got = s.current
 	case filepath.Ext(f.Path) == ".conf":
-		wanted, present = parseSettings(f.New), parseSettings(f.Old)
+		want, got = parseSettings(f.New), parseSettings(f.Old)
 	}
 
-	switch name := findDifference(wanted, present); {
+	switch name := firstDifference(want, got); {
 	case strings.HasPrefix(name, "imapsieve_"), name == "sieve_script_type":
 		return errors.New("the imapsieve rules have changed since setup, so moving mail or spam training may fail")
 	case name != "":
@@ -115,8 +123,9 @@ func (s *Setup) checkFile(ctx context.Context, f File) error {
 	return nil
 }
 
-// findDifference returns the name of a setting that only one list has, or that has another value there. It is empty if there is none.
-func findDifference(a, b settings) string {
+// firstDifference returns the name of the first setting that differs between a
+// and b or appears in only one of them. It returns "" if they match.
+func firstDifference(a, b settings) string {
 	for _, s := range slices.Concat(a, b) {
 		isSame := func(other setting) bool {
 			isSameSetting := other.name == s.name && slices.Equal(other.sections, s.sections)
@@ -129,28 +138,34 @@ func findDifference(a, b settings) string {
 	return ""
 }
 
-var configErrorPlace = regexp.MustCompile(`Error in configuration file ([^\s:]+(?: line \d+)?)`)
+var configErrorLocation = regexp.MustCompile(`Error in configuration file ([^\s:]+(?: line \d+)?)`)
 
-// IsConfigError reports whether a program of Dovecot has failed because it cannot read the settings. Its exit code does not tell.
-func IsConfigError(err error) bool { return err != nil && configErrorPlace.MatchString(err.Error()) }
+// IsConfigError reports whether err comes from a Dovecot program that couldn't
+// load its configuration. It matches the message because there is no distinct
+// exit code.
+func IsConfigError(err error) bool { return err != nil && configErrorLocation.MatchString(err.Error()) }
 
-// hideSettings keeps only the place of an error in the settings, because doveconf may quote a password.
-func hideSettings(err error) error {
-	if place := configErrorPlace.FindStringSubmatch(err.Error()); place != nil {
-		return fmt.Errorf(`"doveconf -n" reports an error in %s`, place[1])
+// redactConfigError reduces a configuration error to its file and line, because
+// doveconf's message may quote a password. Other errors are returned unchanged.
+// err must not be nil.
+func redactConfigError(err error) error {
+	if location := configErrorLocation.FindStringSubmatch(err.Error()); location != nil {
+		return fmt.Errorf(`"doveconf -n" reports an error in %s`, location[1])
 	}
 	return err
 }
 
-// DigestConfig returns a text that changes with the effective settings, and with each file in the directory of the configuration.
+// DigestConfig returns a hash of Dovecot's effective settings and of the
+// metadata of every file under its configuration directory. Callers can skip
+// CheckSetup while the hash is unchanged.
 func DigestConfig(ctx context.Context, s doveadm.Server) (string, error) {
-	_, config, err := findInstallation(ctx, s)
+	_, config, err := detectInstallation(ctx, s)
 	if err != nil {
-		return "", hideSettings(err)
+		return "", redactConfigError(err)
 	}
 	effective, err := doveadm.RunProgram(ctx, "doveconf", "-c", config, "-nP")
 	if err != nil {
-		return "", hideSettings(err)
+		return "", redactConfigError(err)
 	}
 
 	digest := sha256.New()
@@ -158,16 +173,16 @@ func DigestConfig(ctx context.Context, s doveadm.Server) (string, error) {
 	err = fs.WalkDir(os.DirFS(system.Path(filepath.Dir(config))), ".", func(name string, _ fs.DirEntry, _ error) error {
 		info, err := system.Stat(filepath.Join(filepath.Dir(config), name))
 		if err != nil || strings.HasPrefix(info.Name(), files.TemporaryPrefix) {
-			return nil // a file that is missing changes the digest too
+			return nil // omitting the entry also changes the digest
 		}
 
 		owner := info.Sys().(*syscall.Stat_t)
 		fmt.Fprintln(digest, name, info.Mode(), owner.Uid, owner.Gid)
 		switch {
 		case info.IsDir():
-			// Our temporary files change the time of a directory.
+			// Ignore a directory's mtime, which our temporary files change.
 		case strings.HasPrefix(name, "mailraft/"):
-			fmt.Fprintln(digest, info.Size()) // a renewal that was undone changes only the time
+			fmt.Fprintln(digest, info.Size()) // no mtime: a rolled-back reconfigure changes it
 		default:
 			fmt.Fprintln(digest, info.Size(), info.ModTime().UnixNano())
 		}
@@ -176,7 +191,8 @@ func DigestConfig(ctx context.Context, s doveadm.Server) (string, error) {
 	return fmt.Sprintf("%x", digest.Sum(nil)), err
 }
 
-// ReadLMTPPorts returns the ports on which Dovecot serves LMTP, or none if its settings cannot be read.
+// ReadLMTPPorts returns Dovecot's LMTP ports, or nil if its configuration can't
+// be read.
 func ReadLMTPPorts(ctx context.Context, s doveadm.Server) []string {
 	args := []string{"-n"}
 	if s.Config != "" {
@@ -186,12 +202,13 @@ func ReadLMTPPorts(ctx context.Context, s doveadm.Server) []string {
 	return (&Setup{current: parseSettings(out)}).ListLMTPPorts()
 }
 
-// Instance says where a Dovecot has its files. Its methods run no program, so they also work while the settings have an error.
+// Instance locates the files of a Dovecot installation. Its methods don't run
+// any Dovecot programs, so they keep working if the configuration later breaks.
 type Instance struct{ ownDir, baseDir string }
 
-// FindInstance returns the places of a Dovecot's files, or the zero value and an error.
-func FindInstance(ctx context.Context, s doveadm.Server) (i Instance, err error) {
-	if _, s.Config, err = findInstallation(ctx, s); err != nil {
+// DetectInstance returns the Instance for s. On error, it returns the zero Instance.
+func DetectInstance(ctx context.Context, s doveadm.Server) (i Instance, err error) {
+	if _, s.Config, err = detectInstallation(ctx, s); err != nil {
 		return Instance{}, err
 	}
 	if i.baseDir, err = s.ReadSetting(ctx, "base_dir"); err != nil {
@@ -201,12 +218,12 @@ func FindInstance(ctx context.Context, s doveadm.Server) (i Instance, err error)
 	return i, nil
 }
 
-// ListMovedPorts returns the ports that HAProxy has taken over.
-func (i Instance) ListMovedPorts() []UserPort {
+// MovedPorts returns the mail client ports that HAProxy has taken over.
+func (i Instance) MovedPorts() []UserPort {
 	return files.ReadState[Options](system.ReadFile, filepath.Join(i.ownDir, optionsFile)).Moved // CheckSetup reports a missing file
 }
 
-// IsRunning reports whether the master process of Dovecot exists.
+// IsRunning reports whether Dovecot's master process is alive.
 func (i Instance) IsRunning() bool {
 	text, _ := system.ReadFile(filepath.Join(i.baseDir, "master.pid"))
 	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))

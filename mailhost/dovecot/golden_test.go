@@ -12,7 +12,7 @@ import (
 	"mailraft/mailhost/hosttest"
 )
 
-// planPair plans the setup of a server of a pair behind HAProxy.
+// planPair plans the setup of one server in a pair behind HAProxy.
 func planPair(t *testing.T, h *hosttest.Host) (*Plan, error) {
 	s, err := NewSetup(t.Context(), doveadm.Server{})
 	h.Must(err)
@@ -50,7 +50,7 @@ func TestGoldenPlans(t *testing.T) {
 	})
 }
 
-func TestGoldenRefusals(t *testing.T) {
+func TestGoldenRejections(t *testing.T) {
 	const settings, fields = "doveconf -aP", "doveadm -f tab user -- anna@example.org"
 	var all string
 	for _, c := range []struct{ site, command, lines string }{
@@ -79,7 +79,7 @@ func TestGoldenRefusals(t *testing.T) {
 		{"Modoboa", settings, "service postlogin {; chroot = empty; }"},
 	} {
 		h := hosttest.New(t, c.site)
-		h.Answers[c.command] = strings.ReplaceAll(c.lines, "; ", "\n") + "\n" + h.Answers[c.command] // the first value counts
+		h.Outputs[c.command] = strings.ReplaceAll(c.lines, "; ", "\n") + "\n" + h.Outputs[c.command] // the first value counts
 		_, err := planPair(t, h)
 		all += fmt.Sprintf("==== %s with %s\n%v\n", c.site, c.lines, err)
 	}
@@ -88,8 +88,8 @@ func TestGoldenRefusals(t *testing.T) {
 
 func TestDirectoryWithTheSocketOfAnotherProgramIsKept(t *testing.T) {
 	h := hosttest.New(t, hosttest.BaseSite)
-	h.Answers["doveconf -aP"] = "plugin {\nsieve_execute_socket_dir = filters\n}\n" + h.Answers["doveconf -aP"]
-	h.WriteFile(strings.TrimSpace(h.Answers["doveconf -hPx base_dir"])+"/filters/spam", "")
+	h.Outputs["doveconf -aP"] = "plugin {\nsieve_execute_socket_dir = filters\n}\n" + h.Outputs["doveconf -aP"]
+	h.WriteFile(strings.TrimSpace(h.Outputs["doveconf -hPx base_dir"])+"/filters/spam", "")
 	plan, err := planPair(t, h)
 	h.Must(err)
 	h.Must(plan.Apply(t.Context()))
@@ -108,7 +108,7 @@ func TestCheckSetupReportsALaterImapsieveRule(t *testing.T) {
 	h.Must(err)
 	h.Must(plan.Apply(t.Context()))
 
-	h.Answers["doveconf -aP"] += "plugin {\nimapsieve_mailbox3_name = *\nimapsieve_mailbox3_from = Spam\n}\n"
+	h.Outputs["doveconf -aP"] += "plugin {\nimapsieve_mailbox3_name = *\nimapsieve_mailbox3_from = Spam\n}\n"
 	if err := CheckSetup(t.Context(), doveadm.Server{}); err == nil || !strings.Contains(err.Error(), "imapsieve rules have changed") {
 		t.Errorf("CheckSetup returned %v", err)
 	}
@@ -120,14 +120,14 @@ func TestRejectedSettingsAreUndone(t *testing.T) {
 	plan, err := planPair(t, h)
 	h.Must(err)
 
-	h.Answers["doveconf -n"] = "exit status 89\n"
+	h.Outputs["doveconf -n"] = "exit status 89\n"
 	err = plan.Apply(t.Context())
 	if left := hosttest.Diff(before, h.DescribeFiles("/etc")); err == nil || left != "" {
 		t.Errorf("the setup returns %v, and leaves:\n%s", err, left)
 	}
 }
 
-func TestLinkedFileKeepsItsPlaceAndMode(t *testing.T) {
+func TestWritePreservesSymlinkAndMode(t *testing.T) {
 	h := hosttest.New(t, hosttest.BaseSite)
 	h.WriteFile("/srv/dovecot.conf", "old\n")
 	link, target := system.Path(hosttest.DovecotConfig), system.Path("/srv/dovecot.conf")

@@ -14,13 +14,19 @@ import (
 	"mailraft/mailhost/hook"
 )
 
-// No user can log in while the hook is missing, or does not fit its settings. So Dovecot runs a copy among our other files, and not
-// the program of the package. A renewal replaces that copy in one step, and the removal of the package leaves it alone.
+// Nobody can log in if the hook is missing or doesn't match its settings.
+// Dovecot therefore runs a copy that we keep next to our configuration, rather
+// than the packaged binary. Reconfiguring replaces the copy atomically, and
+// removing the package leaves it in place.
 
-// Hook returns the path of the copy. Only root can read it, so Linux lets no user attach to a hook that is not root: see ptrace(2).
+// Hook returns the path of the copy of the hook that Dovecot runs. Only root
+// can read the file, which stops users from attaching to the hook even when it
+// runs unprivileged. See ptrace(2).
 func (l Layout) Hook() string { return filepath.Join(l.Server().OwnDir(), doveadm.Hook) }
 
-// addHook reads the program to copy from beside mailraft, and records which system users run it in a login.
+// addHook loads the hook binary from the directory of the running executable
+// and records which accounts run it at login. It must run after addLock, which
+// fills in a.Logins.
 func (a *additions) addHook(ctx context.Context) error {
 	self, err := system.Executable()
 	if err != nil {
@@ -43,14 +49,16 @@ func (a *additions) addHook(ctx context.Context) error {
 	}
 
 	if s.IsLoginUnprivileged {
-		a.addLookup()
+		a.addUserdbSocket()
 	}
 	return err
 }
 
-// addLookup adds a socket on which the system user in mail_uid can look up mailboxes. Dovecot needs its name for that.
-func (a *additions) addLookup() {
-	a.MailUser = a.own.get("imap", "mail_uid")
+// addUserdbSocket adds a socket on which the mail_uid account can query the
+// userdb. Dovecot needs the socket's owner as a name, so a numeric mail_uid is
+// resolved first.
+func (a *additions) addUserdbSocket() {
+	a.MailUser = a.site.get("imap", "mail_uid")
 	if _, err := strconv.Atoi(a.MailUser); err == nil {
 		owner, err := system.LookupUserID(a.MailUser)
 		if err != nil {
@@ -67,29 +75,32 @@ func (a *additions) addLookup() {
 	}
 }
 
-// wrapSendmail lets LMTP of Dovecot 2.3 send the mail of Sieve through the hook, which keeps the secret of the pair from the recipient.
+// wrapSendmail makes Dovecot 2.3 send Sieve redirects and replies through the
+// hook. Otherwise sendmail would inherit LMTP's sockets, which the recipient
+// could use to read the pair's secret.
 func (a *additions) wrapSendmail(ctx context.Context) {
 	if a.Version != "2.3" || !a.isPair() || a.Sendmail(ctx) == "" {
 		return
 	}
-	a.SendmailPath = a.Hook() + " " + hook.OpSendmail + " " + a.own.get("lmtp", "sendmail_path")
+	a.SendmailPath = a.Hook() + " " + hook.OpSendmail + " " + a.site.get("lmtp", "sendmail_path")
 
-	// The hook inherits the limit of LMTP, and Go reserves about a gigabyte of addresses at its start.
+	// The hook inherits LMTP's vsz_limit, and the Go runtime reserves about 1
+	// GB of address space at startup.
 	const needed, unlimited, unset = 2 << 30, 0, "18446744073709551615 B"
-	own := strings.TrimPrefix(a.own.get("", "service lmtp/vsz_limit"), unset)
-	limit := parseSize(cmp.Or(own, a.own.get("", "default_vsz_limit")))
+	serviceLimit := strings.TrimPrefix(a.site.get("", "service lmtp/vsz_limit"), unset)
+	limit := parseSize(cmp.Or(serviceLimit, a.site.get("", "default_vsz_limit")))
 	if limit != unlimited && limit < needed {
 		a.LMTPSizeLimit = fmt.Sprint(needed>>30, "G")
 	}
 }
 
-// describeHook returns the text of hook.SettingsFile.
-func (a *additions) describeHook() string {
+// renderHookSettings returns the contents of hook.SettingsFile.
+func (a *additions) renderHookSettings() string {
 	s := a.hookSettings
-	s.Version, s.Config, s.StateDir, s.RehearsalDir = a.Version, a.Config, a.StateDir, a.RehearsalDir()
+	s.Version, s.Config, s.StateDir, s.SelfTestDir = a.Version, a.Config, a.StateDir, a.SelfTestDir()
 	s.Patterns, s.Expunged, s.SieveKey = a.Patterns, a.Expunged, a.SieveKey
-	s.DefaultUID, s.DefaultGID = a.own.get("", "mail_uid"), a.own.get("", "mail_gid")
+	s.DefaultUID, s.DefaultGID = a.site.get("", "mail_uid"), a.site.get("", "mail_gid")
 
-	text, _ := json.MarshalIndent(s, "", "  ") // strings cannot fail
+	text, _ := json.MarshalIndent(s, "", "  ") // marshaling plain values can't fail
 	return string(text) + "\n"
 }

@@ -24,7 +24,7 @@ import (
 // skipRule is an imapsieve rule for Dovecot 2.3 that keeps scripts from running
 // on copies to Expunged.
 type skipRule struct {
-	Prefix string // of its settings, such as "imapsieve_mailbox3"
+	Prefix string // setting name prefix, such as "imapsieve_mailbox3"
 	From   string // pattern for the source folder
 }
 
@@ -32,7 +32,7 @@ type skipRule struct {
 // or returns an error that says what the admin has to change.
 func (a *additions) exemptFromImapsieve() error {
 	switch {
-	case !a.own.lists("imap", "mail_plugins", "imap_sieve"):
+	case !a.site.listContains("imap", "mail_plugins", "imap_sieve"):
 		return nil
 	case a.Version == "2.3":
 		return a.addSkipRules()
@@ -54,7 +54,7 @@ type nestedScript struct {
 // overrideNestedScripts finds the scripts that we have to disable by name.
 func (a *additions) overrideNestedScripts() error {
 	var found preflightErrors
-	for _, s := range a.own {
+	for _, s := range a.site {
 		script := nestedScript{Name: s.enclosing("sieve_script"), From: s.enclosing("imapsieve_from")}
 		folder := cmp.Or(s.enclosing("mailbox"), "*")
 		hasCause := strings.HasSuffix(s.name, "cause") || strings.EqualFold(s.name, "copy") // doveconf may print the list as a section
@@ -63,7 +63,7 @@ func (a *additions) overrideNestedScripts() error {
 		}
 
 		switch {
-		case otherFilter.MatchString(s.sections[0]):
+		case conditionalSection.MatchString(s.sections[0]):
 			found.add(conditionalRuleFormat, s.sections[0])
 		case s.enclosing("namespace") == "" && s.enclosing("mailbox") == "":
 			// Our general setting wins.
@@ -80,8 +80,8 @@ const conditionalRuleFormat = `the imapsieve rules in "%s" could keep users from
 // that would still break MOVE or stop working.
 func (a *additions) addSkipRules() error {
 	var found preflightErrors
-	for _, s := range a.own {
-		if strings.HasPrefix(s.name, "imapsieve_mailbox") && otherFilter.MatchString(s.sections[0]) {
+	for _, s := range a.site {
+		if strings.HasPrefix(s.name, "imapsieve_mailbox") && conditionalSection.MatchString(s.sections[0]) {
 			found.add(conditionalRuleFormat, s.sections[0])
 		}
 	}
@@ -89,7 +89,7 @@ func (a *additions) addSkipRules() error {
 	// Dovecot reads rules until it finds one without a name.
 	var sources []string
 	number := 1
-	get := func(field string) string { return a.own.getOfPlugin("imap", rulePrefix(number)+"_"+field) }
+	get := func(field string) string { return a.site.getPluginSetting("imap", rulePrefix(number)+"_"+field) }
 	for ; get("name") != ""; number++ {
 		runsOnCopy := get("causes") == "" || strings.Contains(strings.ToUpper(get("causes")), "COPY")
 		switch {
@@ -123,7 +123,7 @@ func (a *additions) addSkipRules() error {
 // allowsUserScripts reports whether users can attach a script of their own to
 // all folders (RFC 6785, section 2.3.1).
 func (a *additions) allowsUserScripts() bool {
-	return a.own.getOfPlugin("imap", "imapsieve_url") != "" && a.own.get("imap", "imap_metadata") == "yes"
+	return a.site.getPluginSetting("imap", "imapsieve_url") != "" && a.site.get("imap", "imap_metadata") == "yes"
 }
 
 func rulePrefix(number int) string { return fmt.Sprint("imapsieve_mailbox", number) }

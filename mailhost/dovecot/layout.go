@@ -12,51 +12,56 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// RemovedFolder keeps the mail that doveadm removes, and so all mail that a synchronization removes. Each server has its
-// own, in a namespace that only doveadm knows. Users do not see it, and it is not synchronized. No user can create a folder
-// with two slashes in a row, so none is mistaken for it.
+// RemovedFolder retains messages that doveadm expunges, including all those
+// removed by replication. It lives in a namespace that is defined only for
+// doveadm, so users can't see it. It isn't replicated, so each server has its
+// own. The double slash in its prefix rules out a collision, because users
+// can't create such a name.
 const (
 	RemovedPrefix = "Mailraft//Removed/"
 	RemovedFolder = RemovedPrefix + "mail"
 )
 
-// Layout is what we need to know about the mailboxes of a Dovecot. Both servers of a pair must have the same.
+// Layout describes how a Dovecot server organizes its mailboxes. Both servers
+// in a pair must have the same layout.
 type Layout struct {
 	Version  string // "2.3" or "2.4"
-	Config   string // main configuration file, as an absolute path
-	StateDir string // our directory below Dovecot's state_dir
+	Config   string // absolute path of the main configuration file
+	StateDir string // our subdirectory of Dovecot's state_dir
 
-	inbox    string // section of the namespace with INBOX, such as "namespace inbox"
-	Prefix   string // of that namespace
-	Expunged string // mail.ExpungedFolder with that prefix
-	Format   string // such as "maildir"; empty if Dovecot detects it, or the user database sets it
-	// Patterns match the user's own folders, which are those of that namespace. In a pattern of doveadm, "*" enters no other
-	// namespace. A query without a pattern also covers virtual folders, and each inbox that a colleague shares with the user.
+	inbox    string // section of the INBOX namespace, such as "namespace inbox"
+	Prefix   string // prefix of the INBOX namespace
+	Expunged string // Prefix + mail.ExpungedFolder
+	Format   string // such as "maildir"; empty if autodetected or set by the userdb
+	// Patterns are the doveadm mailbox patterns that match a user's own
+	// folders, meaning those in the INBOX namespace. They rely on "*" not
+	// crossing into other namespaces. A query with no pattern would also cover
+	// virtual folders and inboxes shared by other users.
 	Patterns []string
 
-	Naming mail.Naming // how LMTP finds the name of a user
+	Naming mail.Naming // how LMTP maps an address to a username
 
-	TrustsIndexes bool // doveadm may answer from the index of a Maildir, without having looked for new files
+	TrustsIndexes bool // doveadm may use a Maildir's index without checking for new files
 
-	HasListIndex bool        // Dovecot keeps an index of the folder list, as it does by default
-	HasQuota     bool        // doveadm loads the plugin quota
-	HasWelcome   bool        // logins or deliveries load the welcome plugin
-	HasShared    bool        // there is a shared namespace
-	MayShare     bool        // there is one, or a disabled one that the user database may enable
-	foreign      []string    // how the names of shared and public folders begin
-	namespaces   []namespace // all but the one with INBOX, and disabled ones
-	views        []namespace // those that show the folders of a user, also disabled ones; the one with INBOX is the first
+	HasListIndex    bool        // mailbox_list_index is enabled (the default)
+	HasQuota        bool        // doveadm loads the quota plugin
+	HasWelcome      bool        // logins or deliveries load the welcome plugin
+	HasShared       bool        // a shared namespace is enabled
+	MayShare        bool        // a shared namespace exists, even if only the userdb can enable it
+	foreignPrefixes []string    // name prefixes of shared and public folders
+	namespaces      []namespace // enabled namespaces, except the INBOX namespace
+	views           []namespace // all that expose a user's folders, even if disabled; INBOX's is first
 }
 
-// namespace is a namespace of Dovecot (RFC 2342).
+// namespace is an IMAP namespace (RFC 2342) as configured in Dovecot.
 type namespace struct {
 	section, prefix         string
 	kind                    namespaceKind
 	hasOwnLocation, isAlias bool
-	isHidden, isListed      bool // in the replies to NAMESPACE and to LIST
+	isHidden, isListed      bool // isHidden: omitted from NAMESPACE; isListed: shown in LIST
 }
 
-// showsOwnFolders reports whether a namespace has the same folders as the one with INBOX.
+// showsOwnFolders reports whether n exposes the same folders as the INBOX namespace.
 func (n namespace) showsOwnFolders() bool { return n.kind == personal && !n.hasOwnLocation }
 
 type namespaceKind int
@@ -68,21 +73,22 @@ const (
 	public
 )
 
-// ReadLayout returns the layout of a Dovecot.
+// ReadLayout runs doveconf to determine the layout of s. It returns an error
+// for versions other than 2.3 and 2.4.
 func ReadLayout(ctx context.Context, s doveadm.Server) (Layout, error) {
 	l, _, err := readLayout(ctx, s)
 	return l, err
 }
 
-// nameInbox returns the name of the namespace with INBOX.
-func (l Layout) nameInbox() string { return strings.TrimPrefix(l.inbox, "namespace ") }
+// inboxName returns the name of the INBOX namespace.
+func (l Layout) inboxName() string { return strings.TrimPrefix(l.inbox, "namespace ") }
 
-// Server returns the Dovecot that has this layout.
+// Server returns a handle for running doveadm with l's configuration.
 func (l Layout) Server() doveadm.Server { return doveadm.Server{Config: l.Config} }
 
-// readLayout returns the layout, and all settings.
+// readLayout is like ReadLayout but also returns the settings it read.
 func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, err error) {
-	if l.Version, l.Config, err = findInstallation(ctx, s); err != nil {
+	if l.Version, l.Config, err = detectInstallation(ctx, s); err != nil {
 		return l, nil, err
 	}
 	if l.Config, err = filepath.Abs(l.Config); err != nil {
@@ -91,19 +97,19 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 	if all, err = readSettings(ctx, l.Config); err != nil {
 		return l, nil, err
 	}
-	if l.StateDir, err = l.Server().FindStateDir(ctx); err != nil {
+	if l.StateDir, err = l.Server().ReadStateDir(ctx); err != nil {
 		return Layout{}, nil, err
 	}
 
 	l.inbox = "namespace inbox"
-	if inbox, exists := all.findWith("namespace*/inbox", "yes"); exists {
+	if inbox, exists := all.findWithValue("namespace*/inbox", "yes"); exists {
 		l.inbox = inbox.sections[0]
 	}
 
 	l.Prefix = all.get("imap", l.inbox+"/prefix")
 	l.HasListIndex = all.get("lmtp", "mailbox_list_index") != "no" && all.get("imap", "mailbox_list_index") != "no"
 	l.TrustsIndexes = slices.ContainsFunc(all, allowsDirtySyncs) || slices.ContainsFunc(all, limitsLockTimeout)
-	l.HasQuota = all.lists("doveadm", "mail_plugins", "quota")
+	l.HasQuota = all.listContains("doveadm", "mail_plugins", "quota")
 	l.HasWelcome = all.loadsPlugin("welcome")
 	l.Naming = readNaming(all)
 	l.Expunged = l.Prefix + mail.ExpungedFolder
@@ -112,20 +118,20 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 		l.Patterns = append(l.Patterns, "INBOX")
 	}
 
-	home := cmp.Or(findLocation(all, l.inbox), all.get("imap", "mail_location"), all.get("imap", "mail_driver"))
+	home := cmp.Or(namespaceLocation(all, l.inbox), all.get("imap", "mail_location"), all.get("imap", "mail_driver"))
 	l.Format, _, _ = strings.Cut(home, ":")
 
-	// Sort the other namespaces. The lock on Expunged must cover each of the views. foreign lets IsForeign recognize folders that
-	// are not the user's own, and the setup checks the namespaces.
+	// Classify the other namespaces. Expunged must be locked in every view,
+	// since each is another way to reach it.
 	l.views = []namespace{{section: l.inbox, prefix: l.Prefix}}
 	for _, p := range all.find("namespace*/prefix") {
 		n := readNamespace(all, p, home)
-		isSecondName := n.showsOwnFolders() && n.section != l.inbox
-		if isSecondName || n.kind == shared {
+		aliasesInbox := n.showsOwnFolders() && n.section != l.inbox
+		if aliasesInbox || n.kind == shared {
 			l.views = append(l.views, n)
 		}
-		if n.kind == shared || n.kind == public { // also a disabled one, because the user database may enable it
-			l.foreign = append(l.foreign, prefixEnd.ReplaceAllString(n.prefix, ""))
+		if n.kind == shared || n.kind == public { // even if disabled, since the userdb may enable it
+			l.foreignPrefixes = append(l.foreignPrefixes, prefixEnd.ReplaceAllString(n.prefix, ""))
 			l.MayShare = l.MayShare || n.kind == shared
 		}
 		if n.section != l.inbox && all.get("imap", n.section+"/disabled") != "yes" {
@@ -136,25 +142,29 @@ func readLayout(ctx context.Context, s doveadm.Server) (l Layout, all settings, 
 	return l, all, nil
 }
 
-// allowsDirtySyncs reports whether a setting lets Dovecot trust an index. Dovecot 2.4 prints the start of its name as a section.
+// allowsDirtySyncs reports whether s enables a very_dirty_syncs option, which
+// makes Dovecot trust its index. Only the suffix is matched because Dovecot 2.4
+// prints the start of the name as a section.
 func allowsDirtySyncs(s setting) bool {
 	return strings.HasSuffix(s.name, "very_dirty_syncs") && s.value == "yes"
 }
 
-// limitsLockTimeout reports whether a setting lets Dovecot give up early on a locked folder. It then uses the index, without an error.
+// limitsLockTimeout reports whether s lets Dovecot stop waiting for a locked
+// folder early, in which case it silently falls back to the index.
 func limitsLockTimeout(s setting) bool {
 	return s.name == "mail_max_lock_timeout" && s.value != "0"
 }
 
-// readNamespace returns the namespace to which a setting prefix belongs. home is the location of the user's mail.
+// readNamespace returns the namespace that contains the given prefix setting.
+// home is the mail location of the INBOX namespace.
 func readNamespace(all settings, prefix setting, home string) namespace {
 	n := namespace{section: prefix.sections[0], prefix: prefix.value}
 	get := func(name string) string { return all.get("imap", n.section+"/"+name) }
-	location := findLocation(all, n.section)
+	location := namespaceLocation(all, n.section)
 
 	isElsewhere := location != "" && location != home
 	n.hasOwnLocation = isElsewhere || get("mail_path") != ""
-	n.isAlias = len(all.find(n.section+"/alias_for")) > 0 // in Dovecot 2.3, its value is a prefix, and can be empty
+	n.isAlias = len(all.find(n.section+"/alias_for")) > 0 // in Dovecot 2.3, the value is a prefix and may be empty
 	n.isHidden, n.isListed = get("hidden") == "yes", get("list") != "no"
 
 	switch {
@@ -168,11 +178,12 @@ func readNamespace(all settings, prefix setting, home string) namespace {
 	return n
 }
 
-func findLocation(all settings, section string) string {
+func namespaceLocation(all settings, section string) string {
 	return cmp.Or(all.get("imap", section+"/location"), all.get("imap", section+"/mail_driver"))
 }
 
-// userNameFormats has the values of auth_username_format that the boundary can imitate, without their spaces.
+// userNameFormats lists the auth_username_format values that cluster members
+// can emulate. The keys have their spaces removed.
 var userNameFormats = map[string]mail.Naming{
 	"":                       {},
 	"%u":                     {},
@@ -186,7 +197,7 @@ var userNameFormats = map[string]mail.Naming{
 	"%{user|lower|username}": {IsLowerCase: true, DropsDomain: true},
 }
 
-// readNaming returns how LMTP turns an address into the name that it looks up.
+// readNaming determines how LMTP maps an address to a username.
 func readNaming(all settings) mail.Naming {
 	naming, isKnown := userNameFormats[strings.ReplaceAll(all.get("lmtp", "auth_username_format"), " ", "")]
 	naming.IsUnknown = !isKnown
@@ -194,11 +205,13 @@ func readNaming(all settings) mail.Naming {
 	return naming
 }
 
-// prefixEnd matches what the prefix of a namespace does not share with all of its folders: the variables for the owner,
-// and the separator, which the name of its root lacks.
+// prefixEnd matches the end of a namespace prefix that isn't common to all of
+// its folders: either everything from the first owner variable on, or the
+// trailing separator, which the root folder's name doesn't have.
 var prefixEnd = regexp.MustCompile(`[%$].*|.$`)
 
-// IsForeign reports whether a folder may be a shared or a public one, judged by its name.
+// IsForeign reports whether folder's name suggests that it is shared or public,
+// rather than one of the user's own.
 func (l Layout) IsForeign(folder string) bool {
-	return slices.ContainsFunc(l.foreign, func(start string) bool { return strings.HasPrefix(folder, start) })
+	return slices.ContainsFunc(l.foreignPrefixes, func(start string) bool { return strings.HasPrefix(folder, start) })
 }

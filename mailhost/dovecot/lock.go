@@ -17,16 +17,21 @@ import (
 	"mailraft/internal/system"
 )
 
-// The folder for deleted mail is the evidence that a message was deleted and not lost, and it does not count for the quota.
-// So users must neither see nor change it. This file locks it with Dovecot's plugin acl. Three rules hold:
+// This file uses Dovecot's acl plugin to lock users out of Expunged. They must
+// not see or modify that folder, because it's our evidence that a message was
+// deleted rather than lost, and because it's exempt from their quota.
 //
-//  1. The lock applies to the protocols that act for users, including those that run their Sieve rules, and never to doveadm.
-//     The plugin lazy_expunge and autoexpunge ignore it.
-//  2. Where the site has ACLs, we only take rights away. Where it has none, all other folders stay as open as they were, and
-//     no file dovecot-acl is read. A site can have ACLs in one protocol, and none in another.
-//  3. The master user of the members may read the folder. Our hook puts it into a group for that.
+//   - The lock applies to every protocol that acts for a user, including those
+//     that run Sieve scripts, but never to doveadm. lazy_expunge and
+//     autoexpunge ignore it.
+//   - If the site uses ACLs, we only remove rights. If it doesn't, all other
+//     folders remain as accessible as before and dovecot-acl files aren't read.
+//     This is decided separately for each protocol.
+//   - The master user that cluster members log in as can read the folder. The
+//     hook grants this by adding it to an ACL group.
 //
-// No ACL keeps a user from renaming a folder to a name that is free, so the hook also creates the folder.
+// ACLs can't stop a user from renaming a folder to an unused name, so the hook
+// also creates Expunged at login.
 
 var lockedProtocols = []string{"imap", "pop3", "lmtp", "lda"}
 
@@ -36,49 +41,56 @@ const indexer = "indexer-worker"
 // virtual folders. An indexer that can see Expunged adds deleted mail to those
 // folders, which crashes the IMAP sessions that have them open.
 func (a *additions) protocolsToLock() []string {
-	if a.own.lists(indexer, "mail_plugins", "virtual") && a.own.lists(indexer, "mail_plugins", "fts") {
+	if a.site.listContains(indexer, "mail_plugins", "virtual") && a.site.listContains(indexer, "mail_plugins", "fts") {
 		return append(slices.Clone(lockedProtocols), indexer)
 	}
 	return lockedProtocols
 }
 
-// lockAdditions are the values for the templates that concern the lock.
+// lockAdditions holds the template values for locking Expunged.
 type lockAdditions struct {
-	Locks       []lock   // empty: the folder is not locked
-	LockedNames []string // all names under which a user could reach such a folder; only Dovecot 2.3 needs them
-	// OpenNames match the shared and public folders that Dovecot 2.3 opens to all users where the site has no ACLs. A namespace
-	// that the site adds later stays closed until the next setup, because our settings override the ACLs that come with it.
+	Locks       []lock   // empty if Expunged isn't locked
+	LockedNames []string // every name under which Expunged is reachable; Dovecot 2.3 only
+	// OpenNames are patterns for the shared and public folders that must remain
+	// open to all users in protocols where the site has no ACLs (Dovecot 2.3
+	// only). A namespace added later is inaccessible until setup is rerun,
+	// because our settings override any ACLs that come with it.
 	OpenNames []string
-	// DoveadmACL replaces the site's setting acl for doveadm, if that names a file that gets our rules.
+	// DoveadmACL overrides doveadm's acl setting if the site's value names a
+	// file that we add our rules to.
 	DoveadmACL string
 
 	aclFiles []File
 }
 
-// lock has the settings for one protocol.
+// lock holds the ACL settings for one protocol.
 type lock struct {
 	Protocol   string
 	LoadPlugin bool
-	HasOwnACL  bool // the site has ACLs in this protocol; in Dovecot 2.4, each namespace says so
+	HasOwnACL  bool // the site uses ACLs in this protocol; for 2.4, see Namespaces
 
-	ACL string // the setting acl of Dovecot 2.3; empty: it stays
+	ACL string // new acl setting for Dovecot 2.3, or empty to keep the site's
 
-	Namespaces []lockedNamespace // of Dovecot 2.4
-	// IgnoresOwnACL says that the site has ACL settings of Dovecot 2.4 that must stay without effect when we load the plugin.
+	Namespaces []lockedNamespace // Dovecot 2.4 only
+	// IgnoresOwnACL is set if the site has dormant Dovecot 2.4 ACL settings,
+	// which must not take effect when we load the plugin.
 	IgnoresOwnACL bool
 }
 
-// lockedNamespace is a namespace that shows the user's own folders.
+// lockedNamespace is a personal namespace in which Expunged is locked.
 type lockedNamespace struct {
 	Name      string
 	HasOwnACL bool
 }
 
-// addLock adds the lock. If the site's settings prevent that, it refuses a pair, whose rules rely on the lock. A single
-// server only gets a note.
+// addLock locks users out of Expunged and adds the login hook. If the site's
+// settings make that impossible, it returns an error for a pair, because
+// replication depends on the lock. For a single server, it adds a note and
+// continues without either.
 func (a *additions) addLock(ctx context.Context) error {
-	// a.Readers has the protocols that delete mail. If all of them keep it in a folder of the site's choice, ours needs no lock.
-	usesExpunged := slices.ContainsFunc(a.Readers, func(r reader) bool { return r.Folder == a.Expunged })
+	// Expunged needs no lock if every protocol already retains deleted mail in
+	// a folder of the site's choosing.
+	usesExpunged := slices.ContainsFunc(a.Readers, func(r expungeConfig) bool { return r.Folder == a.Expunged })
 	if !usesExpunged {
 		return nil
 	}
@@ -87,39 +99,42 @@ func (a *additions) addLock(ctx context.Context) error {
 	if a.Version == "2.3" {
 		lockFolder = a.lockByFiles
 	}
-	failure := errors.Join(a.addLogins(ctx), a.checkACLSettings(), a.checkUserFields(ctx), lockFolder())
+	err := errors.Join(a.addLogins(ctx), a.checkACLSettings(), a.checkUserFields(ctx), lockFolder())
 
-	if failure != nil && a.isPair() {
-		return explainEach("replication requires blocking user access to folder "+a.Expunged+", but", failure)
+	if err != nil && a.isPair() {
+		return prefixErrors("replication requires blocking user access to folder "+a.Expunged+", but", err)
 	}
-	if a.LacksLock = failure != nil; a.LacksLock {
-		a.lockAdditions, a.Logins = lockAdditions{aclFiles: a.listFilesWithoutRules()}, nil
-		a.addNote("Users can see and modify folder %s because %v. Then rerun this command.", a.Expunged, failure)
+	if a.LockMissing = err != nil; a.LockMissing {
+		a.lockAdditions, a.Logins = lockAdditions{aclFiles: a.aclFilesWithoutRules()}, nil
+		a.addNote("Users can see and modify folder %s because %v. Then rerun this command.", a.Expunged, err)
 	}
 	return nil
 }
 
-// explainEach puts a text before each error that errors.Join has joined, so that each can be listed alone.
-func explainEach(text string, err error) (all error) {
+// prefixErrors prepends text to each error joined in err, so that each makes
+// sense when listed on its own.
+func prefixErrors(text string, err error) (all error) {
 	joined, isJoined := err.(interface{ Unwrap() []error })
 	if !isJoined {
 		return fmt.Errorf("%s %w", text, err)
 	}
 	for _, one := range joined.Unwrap() {
-		all = errors.Join(all, explainEach(text, one))
+		all = errors.Join(all, prefixErrors(text, one))
 	}
 	return all
 }
 
-// checkACLSettings returns an error if the lock would break the site, or if we cannot tell where the site has ACLs.
+// checkACLSettings returns an error if the lock would break the site's
+// configuration or be ineffective, or if we can't tell where the site uses
+// ACLs.
 func (a *additions) checkACLSettings() error {
 	var found preflightErrors
-	for _, s := range a.own {
+	for _, s := range a.site {
 		if s.name == "mail_full_filesystem_access" && s.value == "yes" {
 			found.add("mail_full_filesystem_access is incompatible with ACLs; disable it")
 		}
 
-		isConditional := len(s.sections) > 0 && otherFilter.MatchString(s.sections[0])
+		isConditional := len(s.sections) > 0 && conditionalSection.MatchString(s.sections[0])
 		if isConditional && s.concernsACL() {
 			found.add(`"%s" contains ACL settings; move them to the top level or to a section such as "protocol imap"`, s.sections[0])
 		}
@@ -132,52 +147,58 @@ func (a *additions) checkACLSettings() error {
 	return found.join()
 }
 
-// otherFilter matches the sections whose settings apply under another condition than one protocol.
-var otherFilter = regexp.MustCompile(`^(protocol !|local|remote)`)
+// conditionalSection matches filter sections other than a plain "protocol
+// NAME". We can't tell in advance whether their settings apply.
+var conditionalSection = regexp.MustCompile(`^(protocol !|local|remote)`)
 
 func (s setting) concernsACL() bool {
 	loadsPlugin := s.name == "mail_plugins" && hasWord(s.value, "acl")
-	isOfPlugin := s.name == "acl" || strings.HasPrefix(s.name, "acl_")
-	return s.isACLRule() || loadsPlugin || isOfPlugin
+	isPluginSetting := s.name == "acl" || strings.HasPrefix(s.name, "acl_")
+	return s.isACLRule() || loadsPlugin || isPluginSetting
 }
 
-// isACLRule reports whether a setting belongs to a section of Dovecot 2.4 such as "acl anyone".
+// isACLRule reports whether s is inside a Dovecot 2.4 ACL section, such as "acl
+// anyone".
 func (s setting) isACLRule() bool {
 	return slices.ContainsFunc(s.sections, func(section string) bool { return strings.HasPrefix(section, "acl ") })
 }
 
-// checkUserFields returns an error if the user database turns ACLs on, because we would take the site for one without ACLs.
-// It also does so if that database adds namespaces, or if logins would not work as before with our hook.
+// checkUserFields checks a sample of users for userdb fields that conflict with
+// the lock. Fields that enable ACLs or add namespaces are rejected because we
+// only see what's in the configuration files. It also returns an error if
+// adding the hook would break logins.
 func (a *additions) checkUserFields(ctx context.Context) error {
-	if a.skipsUsers && a.LacksLock { // the cause may be in the user database, and our hook would then break logins
+	if a.skipUserdb && a.LockMissing { // the userdb may be the cause, in which case the hook would break logins
 		return errors.New("a preflight check failed during the last setup")
 	}
-	if a.skipsUsers {
+	if a.skipUserdb {
 		return nil
 	}
 
 	var found preflightErrors
-	isNamed := map[string]bool{} // by field, because most users have the same ones
-	hasUID := a.own.get("", "mail_uid") != ""
-	users, _ := a.Server().ListUsers(ctx) // a single server need not list its users
+	reported := map[string]bool{} // report each field once, not once per user
+	hasUID := a.site.get("", "mail_uid") != ""
+	users, _ := a.Server().ListUsers(ctx) // a single server doesn't have to list its users
 	for _, user := range SampleUsers(users) {
 		fields, _ := a.Server().Doveadm(ctx, "-f", "tab", "user", "--", user)
 		hasUID = hasUID || a.hasUIDField(ctx, user)
 
-		for _, field := range findNewFields(aclField, fields, isNamed) {
+		for _, field := range unreportedFields(aclField, fields, reported) {
 			found.add("the userdb entry for %s sets %s; move it to Dovecot's configuration", user, field)
 		}
 		if a.Version == "2.4" {
-			for _, field := range findNewFields(capitalField, fields, isNamed) {
+			for _, field := range unreportedFields(capitalField, fields, reported) {
 				found.add("the userdb entry for %s sets %s, which Dovecot drops when running a post-login script; "+
 					"give that section a lowercase name", user, field)
 			}
 		}
 	}
 
-	// The hook gets neither the settings of a protocol nor the user of its service, and takes root for no owner.
+	// The hook can't see per-protocol settings or the service's user, and it
+	// won't accept root as a mailbox owner. It needs a global mail_uid or a uid
+	// from the userdb.
 	for _, l := range a.Logins {
-		hasOwnUID := l.User != "" || a.own.get(l.Service, "mail_uid") != ""
+		hasOwnUID := l.User != "" || a.site.get(l.Service, "mail_uid") != ""
 		if hasOwnUID && !hasUID {
 			found.add("mailraft's hook cannot determine the mail owner in %s; set mail_uid and mail_gid globally", l.Service)
 		}
@@ -185,49 +206,54 @@ func (a *additions) checkUserFields(ctx context.Context) error {
 	return found.join()
 }
 
-// hasUIDField reports whether the user database itself names the system user of a mailbox.
+// hasUIDField reports whether the userdb itself returns a uid for user.
 func (a *additions) hasUIDField(ctx context.Context, user string) bool {
-	// Without -u, doveadm would also print the setting mail_uid of a protocol.
-	uid, _ := a.Server().Doveadm(ctx, "user", "-u", "-f", "uid", "--", user) // an unknown user has no field
+	// Without -u, doveadm would fall back to a protocol's mail_uid setting.
+	uid, _ := a.Server().Doveadm(ctx, "user", "-u", "-f", "uid", "--", user) // an unknown user has no fields
 	return strings.TrimSpace(string(uid)) != ""
 }
 
-// These match lines of "doveadm user".
+// These capture field names in the output of "doveadm user".
 var (
 	aclField     = regexp.MustCompile(`(?m)^(acl|acl_driver|mail_plugins|mail_plugins/acl|mail_full_filesystem_access|namespace)\t`)
 	capitalField = regexp.MustCompile(`(?m)^([^\t\n]*/[^\t\n]*[A-Z][^\t\n]*)\t`)
 )
 
-// lockBySettings adds the lock to Dovecot 2.4, which has its ACLs among its settings, and turns them on for each namespace.
-// These settings do not reach into a shared namespace, so the hook also gives the folder an ACL file.
+// lockBySettings locks Expunged in Dovecot 2.4, where ACLs are ordinary
+// settings that are enabled per namespace. They don't apply to access through a
+// shared namespace, so the hook also writes an ACL file for the folder.
 func (a *additions) lockBySettings() error {
-	hasRules := slices.ContainsFunc(a.own, setting.isACLRule)
-	hasDriver := slices.ContainsFunc(a.own, func(s setting) bool { return s.name == "acl_driver" && s.value != "" })
-	if hasRules && !a.own.lists("imap", "mail_plugins", "acl") { // they would take effect, or else LIST would show the folder
+	hasRules := slices.ContainsFunc(a.site, setting.isACLRule)
+	hasDriver := slices.ContainsFunc(a.site, func(s setting) bool { return s.name == "acl_driver" && s.value != "" })
+	// If the site has rules that IMAP doesn't use, loading the plugin would
+	// activate them. We can't ignore ACLs there either, or LIST would show
+	// Expunged.
+	if hasRules && !a.site.listContains("imap", "mail_plugins", "acl") {
 		return errors.New("your ACL rules aren't enabled for IMAP; load the acl plugin for imap, or remove the rules")
 	}
-	if path := a.own.get("imap", "acl_global_path"); path != "" {
+	if path := a.site.get("imap", "acl_global_path"); path != "" {
 		a.addNote("Any line in %s that matches %s gives users access to that folder. Move those rules into Dovecot's configuration.",
 			path, a.Expunged)
 	}
 
-	// After an upgrade, that file still has our rules for Dovecot 2.3, which would now keep the service out of the folder too.
-	a.aclFiles = a.listFilesWithoutRules()
+	// After an upgrade, the global ACL file still contains our Dovecot 2.3
+	// rules, which would now lock out the replication service too.
+	a.aclFiles = a.aclFilesWithoutRules()
 
-	hasUncopiedACLs := a.own.lists("imap", "mail_plugins", "imap_acl") && !a.own.lists("doveadm", "mail_plugins", "acl")
-	if a.isPair() && hasUncopiedACLs {
+	hasUnreplicatedACLs := a.site.listContains("imap", "mail_plugins", "imap_acl") && !a.site.listContains("doveadm", "mail_plugins", "acl")
+	if a.isPair() && hasUnreplicatedACLs {
 		a.addNote("Folders with user-modified ACLs can't be replicated unless you also load the acl plugin for doveadm.")
 	}
 
 	hasSettings := hasRules || hasDriver
 	var unprotected []string
 	for _, protocol := range a.protocolsToLock() {
-		l := lock{Protocol: protocol, LoadPlugin: !a.own.lists(protocol, "mail_plugins", "acl")}
+		l := lock{Protocol: protocol, LoadPlugin: !a.site.listContains(protocol, "mail_plugins", "acl")}
 		l.IgnoresOwnACL = hasSettings && l.LoadPlugin
 
-		// a.views has each namespace through which a user's folders can be reached: the personal ones, and the shared ones.
+		// Lock each personal namespace, and warn about shared ones that have no ACLs.
 		for _, n := range a.views {
-			hasACL := !l.LoadPlugin && cmp.Or(a.own.get(protocol, n.section+"/acl_driver"), a.own.get(protocol, "acl_driver")) != ""
+			hasACL := !l.LoadPlugin && cmp.Or(a.site.get(protocol, n.section+"/acl_driver"), a.site.get(protocol, "acl_driver")) != ""
 			switch {
 			case n.kind == personal:
 				l.Namespaces = append(l.Namespaces, lockedNamespace{Name: strings.TrimPrefix(n.section, "namespace "), HasOwnACL: hasACL})
@@ -245,32 +271,34 @@ func (a *additions) lockBySettings() error {
 	return nil
 }
 
-// lockByFiles adds the lock to Dovecot 2.3, which reads one global ACL file. If the site has one, our rules go into it,
-// so that the site's later changes still take effect at once.
+// lockByFiles locks Expunged in Dovecot 2.3, which reads a single global ACL
+// file. If the site already has one, we add our rules to it instead of making a
+// copy, so that the admin's later edits still take effect immediately.
 func (a *additions) lockByFiles() error {
 	for _, n := range a.views {
 		a.LockedNames = append(a.LockedNames, ownerVariable.ReplaceAllString(n.prefix, "*")+mail.ExpungedFolder)
 	}
-	a.OpenNames = a.listForeignPatterns()
+	a.OpenNames = a.foreignPatterns()
 
 	rules := a.render("acl")
 	ownPath, openPath := filepath.Join(a.Dir, "acl"), filepath.Join(a.Dir, "acl-open")
 	texts := map[string]string{}
 
-	// Choose for each protocol the file that gets our rules.
+	// Choose the file that will hold our rules for each protocol.
 	for _, protocol := range a.protocolsToLock() {
-		site := a.findGlobalACL(protocol)
+		site := a.globalACLFor(protocol)
 		siteRules, err := site.readRules()
-		l := lock{Protocol: protocol, LoadPlugin: !a.own.lists(protocol, "mail_plugins", "acl"), HasOwnACL: site.isOn}
+		l := lock{Protocol: protocol, LoadPlugin: !a.site.listContains(protocol, "mail_plugins", "acl"), HasOwnACL: site.enabled}
 
-		// Without ACLs of the site, the plugin needs the template "acl-open" too, which keeps all other folders open.
+		// If the site has no ACLs, loading the plugin must not restrict any
+		// other folder. The "acl-open" rules take care of that.
 		switch {
-		case !site.isOn:
+		case !site.enabled:
 			l.ACL, texts[openPath] = "vfile:"+openPath, a.render("acl-open")+rules
 		case site.path == "":
 			l.ACL, texts[ownPath] = "vfile:"+ownPath+site.options, rules
 		case errors.Is(err, fs.ErrNotExist):
-			texts[site.path] = rules + createdRemark
+			texts[site.path] = rules + createdMarker
 		case err != nil:
 			return fmt.Errorf("mailraft cannot add rules to your global ACLs: %w; point the acl setting to a single file for all users",
 				err)
@@ -284,8 +312,9 @@ func (a *additions) lockByFiles() error {
 		a.aclFiles = append(a.aclFiles, File{Path: path, New: texts[path], Mode: 0o644})
 	}
 
-	// Our rules would also keep the service out of the folder.
-	if site := a.findGlobalACL("doveadm"); site.isOn && texts[site.path] != "" {
+	// If doveadm shares a file with our rules, they would lock out the
+	// replication service too. Give it a copy without them.
+	if site := a.globalACLFor("doveadm"); site.enabled && texts[site.path] != "" {
 		siteRules := strings.TrimPrefix(texts[site.path], rules)
 		copied := File{Path: filepath.Join(a.Dir, "acl-doveadm"), New: siteRules, Mode: 0o644, original: site.path}
 		a.DoveadmACL, a.aclFiles = "vfile:"+copied.Path+site.options, append(a.aclFiles, copied)
@@ -294,39 +323,41 @@ func (a *additions) lockByFiles() error {
 	return nil
 }
 
-// listForeignPatterns returns a pattern for each shared or public namespace, also for one in a section such as "protocol imap".
-func (s *Setup) listForeignPatterns() (patterns []string) {
+// foreignPatterns returns an ACL pattern for each shared or public namespace,
+// including those defined in a section such as "protocol imap".
+func (s *Setup) foreignPatterns() (patterns []string) {
 	isForeign := map[string]bool{}
-	for _, kind := range slices.Concat(s.own.find("namespace*/type"), s.own.find("*/namespace*/type")) {
-		isForeign[kind.nameSection()] = isForeign[kind.nameSection()] || kind.value != "private"
+	for _, kind := range slices.Concat(s.site.find("namespace*/type"), s.site.find("*/namespace*/type")) {
+		isForeign[kind.sectionName()] = isForeign[kind.sectionName()] || kind.value != "private"
 	}
 
-	for _, prefix := range slices.Concat(s.own.find("namespace*/prefix"), s.own.find("*/namespace*/prefix")) {
-		if isForeign[prefix.nameSection()] {
+	for _, prefix := range slices.Concat(s.site.find("namespace*/prefix"), s.site.find("*/namespace*/prefix")) {
+		if isForeign[prefix.sectionName()] {
 			patterns = append(patterns, prefixEnd.ReplaceAllString(prefix.value, "")+"*")
 		}
 	}
 	return patterns
 }
 
-// ownerVariable matches a variable in the prefix of a namespace, such as %%u.
+// ownerVariable matches a variable in a namespace prefix, such as %%u.
 var ownerVariable = regexp.MustCompile(`%+(\{[^}]*\}|[^a-z]*[a-z])`)
 
-// globalACL is the site's setting acl of Dovecot 2.3, such as "vfile:/etc/dovecot/acl:cache_secs=300".
+// globalACL is the parsed form of the site's Dovecot 2.3 acl setting, such as
+// "vfile:/etc/dovecot/acl:cache_secs=300".
 type globalACL struct {
-	isOn    bool   // the plugin is loaded, and has this setting
+	enabled bool   // the plugin is loaded and the setting is present
 	path    string // may be empty
-	options string // empty, or with its colon
+	options string // includes the leading colon; may be empty
 }
 
-func (s *Setup) findGlobalACL(protocol string) globalACL {
-	value := s.own.get(protocol, "plugin/acl")
+func (s *Setup) globalACLFor(protocol string) globalACL {
+	value := s.site.get(protocol, "plugin/acl")
 	_, rest, _ := strings.Cut(value, ":")
 	path, _, _ := strings.Cut(rest, ":")
-	return globalACL{isOn: value != "" && s.own.lists(protocol, "mail_plugins", "acl"), path: path, options: rest[len(path):]}
+	return globalACL{enabled: value != "" && s.site.listContains(protocol, "mail_plugins", "acl"), path: path, options: rest[len(path):]}
 }
 
-// readRules returns the text of the file without our rules.
+// readRules returns the contents of the global ACL file, minus our rules.
 func (g globalACL) readRules() (string, error) {
 	if strings.Contains(g.path, "%") {
 		return "", fmt.Errorf("%s is a per-user path", g.path)
@@ -335,16 +366,18 @@ func (g globalACL) readRules() (string, error) {
 	return ourRules.ReplaceAllString(string(text), ""), err
 }
 
-// ourRules matches the text of the template "acl".
+// ourRules matches the output of the "acl" template.
 var ourRules = regexp.MustCompile(`(?ms)^# BEGIN mailraft rules.*?^# END mailraft rules\.\n`)
 
-// createdRemark marks a global ACL file that the site has named, but did not have.
-const createdRemark = "# Created by mailraft. You can add your own rules.\n"
+// createdMarker identifies a global ACL file that the site had configured but
+// that didn't exist until we created it.
+const createdMarker = "# Created by mailraft. You can add your own rules.\n"
 
-// listFilesWithoutRules returns the site's global ACL files that have our rules, with their text without these.
-func (s *Setup) listFilesWithoutRules() (files []File) {
+// aclFilesWithoutRules returns the changes that remove our rules from the
+// site's global ACL files.
+func (s *Setup) aclFilesWithoutRules() (files []File) {
 	for _, protocol := range lockedProtocols {
-		path := cmp.Or(s.findGlobalACL(protocol).path, s.own.get(protocol, "acl_global_path"))
+		path := cmp.Or(s.globalACLFor(protocol).path, s.site.get(protocol, "acl_global_path"))
 		text, _ := system.ReadFile(path) // most sites have none
 		isListed := slices.ContainsFunc(files, func(f File) bool { return f.Path == path })
 		if ourRules.Match(text) && !isListed {
@@ -354,11 +387,12 @@ func (s *Setup) listFilesWithoutRules() (files []File) {
 	return files
 }
 
-// removeRules takes our rules out of the site's global ACL files.
+// removeRules removes our rules from the site's global ACL files. A file that
+// we created is deleted, unless the admin has since added to it.
 func (s *Setup) removeRules() error {
-	for _, f := range s.listFilesWithoutRules() {
+	for _, f := range s.aclFilesWithoutRules() {
 		var err error
-		if f.New == createdRemark {
+		if f.New == createdMarker {
 			err = os.Remove(system.Path(f.Path))
 		} else {
 			err = f.write(f.New)

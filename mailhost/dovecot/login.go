@@ -14,59 +14,67 @@ import (
 	"mailraft/mailhost/hook"
 )
 
-// Our hook must run after each login, and Dovecot has only one post-login service for a protocol. This file adds ours.
-// If the site has one, ours takes its place, and goes on with the site's scripts under the user that they had. The hook then runs
-// once more, because the users may have moved to the other server meanwhile.
+// This file makes Dovecot run the hook after every IMAP and POP3 login. Dovecot
+// allows only one post-login service per protocol, so if the site has one, ours
+// replaces it and chains to the site's scripts under their original user. The
+// hook then runs a second time, in case users were moved to the other server
+// while those scripts ran.
 //
-// A post-login script has the socket on which Dovecot, still root, waits for the name and the uid of the session. A user who
-// could attach to the script could choose both. So the hook runs as root, and only takes the rights of the user for single files.
+// A post-login script holds the socket from which Dovecot, still running as
+// root, reads the session's username and uid. Anyone who could attach a
+// debugger to the script could choose both. The hook therefore runs as root,
+// and switches to the user's privileges only for individual file operations.
 //
-// If the service imap or pop3 has a user, that user reaches our socket, and can send any variables for the script, such as
-// LD_PRELOAD. Ours then runs as that user, unless the site's own script was root already.
+// The exception is an imap or pop3 service with a user configured. That user
+// can connect to our socket and pass arbitrary environment variables, such as
+// LD_PRELOAD. Our service then runs as the same user, unless the site's script
+// already ran as root.
 
-// login is a service that runs our hook after each login.
+// login holds the template values for adding the hook to the imap or pop3 service.
 type login struct {
 	Service, Executable, User string
-	EndsAfterSession          bool // the site reuses the processes, and we turn that off
+	EndsAfterSession          bool // override the site's setting that reuses processes
 
-	// These describe the service that runs our hook, and then the site's own post-login scripts.
+	// The remaining fields describe our post-login service, which runs the hook
+	// followed by the site's scripts.
 	Command, ExtraGroups    string
 	ScriptUser, ScriptGroup string // empty for root
-	RunsAsMailUser          bool   // script-login has the option -d
-	SiteOwner               string // USER:GROUP of the site's scripts, if the hook is root and they are not
+	RunsAsMailUser          bool   // script-login is run with -d
+	SiteOwner               string // USER:GROUP of the site's scripts, if they aren't root but the hook is
 }
 
-// addLogins lets Dovecot run our hook after each login.
-func (a *additions) addLogins(ctx context.Context) (failures error) {
+// addLogins adds the hook to IMAP and POP3, if they're enabled.
+func (a *additions) addLogins(ctx context.Context) (errs error) {
 	for _, service := range []string{"imap", "pop3"} {
-		if a.own.serves(service) {
-			failures = errors.Join(failures, a.addLogin(ctx, service))
+		if a.site.serves(service) {
+			errs = errors.Join(errs, a.addLogin(ctx, service))
 		}
 	}
-	return failures
+	return errs
 }
 
-// addLogin adds our hook to a service. A process gives up root in its first session, and afterwards it reaches the hook
-// only as the user of the service.
-func (a *additions) addLogin(ctx context.Context, service string) (failures error) {
-	get := func(name string) string { return a.ownServices.get("", "service "+service+"/"+name) }
+// addLogin adds the hook to the named service.
+func (a *additions) addLogin(ctx context.Context, service string) (errs error) {
+	get := func(name string) string { return a.siteServices.get("", "service "+service+"/"+name) }
 	l := login{Service: service, User: get("user"), Command: "script-login " + a.Hook() + " " + hook.OpLogin}
 
-	// A second word in the executable names a post-login service of the site.
-	l.Executable = cmp.Or(a.own.get("", "service "+service+"/executable"), service)
-	if _, socket, hasOwn := strings.Cut(programOptions.ReplaceAllString(l.Executable, ""), " "); hasOwn {
+	// An argument to the executable is the socket of the site's post-login service.
+	l.Executable = cmp.Or(a.site.get("", "service "+service+"/executable"), service)
+	if _, socket, hasPostLogin := strings.Cut(programOptions.ReplaceAllString(l.Executable, ""), " "); hasPostLogin {
 		l.Executable = strings.TrimSuffix(l.Executable, " "+socket)
-		failures = a.continueWithOwnScripts(ctx, &l, socket)
+		errs = a.chainSiteScripts(ctx, &l, socket)
 	} else if l.User != "" {
 		l.ScriptUser, l.ScriptGroup = l.User, get("group")
 	}
 
-	// A process that began as root cannot reach our hook in a second session, so it must end after the first. Dovecot 2.3 calls
-	// the number of sessions for a process service_count, and 2.4 calls it restart_request_count.
+	// A process that starts as root drops its privileges during the first
+	// session and can't reach the hook's socket again, so it must not be
+	// reused. The number of sessions per process is service_count in Dovecot
+	// 2.3 and restart_request_count in 2.4.
 	sessions := cmp.Or(get("service_count"), get("restart_request_count"), "1")
 	l.EndsAfterSession = sessions != "1" && l.User == ""
 	if l.EndsAfterSession && get("client_limit") != "1" {
-		return errors.Join(failures, fmt.Errorf("%s processes that serve multiple clients cannot reach mailraft's hook; "+
+		return errors.Join(errs, fmt.Errorf("%s processes that serve multiple clients cannot reach mailraft's hook; "+
 			"set that service's user to the mail owner", service))
 	}
 	if l.EndsAfterSession {
@@ -75,25 +83,25 @@ func (a *additions) addLogin(ctx context.Context, service string) (failures erro
 	}
 
 	a.Logins = append(a.Logins, l)
-	return failures
+	return errs
 }
 
-// programOptions matches the options in the executable of a service. A word that remains names a post-login service.
+// programOptions matches the command-line options in a service's executable setting.
 var programOptions = regexp.MustCompile(` -\S+( \S+=\S*)?`)
 
-// continueWithOwnScripts adds the scripts of the site's post-login service with a socket to the command of a login.
-func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket string) error {
+// chainSiteScripts updates l to run the scripts of the site's post-login
+// service, which listens on socket, after the hook.
+func (a *additions) chainSiteScripts(ctx context.Context, l *login, socket string) error {
 	// Find the service that listens on the socket.
 	section := "service " + socket
 	hasListener := func(s setting) bool { return slices.Contains(s.sections, "unix_listener "+socket) }
-	if i := slices.IndexFunc(a.ownServices, hasListener); i >= 0 {
-		section = a.ownServices[i].sections[0]
+	if i := slices.IndexFunc(a.siteServices, hasListener); i >= 0 {
+		section = a.siteServices[i].sections[0]
 	}
 
-	read := a.newReader(ctx)
-	get := func(name string) string { return expandSettings(a.own.get("", section+"/"+name), read) }
+	read := a.settingReader(ctx)
+	get := func(name string) string { return expandSettings(a.site.get("", section+"/"+name), read) }
 
-	// Read its scripts and its groups.
 	words := strings.Fields(get("executable"))
 	runsScripts := len(words) > 1 && filepath.Base(words[0]) == "script-login"
 	if !runsScripts || get("chroot") != "" {
@@ -107,9 +115,10 @@ func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket
 	}
 
 	scripts = append(scripts, a.Hook(), hook.OpConfirm)
-	groups := a.listExtraGroups(ctx, a.own, section)
+	groups := a.extraGroups(ctx, a.site, section)
 
-	// If neither of the site's services is root, ours must not be.
+	// If both of the site's services are unprivileged, ours has to be as well.
+	// Otherwise their user could become root through our socket.
 	ours := a.Hook() + " " + hook.OpLogin
 	caller, user := cmp.Or(expandSettings(l.User, read), "root"), cmp.Or(get("user"), "root")
 	if caller != "root" && user != "root" {
@@ -122,7 +131,9 @@ func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket
 		return nil
 	}
 
-	// With -d, script-login runs the scripts as the owner of the mailbox. The site's need the socket, so root would protect nothing.
+	// With -d, script-login runs the scripts as the mailbox owner. The site's
+	// scripts need the socket too, so running the hook as root would gain
+	// nothing.
 	if l.RunsAsMailUser = words[1] == "-d"; l.RunsAsMailUser {
 		l.Command, l.ExtraGroups = "script-login -d "+ours+" "+strings.Join(scripts, " "), strings.Join(groups, groupSeparator)
 		a.addNote(`Your post-login service %s runs "script-login -d", which allows mail users with shell access to become root. `+
@@ -130,7 +141,8 @@ func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket
 		return nil
 	}
 
-	// Only root can act first as the owner of the mailbox, and then as the user of the site's service.
+	// Run as root, which can act first as the mailbox owner and then as the
+	// user of the site's service. chroot(1) is only used to switch users.
 	chroot, err := system.LookPath("chroot")
 	owner := strings.TrimSuffix(user+":"+get("group"), ":")
 	if user != "root" {
@@ -141,22 +153,23 @@ func (a *additions) continueWithOwnScripts(ctx context.Context, l *login, socket
 	return err
 }
 
-// newReader returns a function that asks Dovecot for a setting.
-func (a *additions) newReader(ctx context.Context) func(name string) string {
+// settingReader returns a function that looks up a setting by running doveconf.
+func (a *additions) settingReader(ctx context.Context) func(name string) string {
 	return func(name string) string {
-		value, _ := a.Server().ReadSetting(ctx, name) // NewSetup has shown that doveconf works
+		value, _ := a.Server().ReadSetting(ctx, name) // doveconf already worked in NewSetup
 		return value
 	}
 }
 
-// groupSeparator joins the names in extra_groups. Dovecot 2.3 would take a space for part of a name, and then not start.
+// groupSeparator separates the names in extra_groups. Dovecot 2.3 would treat a
+// space as part of a name and fail to start.
 const groupSeparator = ","
 
-// listExtraGroups returns the names of the further groups of a service.
-func (a *additions) listExtraGroups(ctx context.Context, all settings, section string) []string {
+// extraGroups returns the extra_groups of the service defined in section.
+func (a *additions) extraGroups(ctx context.Context, all settings, section string) []string {
 	names := all.get("", section+"/extra_groups")
-	for _, group := range all.find(section + "/extra_groups/*") { // Dovecot 2.4 prints a list
+	for _, group := range all.find(section + "/extra_groups/*") { // Dovecot 2.4 prints the list as a section
 		names += " " + group.name
 	}
-	return strings.Fields(strings.ReplaceAll(expandSettings(names, a.newReader(ctx)), ",", " "))
+	return strings.Fields(strings.ReplaceAll(expandSettings(names, a.settingReader(ctx)), ",", " "))
 }

@@ -25,7 +25,7 @@ import (
 func (l Layout) CheckPermissions() error {
 	paths := addConfig(nil, l.Config)
 	for _, dir := range []string{l.Server().OwnDir(), l.StateDir} {
-		paths = append(append(paths, dir), listMatches(dir+"/*")...)
+		paths = append(append(paths, dir), glob(dir+"/*")...)
 	}
 
 	// Slots are empty lock files, which the hook gives to the account that runs logins.
@@ -50,14 +50,14 @@ func addConfig(paths []string, file string) []string {
 			pattern = filepath.Join(filepath.Dir(file), pattern)
 		}
 		paths = append(paths, filepath.Dir(pattern))
-		for _, included := range listMatches(pattern) {
+		for _, included := range glob(pattern) {
 			paths = addConfig(paths, included)
 		}
 	}
 	return paths
 }
 
-func listMatches(pattern string) []string {
+func glob(pattern string) []string {
 	matches, _ := filepath.Glob(system.Path(pattern)) // a malformed pattern matches nothing
 	for i, match := range matches {
 		matches[i] = strings.TrimPrefix(match, system.Root)

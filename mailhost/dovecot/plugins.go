@@ -51,8 +51,8 @@ func (a *additions) adaptPlugins(ctx context.Context) error {
 // a copy from the spam folder to anywhere else as ham.
 func (a *additions) exemptFromAntispam() {
 	for i, r := range a.Readers {
-		if r.Folder != "" && a.own.lists(r.Protocol, "mail_plugins", "antispam") {
-			trash := a.own.getOfPlugin(r.Protocol, "antispam_trash")
+		if r.Folder != "" && a.site.listContains(r.Protocol, "mail_plugins", "antispam") {
+			trash := a.site.getPluginSetting(r.Protocol, "antispam_trash")
 			a.Readers[i].AntispamTrash = strings.TrimPrefix(trash+";"+r.Folder, ";")
 		}
 	}
@@ -61,8 +61,8 @@ func (a *additions) exemptFromAntispam() {
 // exemptFromIndexing keeps RemovedFolder out of the search index. The indexer
 // doesn't know that namespace, and would log errors.
 func (a *additions) exemptFromIndexing() {
-	if a.own.get("doveadm", "plugin/fts_autoindex") != "" {
-		a.IndexExclusion = a.own.findUnused("doveadm", "fts_autoindex_exclude", 1)[0]
+	if a.site.get("doveadm", "plugin/fts_autoindex") != "" {
+		a.IndexExclusion = a.site.findUnused("doveadm", "fts_autoindex_exclude", 1)[0]
 	}
 }
 
@@ -78,25 +78,25 @@ var quotaRootName = regexp.MustCompile(`^quota\d?$`)
 func (a *additions) exemptFromQuota() error {
 	var found preflightErrors
 	var roots []string
-	if a.Version == "2.3" && a.own.loadsPlugin("quota") {
+	if a.Version == "2.3" && a.site.loadsPlugin("quota") {
 		roots = append(roots, "quota") // the userdb may define it
 	}
 
-	for _, s := range a.own {
+	for _, s := range a.site {
 		if !quotaRootName.MatchString(s.name) || !slices.Contains(s.sections, "plugin ") {
 			continue
 		}
 		if !slices.Contains(roots, s.name) {
 			roots = append(roots, s.name)
 		}
-		if rest, isDirsize := strings.CutPrefix(s.value, "dirsize"); isDirsize && a.own.loadsPlugin("quota") {
+		if rest, isDirsize := strings.CutPrefix(s.value, "dirsize"); isDirsize && a.site.loadsPlugin("quota") {
 			found.add("the dirsize quota backend would count deleted mail, so users could not free any space; "+
 				`set "%s = count%s" and "quota_vsizes = yes"`, s.name, rest)
 		}
 	}
 
 	for _, root := range roots {
-		slots := a.own.findUnused("", root+"_rule", quotaRuleRepeats+1)
+		slots := a.site.findUnused("", root+"_rule", quotaRuleRepeats+1)
 		a.QuotaRules = append(a.QuotaRules, quotaRule{ForExpunged: slots[:quotaRuleRepeats], ForRemoved: slots[quotaRuleRepeats]})
 		a.warnAboutSkippedLimits(root, slots[0])
 	}
@@ -106,7 +106,7 @@ func (a *additions) exemptFromQuota() error {
 // warnAboutSkippedLimits names the limits that follow an empty slot. Dovecot has
 // ignored them so far, unless the userdb fills that slot.
 func (a *additions) warnAboutSkippedLimits(root, emptySlot string) {
-	for _, rule := range a.own.find("plugin/" + root + "_rule[2-9]") {
+	for _, rule := range a.site.find("plugin/" + root + "_rule[2-9]") {
 		if rule.name > emptySlot && strings.HasPrefix(rule.value, "*:") {
 			a.addNote("%s = %s will also apply to users who get no %s from the userdb. Dovecot has ignored it for them until now.",
 				rule.name, rule.value, emptySlot)
@@ -115,7 +115,7 @@ func (a *additions) warnAboutSkippedLimits(root, emptySlot string) {
 }
 
 func (a *additions) warnAboutFilesystemQuota() {
-	backends := slices.Concat(a.own.find("plugin/quota"), a.own.find("plugin/quota[0-9]"), a.own.find("quota */*driver"))
+	backends := slices.Concat(a.site.find("plugin/quota"), a.site.find("plugin/quota[0-9]"), a.site.find("quota */*driver"))
 	if slices.ContainsFunc(backends, func(s setting) bool { return strings.HasPrefix(s.value, "fs") }) {
 		a.addNote(`Deleted mail will count against filesystem quotas for %d days. See "Quotas" in docs/install/plugins.md.`, a.KeepDeletedDays)
 	}
@@ -128,10 +128,10 @@ func (a *additions) moveWelcomeToHook() {
 	if !a.HasWelcome {
 		return
 	}
-	a.MuteWelcome = a.isPair() && a.own.lists("doveadm", "mail_plugins", "welcome")
+	a.MuteWelcome = a.isPair() && a.site.listContains("doveadm", "mail_plugins", "welcome")
 
-	overrides := []string{"mail_plugins=" + addWord(a.own.plugins("doveadm"), "welcome")}
-	if script := cmp.Or(a.own.get("imap", "plugin/welcome_script"), a.own.get("lmtp", "plugin/welcome_script")); script != "" {
+	overrides := []string{"mail_plugins=" + addWord(a.site.plugins("doveadm"), "welcome")}
+	if script := cmp.Or(a.site.get("imap", "plugin/welcome_script"), a.site.get("lmtp", "plugin/welcome_script")); script != "" {
 		overrides = append(overrides, "plugin/welcome_script="+script)
 	}
 	a.hookSettings.WelcomeOverrides = overrides
@@ -156,7 +156,7 @@ func (a *additions) warnAboutVirtualFolders() {
 // can't do it for them, because that version only accepts a complete capability
 // list, which would hide whatever plugins and updates add to it.
 func (a *additions) warnAboutQResync() {
-	list := a.own.get("imap", "imap_capability")
+	list := a.site.get("imap", "imap_capability")
 	isAdvertised := list == "" || strings.HasPrefix(list, "+") || hasWord(list, "QRESYNC")
 	if a.isPair() && a.Version == "2.3" && isAdvertised {
 		a.addNote(`Mail clients that use QRESYNC can show stale messages after a failover. See "Disable QRESYNC" in docs/install/clients.md.`)
@@ -166,7 +166,7 @@ func (a *additions) warnAboutQResync() {
 // checkFolderKeys rejects a pair that uses mail_crypt with per-folder keys.
 // Dovecot stores those keys under the folder's GUID, which a merge can change.
 func (a *additions) checkFolderKeys() error {
-	if !a.isPair() || !a.own.loadsPlugin("mail_crypt") {
+	if !a.isPair() || !a.site.loadsPlugin("mail_crypt") {
 		return nil
 	}
 
@@ -175,7 +175,7 @@ func (a *additions) checkFolderKeys() error {
 		curve, globalKey = "mail_crypt_curve", "mail_crypt_global_public_key"
 	}
 	isSet := func(name string) bool {
-		return cmp.Or(a.own.getOfPlugin("imap", name), a.own.getOfPlugin("lmtp", name)) != ""
+		return cmp.Or(a.site.getPluginSetting("imap", name), a.site.getPluginSetting("lmtp", name)) != ""
 	}
 	if !isSet(curve) || isSet(globalKey) {
 		return nil
@@ -190,20 +190,21 @@ func (a *additions) checkFolderKeys() error {
 // override our plugin settings or bypass checkFolderKeys.
 var pluginField = regexp.MustCompile(`(?m)^(imapsieve_mailbox\d+_name|antispam_trash|mail_crypt_curve|crypt_user_key_curve)\t`)
 
-// checkPluginFields looks for such fields in a sample of users.
+// checkPluginFields returns an error if any user in a sample has a field that
+// matches pluginField.
 func (a *additions) checkPluginFields(ctx context.Context) error {
-	hasFolderKeyRisk := a.isPair() && a.own.loadsPlugin("mail_crypt")
-	hasTraining := a.own.loadsPlugin("imap_sieve") || a.own.loadsPlugin("antispam")
-	if a.skipsUsers || !(hasTraining || hasFolderKeyRisk) {
+	hasFolderKeyRisk := a.isPair() && a.site.loadsPlugin("mail_crypt")
+	hasTraining := a.site.loadsPlugin("imap_sieve") || a.site.loadsPlugin("antispam")
+	if a.skipUserdb || !(hasTraining || hasFolderKeyRisk) {
 		return nil
 	}
 
 	var found preflightErrors
-	isNamed := map[string]bool{}
+	reported := map[string]bool{}
 	users, _ := a.Server().ListUsers(ctx) // a single server doesn't have to list its users
 	for _, user := range SampleUsers(users) {
-		fields, _ := a.Server().Execute(ctx, doveadm.BuildLookup(user)) // a disabled account has no fields
-		for _, field := range findNewFields(pluginField, fields, isNamed) {
+		fields, _ := a.Server().Execute(ctx, doveadm.LookupCommand(user)) // a disabled account has no fields
+		for _, field := range unreportedFields(pluginField, fields, reported) {
 			found.add("the userdb sets %s for %s, but mailraft needs the same value for all users; "+
 				"move it to Dovecot's configuration", field, user)
 		}

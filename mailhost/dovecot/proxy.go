@@ -10,48 +10,53 @@ import (
 	"strings"
 )
 
-// Mail programs must reach the active server only. So HAProxy takes over their ports on both servers, and this file moves
-// Dovecot to other ones. There a PROXY header gives Dovecot the user's own address, for its limits and its rules about TLS.
+// Mail clients must only ever reach the active server, so HAProxy takes over
+// the mail client ports on both servers. This file moves Dovecot's listeners to
+// other ports and enables the PROXY protocol there, so that Dovecot's
+// connection limits and TLS rules still see the real client address.
 
-// The distances from a port for mail programs to the ports that replace it.
+// Offsets from a mail client port to the ports that Dovecot listens on instead.
 const (
-	MovedBy  = 10000 // for HAProxy
-	DirectBy = 20000 // only for IMAP, and without a PROXY header; members ask one certain server there
+	MovedPortOffset  = 10000 // for connections from HAProxy
+	DirectPortOffset = 20000 // IMAP without the PROXY protocol, for members that query a specific server
 )
 
-// UserPort is a listener for mail programs, as the administrator has set it.
+// UserPort is a mail client listener as the site configured it, before it was moved.
 type UserPort struct {
 	Service   string   `json:"Service"` // such as "imap-login"
 	Name      string   `json:"Name"`    // such as "imaps"
 	Port      int      `json:"Port"`
-	Addresses []string `json:"Addresses"` // "*" and "::" stand for all addresses of IPv4 and IPv6
-	HasTLS    bool     `json:"HasTLS"`    // TLS begins at once (RFC 8314)
+	Addresses []string `json:"Addresses"` // "*" means all IPv4 addresses, "::" all IPv6 addresses
+	HasTLS    bool     `json:"HasTLS"`    // implicit TLS (RFC 8314)
 }
 
-// Moved returns the port to which HAProxy connects.
-func (p UserPort) Moved() int { return p.Port + MovedBy }
+// Moved returns the Dovecot port that HAProxy connects to.
+func (p UserPort) Moved() int { return p.Port + MovedPortOffset }
 
-// Direct returns the port for members, or 0 if the protocol is not IMAP.
+// Direct returns the port that cluster members use to bypass HAProxy, or 0 if p
+// isn't an IMAP listener.
 func (p UserPort) Direct() int {
 	if p.Service != "imap-login" {
 		return 0
 	}
-	return p.Port + DirectBy
+	return p.Port + DirectPortOffset
 }
 
-// ListUserPorts returns the listeners for IMAP, POP3 and ManageSieve that the administrator's settings open.
+// ListUserPorts returns the IMAP, POP3 and ManageSieve listeners that the site
+// has enabled. It returns an error if there are none, or if one is already
+// behind a proxy.
 func (s *Setup) ListUserPorts(ctx context.Context) (ports []UserPort, err error) {
 	listen, err := s.Server().ReadSetting(ctx, "listen")
 	for _, p := range []struct{ protocol, service string }{{"imap", "imap-login"}, {"pop3", "pop3-login"}, {"sieve", "managesieve-login"}} {
-		for _, found := range s.ownServices.find("service " + p.service + "/inet_listener*/port") {
-			get := func(name string) string { return s.ownServices.get("", strings.Join(found.sections, "/")+"/"+name) }
-			port := UserPort{Service: p.service, Addresses: s.listAddresses(found, listen), HasTLS: get("ssl") == "yes"}
+		for _, found := range s.siteServices.find("service " + p.service + "/inet_listener*/port") {
+			get := func(name string) string { return s.siteServices.get("", strings.Join(found.sections, "/")+"/"+name) }
+			port := UserPort{Service: p.service, Addresses: s.listenAddresses(found, listen), HasTLS: get("ssl") == "yes"}
 			port.Name = strings.TrimPrefix(found.sections[1], "inet_listener ")
-			port.Port, _ = strconv.Atoi(found.value) // doveconf has checked it
+			port.Port, _ = strconv.Atoi(found.value) // validated by doveconf
 
-			lacksTLS := port.HasTLS && s.own.get("", "ssl") == "no"
-			isClosed := port.Port == 0 || lacksTLS
-			if isClosed || !s.own.serves(p.protocol) {
+			tlsUnavailable := port.HasTLS && s.site.get("", "ssl") == "no"
+			isClosed := port.Port == 0 || tlsUnavailable
+			if isClosed || !s.site.serves(p.protocol) {
 				continue
 			}
 			if get("haproxy") == "yes" {
@@ -68,11 +73,13 @@ func (s *Setup) ListUserPorts(ctx context.Context) (ports []UserPort, err error)
 	return ports, err
 }
 
-// ListOwnNetworks returns the addresses and networks at which the administrator's settings open a port for LMTP or doveadm.
-func (s *Setup) ListOwnNetworks(ctx context.Context, port int) (networks []string, err error) {
-	listeners := s.ownServices.find("service doveadm/inet_listener*/port")
-	if s.own.serves("lmtp") {
-		listeners = append(listeners, s.ownServices.find("service lmtp/inet_listener*/port")...)
+// SiteListenNetworks returns the addresses on which the site's own LMTP or
+// doveadm listeners use port. Hostnames are resolved, and wildcards are
+// returned in CIDR notation.
+func (s *Setup) SiteListenNetworks(ctx context.Context, port int) (networks []string, err error) {
+	listeners := s.siteServices.find("service doveadm/inet_listener*/port")
+	if s.site.serves("lmtp") {
+		listeners = append(listeners, s.siteServices.find("service lmtp/inet_listener*/port")...)
 	}
 
 	for _, l := range listeners {
@@ -84,7 +91,7 @@ func (s *Setup) ListOwnNetworks(ctx context.Context, port int) (networks []strin
 			return nil, err
 		}
 
-		for _, name := range s.listAddresses(l, listen) {
+		for _, name := range s.listenAddresses(l, listen) {
 			if all, isWildcard := wildcards[name]; isWildcard {
 				networks = append(networks, all)
 				continue
@@ -99,48 +106,52 @@ func (s *Setup) ListOwnNetworks(ctx context.Context, port int) (networks []strin
 	return networks, nil
 }
 
-// wildcards has the networks of the names by which the administrator's listeners take all addresses of a family.
+// wildcards maps Dovecot's wildcard listen addresses to CIDR notation.
 var wildcards = map[string]string{"*": anyIPv4 + "/0", anyIPv4: anyIPv4 + "/0", "::": "::/0"}
 
 var anyIPv4 = net.IPv4zero.String()
 
-// listAddresses returns the addresses of the administrator's listener that has a setting. listen is Dovecot's global setting.
-func (s *Setup) listAddresses(ofListener setting, listen string) []string {
-	service, listener := ofListener.sections[0], strings.Join(ofListener.sections, "/")
-	get := func(section, name string) string { return s.ownServices.get("", section+"/"+name) }
+// listenAddresses returns the addresses of the site's listener that contains
+// listenerSetting. It falls back to listen, the value of the global setting.
+func (s *Setup) listenAddresses(listenerSetting setting, listen string) []string {
+	service, listener := listenerSetting.sections[0], strings.Join(listenerSetting.sections, "/")
+	get := func(section, name string) string { return s.siteServices.get("", section+"/"+name) }
 
 	list := cmp.Or(get(listener, "address"), get(listener, "listen"), get(service, "listen"), listen)
 	return strings.Fields(strings.NewReplacer(",", " ", "[", "", "]", "").Replace(list))
 }
 
-// localLogin is a protocol in which programs on the two servers may log in without TLS.
+// localLogin is a protocol for which programs on the two servers, such as
+// webmail, may log in without TLS.
 type localLogin struct {
 	Protocol    string
-	RequiresTLS bool // from other clients, by "ssl = required"
+	RequiresTLS bool // other clients are subject to "ssl = required"
 }
 
-// addProxy moves the ports for mail programs if the options name proxies.
+// addProxy adds the settings for running behind HAProxy, if a.Proxies is set.
 func (a *additions) addProxy() {
 	if len(a.Proxies) == 0 {
 		return
 	}
 	a.ProxyNetworks = strings.Join(a.Proxies, " ")
 
-	// The moved ports listen in the address family in which the two servers reach each other. Proxies begins with the loopback
-	// addresses of both families, and ends with the servers' own addresses, so its last entry shows that family.
+	// Listen in the address family that the servers use to reach each other.
+	// Proxies starts with the loopback addresses of both families and ends with
+	// the servers' addresses, so the last entry tells us which that is.
 	a.ProxyListen = "*"
 	if strings.Contains(a.Proxies[len(a.Proxies)-1], ":") {
 		a.ProxyListen = "::"
 	}
 
-	// Dovecot 2.3 no longer sees that webmail is on the same host, and would demand TLS from it. login_trusted_networks would
-	// also allow it, but would let each local user name a false address, and pass fields to the login.
+	// Behind a proxy, Dovecot 2.3 can't tell that webmail is local and would
+	// require TLS. login_trusted_networks would fix that too, but it would let
+	// any local user spoof their address and inject login fields.
 	for _, protocol := range []string{"imap", "pop3", "sieve"} {
-		if a.own.serves(protocol) {
-			a.LocalLogins = append(a.LocalLogins, localLogin{Protocol: protocol, RequiresTLS: a.own.get(protocol, "ssl") == "required"})
+		if a.site.serves(protocol) {
+			a.LocalLogins = append(a.LocalLogins, localLogin{Protocol: protocol, RequiresTLS: a.site.get(protocol, "ssl") == "required"})
 		}
 	}
 
-	// Dovecot 2.4 takes each connection from a proxy for secure, unless TLS is required.
-	a.RequiresTLS = a.own.get("", "ssl") != "no" && a.own.get("", "auth_allow_cleartext") != "yes"
+	// Dovecot 2.4 treats every proxied connection as secure unless TLS is required.
+	a.RequiresTLS = a.site.get("", "ssl") != "no" && a.site.get("", "auth_allow_cleartext") != "yes"
 }

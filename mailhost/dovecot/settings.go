@@ -13,21 +13,22 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// This file reads the configuration of Dovecot, so that the setup adds only what is missing and keeps
-// the administrator's choices. It parses the output of doveconf instead of the files, because doveconf
-// has already resolved includes and defaults.
+// This file parses and queries Dovecot's configuration. We read doveconf's
+// output rather than the files themselves, because it has already resolved
+// includes and defaults.
 
-// settings is the output of doveconf, in its order.
+// settings is parsed doveconf output, in its original order.
 type settings []setting
 
 type setting struct {
-	sections []string // such as "service lmtp" and "inet_listener lmtp"
+	sections []string // outermost first, such as "service lmtp", "inet_listener lmtp"
 	name     string
 	value    string
 }
 
-// nameSection returns the name of the innermost section, such as "lmtp" for "inet_listener lmtp".
-func (s setting) nameSection() string {
+// sectionName returns the name of the innermost section, such as "lmtp" for
+// "inet_listener lmtp". s must be inside a section.
+func (s setting) sectionName() string {
 	_, name, _ := strings.Cut(s.sections[len(s.sections)-1], " ")
 	return name
 }
@@ -43,7 +44,8 @@ func (s setting) enclosing(kind string) string {
 	return ""
 }
 
-// readSettings returns the settings of a configuration file, including passwords and most defaults.
+// readSettings runs doveconf on the given configuration file. The result
+// includes passwords and most defaults.
 func readSettings(ctx context.Context, config string) (settings, error) {
 	out, err := doveadm.RunProgram(ctx, "doveconf", "-c", config, "-aP")
 	if err == nil && unnamedNamespace.MatchString(out) {
@@ -54,15 +56,16 @@ func readSettings(ctx context.Context, config string) (settings, error) {
 
 var unnamedNamespace = regexp.MustCompile(`(?m)^namespace \{$`)
 
-// numberNamespaces gives each unnamed namespace in the output of doveconf the number by which Dovecot 2.3 knows it.
-// Otherwise, the settings of such namespaces could neither be told apart, nor be overridden for a user.
+// numberNamespaces rewrites doveconf output to give each unnamed namespace the
+// number that Dovecot 2.3 uses for it internally. Without a name, we couldn't
+// tell their settings apart or override them for a user.
 func numberNamespaces(ctx context.Context, config, output string) (string, error) {
 	simple, err := doveadm.RunProgram(ctx, "doveconf", "-c", config, "-S", "namespace")
 	if err != nil {
 		return "", err
 	}
 
-	// The first line lists all namespaces in their order, as in "namespace=inbox 0 1".
+	// The first line lists the namespaces in order, as in "namespace=inbox 0 1".
 	list, _, _ := strings.Cut(strings.TrimPrefix(simple, "namespace="), "\n")
 	for name := range strings.FieldsSeq(list) {
 		if isNumber(name) {
@@ -77,10 +80,10 @@ func isNumber(text string) bool {
 	return err == nil
 }
 
-// parseSize returns the bytes of a size such as "256 M".
+// parseSize converts a doveconf size, such as "256 M", to bytes.
 func parseSize(text string) uint64 {
 	digits, unit, _ := strings.Cut(text, " ")
-	number, _ := strconv.ParseUint(digits, 10, 64) // doveconf has checked it
+	number, _ := strconv.ParseUint(digits, 10, 64) // validated by doveconf
 	return number << (10 * max(strings.Index("BkMGT", unit), 0))
 }
 
@@ -111,16 +114,19 @@ func unquote(text string) string {
 	return text
 }
 
-// find returns the settings that match a pattern such as "service lmtp/inet_listener */port".
+// find returns the settings whose path matches a [path.Match] pattern, such as
+// "service lmtp/inet_listener */port".
 func (all settings) find(pattern string) (found settings) {
-	// A plan searches a thousand settings hundreds of times. Most of them already differ in their last word.
-	ending := pattern[strings.LastIndexAny(pattern, `/*?]\`)+1:]
+	// Planning searches about a thousand settings hundreds of times. Checking
+	// the pattern's literal suffix first rules out most of them cheaply.
+	suffix := pattern[strings.LastIndexAny(pattern, `/*?]\`)+1:]
 	for _, s := range all {
-		if !strings.HasSuffix(s.name, ending) {
+		if !strings.HasSuffix(s.name, suffix) {
 			continue
 		}
 
-		// parseSettings leaves a space after a section without a name, such as "plugin ", which patterns do not have.
+		// parseSettings leaves a trailing space in unnamed sections, such as
+		// "plugin ". Patterns don't include it.
 		full := strings.ReplaceAll(strings.Join(append(slices.Clone(s.sections), s.name), "/"), " /", "/")
 		if matches, _ := path.Match(pattern, full); matches {
 			found = append(found, s)
@@ -129,7 +135,9 @@ func (all settings) find(pattern string) (found settings) {
 	return found
 }
 
-// get returns the value that a setting has for a protocol, or "" if it has none.
+// get returns the value of the first setting that matches pattern, or "" if
+// there is none. A value in protocol's section takes precedence over the global
+// one.
 func (all settings) get(protocol, pattern string) string {
 	found := slices.Concat(all.find("protocol "+protocol+"/"+pattern), all.find(pattern))
 	if len(found) == 0 {
@@ -138,21 +146,25 @@ func (all settings) get(protocol, pattern string) string {
 	return found[0].value
 }
 
-// getOfPlugin is like get for a setting of a plugin, which Dovecot 2.3 keeps in a section.
-func (all settings) getOfPlugin(protocol, name string) string {
+// getPluginSetting is like get, but also looks in the plugin section, where
+// Dovecot 2.3 keeps plugin settings.
+func (all settings) getPluginSetting(protocol, name string) string {
 	return cmp.Or(all.get(protocol, "plugin/"+name), all.get(protocol, name))
 }
 
-// lists reports whether a list, such as mail_plugins, has an item for a protocol. In Dovecot 2.4, a list is a section.
-func (all settings) lists(protocol, list, item string) bool {
-	words := all.getOfPlugin(protocol, list)
-	isAmongWords := hasWord(words, item) || hasWord(words, "+"+item)
-	return isAmongWords || all.get(protocol, list+"/"+item) == "yes"
+// listContains reports whether a list setting, such as mail_plugins, contains
+// item for the given protocol. It handles both space-separated lists and
+// Dovecot 2.4's section syntax.
+func (all settings) listContains(protocol, list, item string) bool {
+	words := all.getPluginSetting(protocol, list)
+	inWords := hasWord(words, item) || hasWord(words, "+"+item)
+	return inWords || all.get(protocol, list+"/"+item) == "yes"
 }
 
-// listDrivers returns the drivers of the sections of a kind, "userdb" or "passdb". In Dovecot 2.4, the name of a section
-// is its driver unless it names another one.
-func (all settings) listDrivers(kind string) (drivers []string) {
+// drivers returns the drivers of all sections of the given kind, which is
+// "userdb" or "passdb". In Dovecot 2.4, the driver defaults to the section's
+// name.
+func (all settings) drivers(kind string) (names []string) {
 	for _, s := range all {
 		if len(s.sections) == 0 || !strings.HasPrefix(s.sections[0], kind+" ") {
 			continue
@@ -160,21 +172,21 @@ func (all settings) listDrivers(kind string) (drivers []string) {
 		name := strings.TrimPrefix(s.sections[0], kind+" ")
 		switch {
 		case s.name == "driver" && len(s.sections) == 1:
-			drivers = append(drivers, s.value)
+			names = append(names, s.value)
 		case name != "" && all.get("", s.sections[0]+"/driver") == "":
-			drivers = append(drivers, name)
+			names = append(names, name)
 		}
 	}
-	return drivers
+	return names
 }
 
-// serves reports whether Dovecot serves a protocol.
+// serves reports whether protocol is enabled.
 func (all settings) serves(protocol string) bool {
-	return all.lists("", "protocols", protocol)
+	return all.listContains("", "protocols", protocol)
 }
 
-// findWith returns the first setting that matches a pattern and has a value.
-func (all settings) findWith(pattern, value string) (setting, bool) {
+// findWithValue returns the first setting that matches pattern and is set to value.
+func (all settings) findWithValue(pattern, value string) (setting, bool) {
 	for _, s := range all.find(pattern) {
 		if s.value == value {
 			return s, true
@@ -183,8 +195,9 @@ func (all settings) findWith(pattern, value string) (setting, bool) {
 	return setting{}, false
 }
 
-// findUnused returns the first count names that a protocol doesn't use in a series
-// such as "quota_rule", "quota_rule2". Dovecot stops reading at the first gap.
+// findUnused returns the first count names that protocol doesn't use in a
+// numbered series such as "quota_rule", "quota_rule2". It fills gaps first,
+// because Dovecot stops reading at the first one.
 func (all settings) findUnused(protocol, series string, count int) (names []string) {
 	name := series
 	for next := 2; len(names) < count; next++ {
@@ -200,7 +213,7 @@ func (all settings) findUnused(protocol, series string, count int) (names []stri
 func (all settings) plugins(protocol string) string {
 	names := all.get(protocol, "mail_plugins")
 	for _, s := range slices.Concat(all.find("mail_plugins/*"), all.find("protocol "+protocol+"/mail_plugins/*")) {
-		if all.lists(protocol, "mail_plugins", s.name) {
+		if all.listContains(protocol, "mail_plugins", s.name) {
 			names = addWord(names, s.name)
 		}
 	}
@@ -209,7 +222,7 @@ func (all settings) plugins(protocol string) string {
 
 // loadsPlugin reports whether a mail plugin is loaded for logins or deliveries.
 func (all settings) loadsPlugin(name string) bool {
-	return slices.ContainsFunc(lockedProtocols, func(protocol string) bool { return all.lists(protocol, "mail_plugins", name) })
+	return slices.ContainsFunc(lockedProtocols, func(protocol string) bool { return all.listContains(protocol, "mail_plugins", name) })
 }
 
 func hasWord(list, word string) bool { return slices.Contains(strings.Fields(list), word) }
@@ -223,15 +236,16 @@ func addWord(list, word string) string {
 
 var doveconfHeading = regexp.MustCompile(`(?m)^# (\d+\.\d+)\S* .*?: (.+)$`)
 
-// findInstallation returns the version of Dovecot, such as "2.3", and the path of its main configuration file.
-func findInstallation(ctx context.Context, s doveadm.Server) (version, config string, err error) {
+// detectInstallation returns the version of Dovecot, such as "2.3", and the path
+// of its main configuration file.
+func detectInstallation(ctx context.Context, s doveadm.Server) (version, config string, err error) {
 	args := []string{"-n"}
 	if s.Config != "" {
 		args = append(args, "-c", s.Config)
 	}
 	out, err := doveadm.RunProgram(ctx, "doveconf", args...)
 	if err != nil {
-		return "", "", fmt.Errorf("read Dovecot configuration: %w", cmp.Or(explainUpgrade(ctx, args), err))
+		return "", "", fmt.Errorf("read Dovecot configuration: %w", cmp.Or(detectUpgrade(ctx, args), err))
 	}
 
 	heading, _, _ := strings.Cut(out, "\n")

@@ -14,64 +14,73 @@ import (
 	"mailraft/internal/system"
 )
 
-// Our Sieve script checks for duplicates and raises UIDs, by asking our hook. This file adds it to a site that may have
-// scripts and programs of its own. Two rules hold:
+// Our Sieve script calls the hook to detect duplicates and bump UIDs. This file
+// adds it to a site that may have its own scripts and external programs, while
+// maintaining two invariants:
 //
-//  1. Our script runs first, because a script that files a message ends the sequence. The site's scripts follow in their order.
-//  2. The rules of users can run exactly the programs that they could run before.
+//   - Our script runs first, because a script that files a message ends the
+//     sequence. The site's scripts follow in their original order.
+//   - Users' scripts can run exactly the same programs as before.
 
-// Sieve reaches the hook through a socket, because a program that Sieve starts would have the recipient's uid and all descriptors of
-// LMTP. Dovecot has one directory for the sockets of all scripts, which the site may offer to its users. So the hook refuses each
-// caller that does not know Options.SieveKey.
+// Sieve reaches the hook through a socket, because a program started by Sieve
+// would run as the recipient and inherit LMTP's file descriptors. All scripts
+// share one socket directory, which the site may have opened to its users, so
+// the hook rejects callers that don't present Options.SieveKey.
 
-// These are the extensions of Sieve that the plugin sieve_extprograms provides.
+// Sieve extensions provided by the sieve_extprograms plugin.
 const (
 	executeExtension = "vnd.dovecot.execute"
 	pipeExtension    = "vnd.dovecot.pipe"
 	filterExtension  = "vnd.dovecot.filter"
 )
 
-// sieveAdditions are the values for the templates that concern Sieve.
+// sieveAdditions holds the template values for Sieve.
 type sieveAdditions struct {
-	ExecuteDir string // in which the extension execute looks for sockets
-	// PipeDir is the directory for the extension pipe. It is empty unless the site has a script for discarded mail. Our script
-	// then drops a duplicate by a pipe, because the site's script would store it, typically in the trash.
+	ExecuteDir string // socket directory for the execute extension
+	// PipeDir is the socket directory for the pipe extension. It's set only if
+	// the site has a discard script. In that case we drop duplicates by piping
+	// them to the hook, because "discard" would run that script, which
+	// typically files them in the trash.
 	PipeDir     string
-	ProgramTime string // after which Sieve ends a program
-	// GlobalExtensions are the extensions that we reserve for the scripts of the administrator.
+	ProgramTime string // timeout for external programs
+	// GlobalExtensions are the extensions that we restrict to the admin's
+	// global scripts.
 	GlobalExtensions []string
-	// LaterScripts has the site's settings that must change, so that our script can run first.
+	// LaterScripts reorders the site's scripts so that ours can run first.
 	LaterScripts []laterScript
 
-	SocketGroup string // may use the sockets
-	LMTPGroups  string // the further groups of LMTP if it lacks that one, or empty
+	SocketGroup string // group that can connect to the hook's sockets
+	LMTPGroups  string // LMTP's extra_groups plus SocketGroup, or empty if already included
 
-	// Dovecot 2.4 can add to a list by itself, so only 2.3 needs these.
+	// These are only needed for Dovecot 2.3, since 2.4 can append to a list.
 	LoadSieve                         bool
 	SievePlugins, OwnGlobalExtensions string
 }
 
-// laterScript is a setting such as sieve_before2 with its new value. In Dovecot 2.4, it is a script with its new precedence.
+// laterScript moves one of the site's scripts later in the sequence. In Dovecot
+// 2.3, it's a setting such as sieve_before2 and its new value. In 2.4, it's a
+// script name and its new precedence.
 type laterScript struct{ Name, Value string }
 
-// addSieve adds the script that runs before the rules of the site and of the user.
+// addSieve configures our script to run before the site's and the user's.
 func (a *additions) addSieve() {
 	a.SieveKey = cmp.Or(a.SieveKey, rand.Text())
-	a.ExecuteDir, a.PipeDir = a.replaceUnusedDir(a.findSocketDir(executeDir)), a.replaceUnusedDir(a.findPipeDir())
+	a.ExecuteDir, a.PipeDir = a.replaceUnusedDir(a.socketDir(executeDirSetting)), a.replaceUnusedDir(a.pipeSocketDir())
 
-	// Our check for duplicates is a program. On a server that is busy after a failover, it can need more than Dovecot's default of
-	// 10 seconds, and the message would then be stored twice. a.own has the site's settings, without ours.
-	a.ProgramTime = a.own.getOfPlugin("lmtp", "sieve_execute_exec_timeout")
+	// On a server that's busy after a failover, the duplicate check can exceed
+	// Dovecot's default timeout of 10 seconds, and the message would be stored
+	// twice. Raise the timeout unless the site has chosen its own.
+	a.ProgramTime = a.site.getPluginSetting("lmtp", "sieve_execute_exec_timeout")
 	if a.ProgramTime == "" || a.ProgramTime == "10 secs" {
-		a.ProgramTime = "2min" // all calls end well within longestDelivery
+		a.ProgramTime = "2min" // all calls still finish well within doveadm.maxDeliveryTime
 	}
 
-	a.LoadSieve = !a.own.lists("lmtp", "mail_plugins", "sieve")
-	if a.LoadSieve && !a.own.lists("lda", "mail_plugins", "sieve") {
+	a.LoadSieve = !a.site.listContains("lmtp", "mail_plugins", "sieve")
+	if a.LoadSieve && !a.site.listContains("lda", "mail_plugins", "sieve") {
 		a.addNote("Sieve was previously disabled. LMTP will now also run any Sieve scripts that you or your users have stored.")
 	}
-	a.SievePlugins = addWord(a.own.get("lmtp", "plugin/sieve_plugins"), "sieve_extprograms")
-	a.OwnGlobalExtensions = a.own.get("lmtp", "plugin/sieve_global_extensions")
+	a.SievePlugins = addWord(a.site.get("lmtp", "plugin/sieve_plugins"), "sieve_extprograms")
+	a.OwnGlobalExtensions = a.site.get("lmtp", "plugin/sieve_global_extensions")
 	a.reserveExtensions()
 
 	if a.Version == "2.3" {
@@ -81,43 +90,49 @@ func (a *additions) addSieve() {
 	}
 }
 
-// hookGroup is a group without members, which the package creates.
+// hookGroup is a group with no members, created when the mailraft package is installed.
 const hookGroup = "mailraft-hook"
 
-// addSocketGroup lets only LMTP reach the hook. A local account could otherwise flood the socket until the calls for the mail of
-// others fail. Dovecot's own group is only the fallback, because some sites add their webmail to it.
+// addSocketGroup restricts the hook's sockets to LMTP. Otherwise any local
+// account could flood them until the calls for other users' mail failed.
+// Dovecot's internal group is only a fallback, because some sites add their
+// webmail to it.
 func (a *additions) addSocketGroup(ctx context.Context) (err error) {
 	a.SocketGroup = hookGroup
 	if _, missing := system.LookupGroup(hookGroup); missing != nil {
 		a.SocketGroup, err = a.Server().ReadSetting(ctx, "default_internal_group")
 	}
 
-	if groups := a.listExtraGroups(ctx, a.ownServices, "service lmtp"); !slices.Contains(groups, a.SocketGroup) {
+	if groups := a.extraGroups(ctx, a.siteServices, "service lmtp"); !slices.Contains(groups, a.SocketGroup) {
 		a.LMTPGroups = strings.Join(append(groups, a.SocketGroup), groupSeparator)
 	}
 	return err
 }
 
-// The settings that name a directory with sockets, relative to base_dir.
-const executeDir, pipeDir = "sieve_execute_socket_dir", "sieve_pipe_socket_dir"
+// These settings name Sieve's socket directories, relative to base_dir.
+const executeDirSetting, pipeDirSetting = "sieve_execute_socket_dir", "sieve_pipe_socket_dir"
 
-// defaultSocketDir is the only directory that Dovecot 2.3 creates by itself, and that mail users can enter.
+// defaultSocketDir is the only directory that Dovecot 2.3 creates automatically
+// and that mail users can access.
 const defaultSocketDir = "empty"
 
-// findSocketDir returns the site's value of such a setting, or the default.
-func (s *Setup) findSocketDir(setting string) string {
-	return cmp.Or(s.own.getOfPlugin("lmtp", setting), defaultSocketDir)
+// socketDir returns the site's value for a socket directory setting, or
+// defaultSocketDir.
+func (s *Setup) socketDir(setting string) string {
+	return cmp.Or(s.site.getPluginSetting("lmtp", setting), defaultSocketDir)
 }
 
-// replaceUnusedDir returns the default for a directory that has no socket. Dovecot 2.3 does not start if the directory of our socket is
-// missing. Many sites have copied its name from Dovecot's examples, and one that was created by hand is gone after a boot.
+// replaceUnusedDir returns dir if it's in use, and defaultSocketDir otherwise.
+// Dovecot 2.3 won't start if our socket's directory is missing. That's a real
+// risk, because many sites copied the name from Dovecot's examples, and a
+// manually created directory doesn't survive a reboot.
 func (a *additions) replaceUnusedDir(dir string) string {
-	hasListener := len(a.ownServices.find("service */unix_listener "+dir+"/*/*")) > 0
+	hasListener := len(a.siteServices.find("service */unix_listener "+dir+"/*/*")) > 0
 	if hasListener || slices.Contains([]string{"", ".", defaultSocketDir}, dir) {
 		return dir
 	}
 
-	// Another program may have its socket there.
+	// A program other than Dovecot may have a socket there.
 	path := filepath.Join(a.hookSettings.BaseDir, dir)
 	if entries, _ := os.ReadDir(system.Path(path)); len(entries) == 0 { // it may be missing
 		return defaultSocketDir
@@ -129,35 +144,39 @@ func (a *additions) replaceUnusedDir(dir string) string {
 	return dir
 }
 
-// findPipeDir returns the value for PipeDir.
-func (s *Setup) findPipeDir() string {
-	_, hasScript := s.own.findWith("sieve_script */type", "discard")
-	_, hasScriptForLMTP := s.own.findWith("protocol lmtp/sieve_script */type", "discard")
-	hasScriptOf24 := hasScript || hasScriptForLMTP
-	hasScriptOf23 := s.own.get("lmtp", "plugin/sieve_discard") != ""
-	if hasScriptOf24 || hasScriptOf23 {
-		return s.findSocketDir(pipeDir)
+// pipeSocketDir returns the socket directory for the pipe extension if the site
+// has a discard script, and "" otherwise.
+func (s *Setup) pipeSocketDir() string {
+	_, hasScript := s.site.findWithValue("sieve_script */type", "discard")
+	_, hasScriptForLMTP := s.site.findWithValue("protocol lmtp/sieve_script */type", "discard")
+	hasScript24 := hasScript || hasScriptForLMTP
+	hasScript23 := s.site.get("lmtp", "plugin/sieve_discard") != ""
+	if hasScript24 || hasScript23 {
+		return s.socketDir(pipeDirSetting)
 	}
 	return ""
 }
 
-// ListSocketDirs returns the directories that get a socket of the hook.
+// ListSocketDirs returns the directories in which the hook needs a socket.
 func (a *additions) ListSocketDirs() []string {
 	return slices.Compact([]string{a.ExecuteDir, cmp.Or(a.PipeDir, a.ExecuteDir)})
 }
 
-// checkSieve returns an error if a setting of the site would keep our script or our hook from running.
+// checkSieve returns an error if the site's settings would keep our script or
+// the hook from running.
 func (a *additions) checkSieve() error {
 	var found preflightErrors
-	for _, dir := range slices.Compact([]string{a.findSocketDir(executeDir), a.findPipeDir()}) {
+	for _, dir := range slices.Compact([]string{a.socketDir(executeDirSetting), a.pipeSocketDir()}) {
 		if strings.ContainsAny(dir, "%~") {
 			found.add("mailraft cannot add its socket to the per-user directory %s; set %s and %s to fixed directories",
-				dir, executeDir, pipeDir)
+				dir, executeDirSetting, pipeDirSetting)
 		}
 	}
 
-	// A setting with two sections is in "plugin" inside a filter. Only a filter for one protocol, such as "protocol lmtp", is safe.
-	for _, s := range a.own {
+	// A setting nested two levels deep is in a plugin section inside a filter.
+	// We can only handle a filter for a single protocol, such as "protocol
+	// lmtp".
+	for _, s := range a.site {
 		if !strings.HasPrefix(s.name, "sieve_before") || len(s.sections) < 2 {
 			continue
 		}
@@ -171,13 +190,14 @@ func (a *additions) checkSieve() error {
 
 var plainProtocol = regexp.MustCompile(`^protocol \w+$`)
 
-// reserveExtensions chooses the extensions that users must not get by our plugin. Dovecot takes a reserved extension away
-// from users, so one that they have already is left alone.
+// reserveExtensions fills in GlobalExtensions, so that loading
+// sieve_extprograms doesn't give users any new extensions. It skips those they
+// can already use, because making an extension global takes it away from users.
 func (a *additions) reserveExtensions() {
-	hasPlugin := a.own.lists("lmtp", "sieve_plugins", "sieve_extprograms")
+	hasPlugin := a.site.listContains("lmtp", "sieve_plugins", "sieve_extprograms")
 
 	for _, extension := range []string{executeExtension, pipeExtension, filterExtension} {
-		isListed := a.own.lists("lmtp", "sieve_extensions", extension)
+		isListed := a.site.listContains("lmtp", "sieve_extensions", extension)
 		usersHaveIt := isListed && hasPlugin
 		isUsedPipe := extension == pipeExtension && a.PipeDir != ""
 		isNeeded := extension == executeExtension || isUsedPipe
@@ -188,12 +208,13 @@ func (a *additions) reserveExtensions() {
 	}
 }
 
-// renumberScripts frees the setting sieve_before of Dovecot 2.3: each of the site's scripts gets the next number.
-// The empty value that follows ends the series where it has ended before.
+// renumberScripts frees up Dovecot 2.3's sieve_before setting by shifting each
+// of the site's scripts to the next number. It appends an empty value so that
+// the series still stops after the same script.
 func (a *additions) renumberScripts() {
 	name := "sieve_before"
 	for number := 2; ; number++ {
-		location := a.own.get("lmtp", "plugin/"+name)
+		location := a.site.get("lmtp", "plugin/"+name)
 		name = "sieve_before" + strconv.Itoa(number)
 		a.LaterScripts = append(a.LaterScripts, laterScript{Name: name, Value: location})
 		if location == "" {
@@ -202,9 +223,10 @@ func (a *additions) renumberScripts() {
 	}
 }
 
-// postponeScripts frees the precedence 0 of Dovecot 2.4, if the site uses it: each of its scripts gets the next one.
+// postponeScripts frees up precedence 0 in Dovecot 2.4. If the site uses it,
+// every script's precedence is increased by one.
 func (a *additions) postponeScripts() {
-	numbered := append(a.own.find("sieve_script */precedence"), a.own.find("protocol lmtp/sieve_script */precedence")...)
+	numbered := append(a.site.find("sieve_script */precedence"), a.site.find("protocol lmtp/sieve_script */precedence")...)
 
 	var later []laterScript
 	isFirstTaken := false
@@ -213,7 +235,7 @@ func (a *additions) postponeScripts() {
 		if err != nil {
 			continue // "unlimited" stays last
 		}
-		later = append(later, laterScript{Name: s.nameSection(), Value: strconv.Itoa(precedence + 1)})
+		later = append(later, laterScript{Name: s.sectionName(), Value: strconv.Itoa(precedence + 1)})
 		isFirstTaken = isFirstTaken || precedence == 0
 	}
 

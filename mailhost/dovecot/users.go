@@ -16,11 +16,14 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// The service copies the mailboxes of the users that Dovecot lists. Logins and deliveries need no such list, so many sites
-// lack it without knowing. Their second server would stay empty. This file lets the setup refuse such a site.
+// The replication service only syncs the users that Dovecot can list. Logins
+// and deliveries work without user iteration, so many sites have never
+// configured it, and their second server would stay empty. The checks in this
+// file catch that and other userdb problems during setup.
 
-// listingSettings has an example of the setting that lets a user database list its users, by version and driver.
-var listingSettings = map[string]map[string]string{
+// iterationExamples shows how to enable user iteration, by Dovecot version and
+// userdb driver.
+var iterationExamples = map[string]map[string]string{
 	"2.3": {
 		"sql":         "in the sql userdb's configuration file: iterate_query = SELECT email AS user FROM users",
 		"ldap":        "in the ldap userdb's configuration file: iterate_filter = (objectClass=mailUser), and iterate_attrs = mail=user",
@@ -33,16 +36,19 @@ var listingSettings = map[string]map[string]string{
 	},
 }
 
-// checkUserList returns an error with the missing setting unless the service will get a list of the users.
+// checkUserList verifies that Dovecot can list its users and that the list is
+// suitable for replication. Its errors explain which setting to change.
 func (a *additions) checkUserList(ctx context.Context) error {
-	// A static database knows each user of a passdb, and lists none. Dovecot hides this if another one lists any user.
-	if slices.Contains(a.own.listDrivers("userdb"), "static") {
+	// A static userdb accepts any user known to a passdb but can't list them.
+	// Dovecot doesn't report this as long as another userdb lists at least one
+	// user.
+	if slices.Contains(a.site.drivers("userdb"), "static") {
 		cause := errors.New("a static userdb cannot list its users; switch to another driver and set the static values as default fields")
 		return a.explainUserList(cause)
 	}
 
-	// CheckSetup skips the users, because a user database that is down is no fault of the settings.
-	if a.skipsUsers {
+	// The remaining checks query the userdb.
+	if a.skipUserdb {
 		return nil
 	}
 
@@ -59,31 +65,32 @@ func (a *additions) checkUserList(ctx context.Context) error {
 	if err != nil {
 		return a.explainUserList(err)
 	}
-	return errors.Join(a.checkSystemAccounts(users), a.checkSomeUsers(ctx, users), a.checkHomes(ctx, users),
+	return errors.Join(a.checkSystemAccounts(users), a.checkUserOverrides(ctx, users), a.checkHomes(ctx, users),
 		a.CheckDomainKept(ctx, SampleUsers(users)))
 }
 
-// The range of the uids of people on Debian, and on most other systems.
+// The uid range for regular users on Debian and most other systems.
 const firstUID, lastUID = 1000, 59999
 
-// checkSystemAccounts returns an error if Dovecot lists accounts of programs, such as nobody. They can have no mailbox,
-// so the service would report a failure in each round.
+// checkSystemAccounts returns an error if users includes service accounts, such
+// as nobody. They can't have a mailbox, so replication would report a failure
+// on every pass.
 func (a *additions) checkSystemAccounts(users []string) error {
-	if !slices.Contains(a.own.listDrivers("userdb"), "passwd") {
+	if !slices.Contains(a.site.drivers("userdb"), "passwd") {
 		return nil
 	}
 
 	for _, name := range users {
 		account, err := system.LookupUser(name)
 		if err != nil {
-			continue // it is a user of another database
+			continue // comes from another userdb
 		}
 
-		uid, _ := strconv.Atoi(account.Uid) // it is a number on each system with Dovecot
+		uid, _ := strconv.Atoi(account.Uid) // always numeric on systems that run Dovecot
 		home, err := system.Stat(account.HomeDir)
 		ownsHome := err == nil && int(home.Sys().(*syscall.Stat_t).Uid) == uid
-		isProgram := uid < firstUID || uid > lastUID
-		if isProgram && !ownsHome {
+		isSystemAccount := uid < firstUID || uid > lastUID
+		if isSystemAccount && !ownsHome {
 			return fmt.Errorf("the user list includes accounts that can't have a mailbox, such as %s; "+
 				"set first_valid_uid = %d and last_valid_uid = %d, or remove the passwd userdb if no system users have mail",
 				name, firstUID, lastUID)
@@ -92,52 +99,56 @@ func (a *additions) checkSystemAccounts(users []string) error {
 	return nil
 }
 
-// checkSomeUsers looks up a sample of the listed users, because the user database can override our settings.
-func (a *additions) checkSomeUsers(ctx context.Context, users []string) error {
-	// These fields would displace our Sieve script, its extensions, or the prefix from which we derive the names of folders.
-	prefix := regexp.QuoteMeta("namespace/" + a.nameInbox() + "/prefix")
+// checkUserOverrides returns an error if the userdb overrides settings we
+// depend on for any user in a sample. It adds a note if most of the sample
+// can't be looked up.
+func (a *additions) checkUserOverrides(ctx context.Context, users []string) error {
+	// These fields would override our Sieve script, its extensions, or the
+	// prefix that we derive folder names from.
+	prefix := regexp.QuoteMeta("namespace/" + a.inboxName() + "/prefix")
 	overriding := regexp.MustCompile(`(?m)^(sieve_before\d*|sieve_extensions\S*|` + prefix + `)\t`)
 
-	var denied []string
+	var unknown []string
 	var found preflightErrors
-	isNamed := map[string]bool{} // by field, because most users have the same ones
+	reported := map[string]bool{} // report each field once, not once per user
 	sample := SampleUsers(users)
 	for _, name := range sample {
-		fields, err := a.Server().Doveadm(ctx, "-f", "tab", "user", "--", name) // the service reports other failures
+		fields, err := a.Server().Doveadm(ctx, "-f", "tab", "user", "--", name) // replication reports other failures
 		if doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
-			denied = append(denied, name)
+			unknown = append(unknown, name)
 		}
-		for _, field := range findNewFields(overriding, fields, isNamed) {
+		for _, field := range unreportedFields(overriding, fields, reported) {
 			found.add("the userdb entry for %s sets %s, which would override the replication settings; move it to Dovecot's configuration",
 				name, field)
 		}
 	}
 
-	if len(denied) > len(sample)/2 {
+	if len(unknown) > len(sample)/2 {
 		a.addNote("Dovecot lists users that it can't look up, such as %s. Their mail won't be replicated. "+
-			"Unless these accounts are disabled, change the user list to return login names.", denied[0])
+			"Unless these accounts are disabled, change the user list to return login names.", unknown[0])
 	}
 	return found.join()
 }
 
-// checkHomes returns an error if two users of a sample have the same home, but different mailboxes. The home has the mail that
-// is quarantined, and the marker of raised UIDs. Two names for one mailbox may share it.
+// checkHomes returns an error if two sampled users have different mailboxes but
+// the same home directory, which is where we keep quarantined mail and the UID
+// bump marker. Aliases for one mailbox may share a home.
 func (a *additions) checkHomes(ctx context.Context, users []string) error {
-	ask := func(args ...string) string {
-		out, _ := a.Server().Doveadm(ctx, args...) // a disabled account has no home, and the service reports other failures
+	query := func(args ...string) string {
+		out, _ := a.Server().Doveadm(ctx, args...) // a disabled account has no home; replication reports other failures
 		return strings.TrimSpace(string(out))
 	}
-	findInbox := func(name string) string { return ask("mailbox", "path", "-u", name, "INBOX") }
+	inboxPath := func(name string) string { return query("mailbox", "path", "-u", name, "INBOX") }
 
-	owners := map[string]string{} // by home
-	for _, name := range sampleColleagues(users) {
-		home := ask("user", "-f", "home", "--", name)
+	owners := map[string]string{} // home directory to username
+	for _, name := range sampleByDomain(users) {
+		home := query("user", "-f", "home", "--", name)
 		if home == "" {
 			continue
 		}
 
 		home = filepath.Clean(home)
-		if other, isShared := owners[home]; isShared && findInbox(other) != findInbox(name) {
+		if other, isShared := owners[home]; isShared && inboxPath(other) != inboxPath(name) {
 			return fmt.Errorf("%s and %s have different mailboxes but share the home directory %s, "+
 				"where replication would mix their mail; give each user a separate home in the userdb or with mail_home, "+
 				"without changing the mail path", other, name, home)
@@ -147,32 +158,35 @@ func (a *additions) checkHomes(ctx context.Context, users []string) error {
 	return nil
 }
 
-// sampleColleagues returns SampleUsers, and for each another user of its domain, because a site may have one home for each domain.
-func sampleColleagues(users []string) []string {
+// sampleByDomain extends SampleUsers with another user from each sampled user's
+// domain, to catch sites that have one home per domain.
+func sampleByDomain(users []string) []string {
 	sample := SampleUsers(users)
 	for _, name := range sample {
 		_, domain, _ := strings.Cut(name, "@")
-		isColleague := func(other string) bool {
+		isSameDomain := func(other string) bool {
 			return strings.HasSuffix(other, "@"+domain) && !slices.Contains(sample, other)
 		}
-		if i := slices.IndexFunc(users, isColleague); i >= 0 {
+		if i := slices.IndexFunc(users, isSameDomain); i >= 0 {
 			sample = append(sample, users[i])
 		}
 	}
 	return sample
 }
 
-// findNewFields returns the names that a pattern captures in the output of "doveadm user", unless isNamed has them. It adds them there.
-func findNewFields(pattern *regexp.Regexp, output []byte, isNamed map[string]bool) (names []string) {
+// unreportedFields returns the field names that pattern captures in the output
+// of "doveadm user". It skips names that are already in reported, and adds the
+// rest to it.
+func unreportedFields(pattern *regexp.Regexp, output []byte, reported map[string]bool) (names []string) {
 	for _, match := range pattern.FindAllStringSubmatch(string(output), -1) {
-		if name := match[1]; !isNamed[name] {
-			names, isNamed[name] = append(names, name), true
+		if name := match[1]; !reported[name] {
+			names, reported[name] = append(names, name), true
 		}
 	}
 	return names
 }
 
-// SampleUsers returns up to ten users, from all parts of a list.
+// SampleUsers returns up to ten evenly spaced entries from users.
 func SampleUsers(users []string) (sample []string) {
 	count := min(len(users), 10)
 	for i := range count {
@@ -181,23 +195,24 @@ func SampleUsers(users []string) (sample []string) {
 	return sample
 }
 
-// explainUserList adds the remedy to an error. It shows the settings for the kinds of database that the site has.
+// explainUserList wraps cause with example settings for the userdb drivers that
+// the site uses.
 func (a *additions) explainUserList(cause error) error {
-	examples := listingSettings[a.Version]
+	examples := iterationExamples[a.Version]
 	drivers := slices.Sorted(maps.Keys(examples))
-	used := slices.Concat(a.own.listDrivers("userdb"), a.own.listDrivers("passdb"))
+	used := slices.Concat(a.site.drivers("userdb"), a.site.drivers("passdb"))
 
-	var remedies string
+	var hints string
 	for _, driver := range drivers {
 		if slices.Contains(used, driver) {
-			remedies += "\n  " + examples[driver]
+			hints += "\n  " + examples[driver]
 		}
 	}
-	if remedies == "" {
-		remedies = "\n  " + examples["sql"]
+	if hints == "" {
+		hints = "\n  " + examples["sql"]
 	}
 
 	return fmt.Errorf("only users listed by \"doveadm user '*'\" are replicated: %w\n"+
 		"Dovecot needs at least one user and a setting like this, adapted to your site:%s\n"+
-		"Then reload Dovecot and rerun this command", cause, remedies)
+		"Then reload Dovecot and rerun this command", cause, hints)
 }

@@ -26,26 +26,33 @@ import (
 	"mailraft/mailhost/postfix"
 )
 
-// An inventory cannot show that a password works. So this file tries one real account, and each server asks its own programs.
+// Comparing settings can't prove that a password works, so this file tests a
+// real account. Each server runs the test against its own Postfix and Dovecot.
 //
-// No step sends a message, or logs in by IMAP or POP3. Either would mark a passive mailbox as used, and cause a merge. The
-// password passes only through the link, a pipe, and connections within a host. Only root on either server has the key of the
-// link, so the trial gives no other user a way to guess passwords.
+// The test never sends a message or logs in over IMAP or POP3, because either
+// would mark a passive mailbox as used and trigger a merge. The password only
+// travels over the SSH link, a pipe and local connections. Only root on the two
+// servers has the link's key, so other users can't use the test to guess
+// passwords.
 
-// stepTimeout limits each step of a trial. Dovecot delays a refusal by up to 15 seconds.
+// stepTimeout limits each step of an account test. Dovecot can delay a failed
+// login by up to 15 seconds.
 const stepTimeout = 30 * time.Second
 
-// Account is a user of Dovecot, with the real password.
+// Account is a Dovecot username and its plaintext password.
 type Account struct{ User, Password string }
 
-// Outcome is the result of one step on one server. It has no secret.
+// Outcome is the result of one step of an account test on one server. It
+// contains no secrets.
 type Outcome struct {
 	Step  string
-	Text  string // is equal on two servers that behave alike
+	Text  string // identical on servers that behave the same
 	Works bool
 }
 
-// TryAccount tries an account on this server and on the other one. Both lists have the same steps, in the same order.
+// TryAccount tests an account on this server and on peer. If err is nil, both
+// results list the same steps in the same order. A failed step is reported in
+// its Outcome, not as an error.
 func (s *Server) TryAccount(ctx context.Context, peer Peer, a Account) (own, other []Outcome, err error) {
 	if own, err = tryAccount(ctx, a); err == nil {
 		err = s.callPeer(ctx, peer, "Drift.TryAccount", a, &other)
@@ -56,24 +63,26 @@ func (s *Server) TryAccount(ctx context.Context, peer Peer, a Account) (own, oth
 	return own, other, err
 }
 
-// trial is the try of an account on this host.
-type trial struct {
+// accountTest tests one account on this host.
+type accountTest struct {
 	Account
 	layout dovecot.Layout
 }
 
 func tryAccount(ctx context.Context, a Account) (outcomes []Outcome, err error) {
-	// doveadm would take a pattern for many users, and LMTP would take a second line for a command.
+	// Prevent injection: doveadm would expand wildcards, and LMTP would treat a
+	// second line as a command.
 	if strings.ContainsAny(a.User, "*?<>") || strings.ContainsFunc(a.User, unicode.IsControl) {
 		return nil, fmt.Errorf("%q is not a valid username", a.User)
 	}
 
-	t := trial{Account: a}
+	t := accountTest{Account: a}
 	if t.layout, err = dovecot.ReadLayout(ctx, doveadm.Server{}); err != nil {
-		return nil, explainFailure("doveconf -n")
+		return nil, commandError("doveconf -n")
 	}
 
-	// doveadm would create an empty mailbox below the mount point.
+	// With the disk unmounted, doveadm would create an empty mailbox under the
+	// mount point.
 	if missing := doveadm.ReadDisks(t.layout.StateDir).ListUnmounted(); len(missing) > 0 {
 		return nil, fmt.Errorf("disk %s is not mounted", missing[0])
 	}
@@ -84,12 +93,12 @@ func tryAccount(ctx context.Context, a Account) (outcomes []Outcome, err error) 
 	}{
 		{name: "Dovecot login", run: t.logInToDovecot},
 		{name: "submission login", run: t.logInToPostfix},
-		{name: "LMTP recipient", run: t.offerRecipient},
+		{name: "LMTP recipient", run: t.probeRecipient},
 		{name: "quota", run: func(ctx context.Context) (string, error) { return readLimit(ctx, t.layout, t.User) }},
 		{name: "active Sieve script", run: t.describeScript},
 	} {
-		limited, cancel := context.WithTimeout(ctx, stepTimeout)
-		text, err := step.run(limited)
+		stepCtx, cancel := context.WithTimeout(ctx, stepTimeout)
+		text, err := step.run(stepCtx)
 		cancel()
 
 		if err != nil {
@@ -100,36 +109,40 @@ func tryAccount(ctx context.Context, a Account) (outcomes []Outcome, err error) 
 	return outcomes, nil
 }
 
-// exitRefused is the exit code of "doveadm auth" for a wrong password or an unknown user.
-const exitRefused = 77
+// exitAuthFailed is the exit code of "doveadm auth" for a wrong password or an
+// unknown user.
+const exitAuthFailed = 77
 
-// logInToDovecot asks the passdb and the userdb, as a login by IMAP does. It drops their fields, which can have secrets.
-func (t trial) logInToDovecot(ctx context.Context) (string, error) {
+// logInToDovecot performs the same passdb and userdb lookups as an IMAP login.
+// It discards the returned fields, which may contain secrets.
+func (t accountTest) logInToDovecot(ctx context.Context) (string, error) {
 	protocol := "protocol=imap"
 	if t.layout.Version == "2.3" {
 		protocol = "service=imap"
 	}
 
 	_, err := program.Run(ctx, t.Password+"\n", "doveadm", "auth", "login", "-x", protocol, "-x", "rip=127.0.0.1", "--", t.User)
-	if exit, hasEnded := errors.AsType[*exec.ExitError](err); hasEnded && exit.ExitCode() == exitRefused {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == exitAuthFailed {
 		return "", errors.New("rejected")
 	}
 	if err != nil {
-		return "", explainFailure("doveadm auth login " + t.User)
+		return "", commandError("doveadm auth login " + t.User)
 	}
 	return "accepted", nil
 }
 
-// logInToPostfix logs in at each port for submission, or at port 25 if Postfix has no other.
-func (t trial) logInToPostfix(ctx context.Context) (string, error) {
+// logInToPostfix authenticates on each privileged submission port, or on port
+// 25 if there are none.
+func (t accountTest) logInToPostfix(ctx context.Context) (string, error) {
 	listeners, err := postfix.ListPublicListeners(ctx)
 	if err != nil && !errors.Is(err, exec.ErrNotFound) {
-		return "", explainFailure("postconf -n; postconf -M")
+		return "", commandError("postconf -n; postconf -M")
 	}
 
-	// While Postfix is stopped, any local user could open a higher port, and get the password.
-	const smtpPort, lastPortOfRoot = 25, 1023
-	listeners = slices.DeleteFunc(listeners, func(l postfix.Listener) bool { return l.Port > lastPortOfRoot })
+	// Only use privileged ports. While Postfix is stopped, any local user could
+	// listen on a higher one and capture the password.
+	const smtpPort, maxPrivilegedPort = 25, 1023
+	listeners = slices.DeleteFunc(listeners, func(l postfix.Listener) bool { return l.Port > maxPrivilegedPort })
 	if others := slices.DeleteFunc(slices.Clone(listeners), func(l postfix.Listener) bool { return l.Port == smtpPort }); len(others) > 0 {
 		listeners = others
 	}
@@ -149,20 +162,21 @@ func (t trial) logInToPostfix(ctx context.Context) (string, error) {
 	return cmp.Or(strings.Join(slices.Compact(results), ", "), "no listener"), nil
 }
 
-// logInAt logs in at one port of Postfix, and names the mechanisms that the port offers.
-func (t trial) logInAt(ctx context.Context, l postfix.Listener) (string, error) {
+// logInAt authenticates on one Postfix listener. Its result includes the SASL
+// mechanisms offered.
+func (t accountTest) logInAt(ctx context.Context, l postfix.Listener) (string, error) {
 	conn, err := dial(ctx, "tcp", net.JoinHostPort(l.Host, strconv.Itoa(l.Port)))
 	if err != nil {
 		return "", err
 	}
 	defer conn.Close()
 
-	anyCertificate := &tls.Config{InsecureSkipVerify: true} // the connection does not leave this host
+	insecureConfig := &tls.Config{InsecureSkipVerify: true} // the connection never leaves this host
 	if l.IsBehindProxy {
-		fmt.Fprintf(conn, "PROXY TCP4 127.0.0.1 127.0.0.1 %d %[1]d\r\n", l.Port) // the greeting shows a failure
+		fmt.Fprintf(conn, "PROXY TCP4 127.0.0.1 127.0.0.1 %d %[1]d\r\n", l.Port) // errors surface when reading the greeting
 	}
 	if l.HasTLS {
-		conn = tls.Client(conn, anyCertificate)
+		conn = tls.Client(conn, insecureConfig)
 	}
 
 	client, err := smtp.NewClient(conn, "localhost")
@@ -173,7 +187,7 @@ func (t trial) logInAt(ctx context.Context, l postfix.Listener) (string, error) 
 
 	err = client.Hello("localhost")
 	if offersTLS, _ := client.Extension("STARTTLS"); offersTLS {
-		err = client.StartTLS(anyCertificate)
+		err = client.StartTLS(insecureConfig)
 	}
 	_, mechanisms := client.Extension("AUTH")
 	if err != nil || mechanisms == "" {
@@ -185,11 +199,13 @@ func (t trial) logInAt(ctx context.Context, l postfix.Listener) (string, error) 
 	return "accepted (" + normalizeList(mechanisms, isUnordered) + ")", err
 }
 
-// offerRecipient begins a delivery, and ends it before DATA. It uses Dovecot's own socket, which exists before "host connect".
-func (t trial) offerRecipient(ctx context.Context) (string, error) {
+// probeRecipient checks that LMTP accepts the user as a recipient, and quits
+// before DATA. It uses Dovecot's Unix socket, which exists even before "host
+// connect" has run.
+func (t accountTest) probeRecipient(ctx context.Context) (string, error) {
 	dir, err := t.layout.Server().ReadSetting(ctx, "base_dir")
 	if err != nil {
-		return "", explainFailure("doveconf -n")
+		return "", commandError("doveconf -n")
 	}
 	conn, err := dial(ctx, "unix", dir+"/lmtp")
 	if err != nil {
@@ -197,12 +213,12 @@ func (t trial) offerRecipient(ctx context.Context) (string, error) {
 	}
 	defer conn.Close()
 
-	const success = 2 // the first digit of a reply
+	const success = 2 // matches any 2xx reply
 	session := textproto.NewConn(conn)
 	_, _, err = session.ReadResponse(success)
 	for _, command := range []string{"LHLO localhost", "MAIL FROM:<>", "RCPT TO:<" + t.User + ">", "QUIT"} {
 		if err == nil {
-			_ = session.PrintfLine("%s", command) // the reply shows a failure
+			_ = session.PrintfLine("%s", command) // errors surface when reading the reply
 			_, _, err = session.ReadResponse(success)
 		}
 	}
@@ -211,11 +227,12 @@ func (t trial) offerRecipient(ctx context.Context) (string, error) {
 
 var activeScript = regexp.MustCompile(`(?m)^(.*)\tACTIVE$`)
 
-// describeScript returns the name and a checksum of the user's active Sieve script.
-func (t trial) describeScript(ctx context.Context) (string, error) {
+// describeScript returns the name and checksum of the user's active Sieve
+// script, or "none".
+func (t accountTest) describeScript(ctx context.Context) (string, error) {
 	list, err := t.layout.Server().Doveadm(ctx, "-f", "tab", "sieve", "list", "-u", t.User)
 	if err != nil {
-		return "", explainFailure("doveadm sieve list -u " + t.User)
+		return "", commandError("doveadm sieve list -u " + t.User)
 	}
 	active := activeScript.FindSubmatch(list)
 	if active == nil {
@@ -229,7 +246,7 @@ func (t trial) describeScript(ctx context.Context) (string, error) {
 	return fmt.Sprintf("%q, checksum %08x", active[1], crc32.ChecksumIEEE(text)), nil
 }
 
-// dial returns a connection whose reads and writes fail when ctx ends.
+// dial returns a connection whose reads and writes fail once ctx is done.
 func dial(ctx context.Context, network, addr string) (net.Conn, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
 	if err == nil {

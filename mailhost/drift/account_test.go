@@ -12,9 +12,9 @@ import (
 	"mailraft/mailhost/postfix"
 )
 
-var anna = trial{Account: Account{User: "anna", Password: "4711"}}
+var anna = accountTest{Account: Account{User: "anna", Password: "4711"}}
 
-func TestTrialRefusesNamesThatMeanMoreThanOneUser(t *testing.T) {
+func TestTryAccountRejectsWildcardsAndNewlines(t *testing.T) {
 	for _, name := range []string{"*", "ann?", "anna>\r\nDATA", "anna\n"} {
 		if _, err := tryAccount(t.Context(), Account{User: name}); err == nil || !strings.Contains(err.Error(), "not a valid username") {
 			t.Errorf("%q gives %v", name, err)
@@ -22,7 +22,7 @@ func TestTrialRefusesNamesThatMeanMoreThanOneUser(t *testing.T) {
 	}
 }
 
-func TestDovecotGetsThePasswordOnlyByAPipeAndItsFieldsStayHidden(t *testing.T) {
+func TestDovecotLoginDoesNotExposeThePassword(t *testing.T) {
 	dir := t.TempDir()
 	const script = `#!/bin/sh
 case "$*" in *4711*) exit 64 ;; esac
@@ -47,7 +47,8 @@ read -r password && echo "pass=$password" && echo "Debug: $password" >&2
 	}
 }
 
-// serveReplies serves one connection. It greets, and sends each reply after a command.
+// serveReplies starts a fake SMTP server for one connection. It sends a
+// greeting, then the next reply after each command.
 func serveReplies(t *testing.T, replies ...string) postfix.Listener {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -70,14 +71,14 @@ func serveReplies(t *testing.T, replies ...string) postfix.Listener {
 	return postfix.Listener{Host: "127.0.0.1", Port: l.Addr().(*net.TCPAddr).Port}
 }
 
-func TestLoginAtSubmissionNamesTheMechanisms(t *testing.T) {
+func TestSubmissionLoginListsTheMechanisms(t *testing.T) {
 	got, err := anna.logInAt(t.Context(), serveReplies(t, "250-mx\r\n250 AUTH PLAIN LOGIN", "235 ok"))
 	if want := "accepted (LOGIN PLAIN)"; got != want || err != nil {
 		t.Errorf("got %q, %v; want %q", got, err, want)
 	}
 }
 
-func TestLoginAtSubmissionFailsAfterARefusalOrACrash(t *testing.T) {
+func TestSubmissionLoginFailsOnRejectionOrCrash(t *testing.T) {
 	for _, replies := range [][]string{
 		{"250-mx\r\n250 AUTH PLAIN", "535 5.7.8 Error: authentication failed"},
 		{"250-mx\r\n250 STARTTLS", "220 go on"},

@@ -11,30 +11,36 @@ import (
 	"unicode"
 )
 
-// Two equal servers still differ in their names and addresses. So each mention of either host becomes the same placeholder in
-// both inventories. Texts that were equal before are then still equal, even if a host is called "mail".
+// This file diffs two inventories. Even identically configured servers have
+// different hostnames and addresses, so we first replace those with
+// placeholders. Both hosts are masked in both inventories, which ensures that
+// equal values remain equal even if a host has a generic name such as "mail".
 
-// Difference is an item that the two servers do not have alike. Its exported fields have no secrets.
+// Difference is an item that differs between the two servers. Its exported
+// fields contain no secrets.
 type Difference struct {
 	Name       string
-	Own, Other string // the values on this server and on the other one, for people
+	Own, Other string // display values on this server and the peer
 	IsAccepted bool
 
-	id           string // changes with either value, and is the same on both servers
+	id string // see differenceID
+	// countsOnPeer is set if the peer's last Compare reported this difference.
 	countsOnPeer bool
 }
 
-// missing is the value of an item that a server lacks. It differs from all other values, because these have no outer spaces.
+// missing is the value of an item that a server doesn't have. It can't collide
+// with a real value, because those are trimmed.
 const missing = " "
 
-// findDifferences compares two inventories.
-func findDifferences(own, other *Inventory, isOtherFirst bool) (differences []Difference) {
+// diffInventories returns the differences between two inventories, including
+// accepted ones, sorted by name. isOtherFirst is Peer.IsFirst.
+func diffInventories(own, other *Inventory, isOtherFirst bool) (differences []Difference) {
 	if own.Version != other.Version {
-		own, other = own.keepComparable(), other.keepComparable()
+		own, other = own.versionNeutral(), other.versionNeutral()
 	}
 
-	h := newHosts(own, other)
-	ownItems, otherItems := h.listItems(own, other), h.listItems(other, own)
+	h := newHostMasker(own, other)
+	ownItems, otherItems := h.normalizedItems(own, other), h.normalizedItems(other, own)
 	accepted, lasting := makeSet(slices.Concat(own.Accepted, other.Accepted)), makeSet(other.Lasting)
 
 	both := maps.Clone(ownItems)
@@ -54,9 +60,9 @@ func findDifferences(own, other *Inventory, isOtherFirst bool) (differences []Di
 		switch {
 		case a.Value == b.Value:
 			continue
-		case a.IsOurs || b.IsOurs: // mailraft sets it for each server
+		case a.IsOurs || b.IsOurs: // mailraft manages it per server
 			continue
-		case a.IsDefault && b.IsDefault: // the administrator has set it on neither server
+		case a.IsDefault && b.IsDefault: // not set explicitly on either server
 			continue
 		case parentDiffers: // only the parent is reported
 			continue
@@ -70,7 +76,8 @@ func findDifferences(own, other *Inventory, isOtherFirst bool) (differences []Di
 	return differences
 }
 
-// differenceID returns an ID that is the same on both servers, and changes with either value.
+// differenceID returns an ID that is the same on both servers and changes
+// whenever either value does.
 func differenceID(name, own, other string, isOtherFirst bool) string {
 	values := []string{own, other}
 	if isOtherFirst {
@@ -79,17 +86,18 @@ func differenceID(name, own, other string, isOtherFirst bool) string {
 	return fmt.Sprintf("%x", sha256.Sum256(fmt.Appendf(nil, "%q %q", name, values)))
 }
 
-// isPresent reports whether a server has an item that others belong to.
+// isPresent reports whether an item exists and isn't disabled.
 func isPresent(parent Item) bool { return parent.Value != "" && parent.Value != disabled }
 
-// hosts finds the mentions of the two servers.
-type hosts struct {
+// hostMasker replaces the two servers' hostnames and addresses with placeholders.
+type hostMasker struct {
 	names                         map[string]bool
 	anyName, fullName, anyAddress *regexp.Regexp
 }
 
-func newHosts(own, other *Inventory) hosts {
-	// A name that both servers claim is that of the site, and both need a certificate for it.
+func newHostMasker(own, other *Inventory) hostMasker {
+	// A name that both servers claim is the site's public name. Don't mask it,
+	// because both need a certificate for it.
 	names := makeSet(slices.Concat(own.HostNames, other.HostNames))
 	maps.DeleteFunc(names, func(name string, _ bool) bool {
 		return slices.Contains(own.HostNames, name) && slices.Contains(other.HostNames, name)
@@ -98,10 +106,11 @@ func newHosts(own, other *Inventory) hosts {
 	all := slices.Collect(maps.Keys(names))
 	full := slices.DeleteFunc(slices.Clone(all), func(name string) bool { return !strings.Contains(name, ".") })
 	addresses := slices.Concat(own.Addresses, other.Addresses)
-	return hosts{names: names, anyName: matchWords(all), fullName: matchWords(full), anyAddress: matchWords(addresses)}
+	return hostMasker{names: names, anyName: matchWords(all), fullName: matchWords(full), anyAddress: matchWords(addresses)}
 }
 
-// matchWords returns an expression that matches the longest of some words. Without words, it matches nothing.
+// matchWords returns a case-insensitive regexp that matches any of words,
+// preferring the longest. If words is empty, it matches nothing.
 func matchWords(words []string) *regexp.Regexp {
 	patterns := []string{`\b\B`}
 	for _, word := range words {
@@ -113,10 +122,12 @@ func matchWords(words []string) *regexp.Regexp {
 	return expression
 }
 
-// listItems returns the items of an inventory in the form in which they are compared with those of another.
-func (h hosts) listItems(in, other *Inventory) map[string]Item {
+// normalizedItems returns in's items, masked and normalized for comparison with
+// other's. It omits certificate names that belong to just one host or that
+// other covers with a wildcard.
+func (h hostMasker) normalizedItems(in, other *Inventory) map[string]Item {
 	items := map[string]Item{}
-	for _, name := range slices.Sorted(maps.Keys(in.Items)) { // two names can become one, and both servers must keep the same item
+	for _, name := range slices.Sorted(maps.Keys(in.Items)) { // masked names can collide, and both servers must keep the same item
 		item := in.Items[name]
 		switch item.Kind {
 		case postfixItem, dovecotItem:
@@ -125,7 +136,7 @@ func (h hosts) listItems(in, other *Inventory) map[string]Item {
 
 		case certificateItem:
 			_, domain, _ := strings.Cut(item.DNSName, ".")
-			_, hasWildcard := other.Items[nameCertificate(item.Program, "*."+domain)]
+			_, hasWildcard := other.Items[certificateItemName(item.Program, "*."+domain)]
 			_, hasName := other.Items[name]
 			isCoveredByWildcard := hasWildcard && !hasName
 			if h.names[item.DNSName] || isCoveredByWildcard {
@@ -139,8 +150,9 @@ func (h hosts) listItems(in, other *Inventory) map[string]Item {
 	return items
 }
 
-// maskName replaces the hosts in the name of a setting. It leaves short names, because a host can be called "imap".
-func (h hosts) maskName(name string) string {
+// maskName masks the hosts in a setting's name. It leaves short hostnames
+// alone, because a host could be called "imap".
+func (h hostMasker) maskName(name string) string {
 	return h.anyAddress.ReplaceAllString(h.fullName.ReplaceAllString(name, "HOST"), "ADDRESS")
 }
 
@@ -149,14 +161,16 @@ var (
 	myHostName    = regexp.MustCompile(`\$(myhostname\b|\{myhostname})`)
 )
 
-func (h hosts) maskValue(value string) string {
+func (h hostMasker) maskValue(value string) string {
 	value = h.anyName.ReplaceAllString(value, "HOST")
 	value = myHostName.ReplaceAllString(value, "HOST")
 	value = h.anyAddress.ReplaceAllString(value, "ADDRESS")
 	return singleAddress.ReplaceAllString(value, "ADDRESS")
 }
 
-// normalizeList returns a value with one space between its words. In a list with an exclusion, the order always matters.
+// normalizeList returns the words in value, separated by single spaces. If
+// isUnordered is set, it also sorts and deduplicates them, unless the list
+// contains a "!" exclusion, which makes the order significant.
 func normalizeList(value string, isUnordered bool) string {
 	words := splitList(value)
 	if isUnordered && !strings.Contains(value, "!") {
@@ -166,7 +180,8 @@ func normalizeList(value string, isUnordered bool) string {
 	return strings.Join(words, " ")
 }
 
-// dropCommonWords shortens two long lists to the part in which they differ, with one word around it.
+// dropCommonWords shortens two long lists to the part that differs, with one
+// word of context on each side.
 func dropCommonWords(a, b string) (string, string) {
 	const shortLength = 40
 	if max(len(a), len(b)) <= shortLength {

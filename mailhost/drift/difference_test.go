@@ -15,11 +15,12 @@ import (
 	"time"
 )
 
-// site has what a test adds to the settings of one server. In all texts, SELF and PEER stand for the short names of the hosts,
-// OWNIP and PEERIP for their addresses, and DIR for a directory of this server.
+// site holds the settings that a test adds to one server. In all of them, SELF
+// and PEER expand to the short hostnames, OWNIP and PEERIP to the hosts'
+// addresses, and DIR to a per-server directory.
 type site struct {
 	main, master, dovecot, users string
-	certified                    []string // further names in the certificate
+	certified                    []string // additional names in the certificate
 }
 
 const usualMain = `compatibility_level = 3.6
@@ -60,7 +61,8 @@ const usualUsers = `userdb: anna@example.org
 userdb lookup: user gone@example.org doesn't exist
 `
 
-// takeInventory returns the inventory of server 1 or 2. The settings of Postfix pass through the real postconf.
+// takeInventory returns the inventory of server 1 or 2, using the real postconf
+// to read the Postfix settings.
 func (s site) takeInventory(t *testing.T, number int) *Inventory {
 	t.Helper()
 	if testing.Short() {
@@ -114,13 +116,13 @@ func makeCertificate(t *testing.T, names []string) string {
 // compareSites returns a line for each difference.
 func compareSites(t *testing.T, first, second site) (lines []string) {
 	t.Helper()
-	for _, d := range findDifferences(first.takeInventory(t, 1), second.takeInventory(t, 2), false) {
+	for _, d := range diffInventories(first.takeInventory(t, 1), second.takeInventory(t, 2), false) {
 		lines = append(lines, d.Name+" | "+d.Own+" | "+d.Other)
 	}
 	return lines
 }
 
-func TestWhatMustDifferBetweenHostsIsNoDifference(t *testing.T) {
+func TestHostSpecificSettingsAreIgnored(t *testing.T) {
 	first := site{
 		main: "message_size_limit = 10240000\nproxy_interfaces = 198.51.100.1\nrelay_domains = a.example, b.example\n" +
 			"smtpd_helo_restrictions = permit_mynetworks,reject_invalid_helo_hostname\nsmtp_helo_name = $myhostname\n",

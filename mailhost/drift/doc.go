@@ -1,10 +1,16 @@
-// Package drift detects configuration drift: the differences between the two servers of a pair, which would otherwise show
-// only in a failover.
+// Package drift detects configuration differences between the two servers in a
+// pair, which would otherwise go unnoticed until a failover.
 //
-// Each server takes an inventory: the settings of Postfix and Dovecot, the users with their quotas, and the names in the
-// certificates. The servers exchange their inventories over their own link, so no member sees one.
-// Configuration files such as maps and DKIM keys are compared separately, and can be copied on request. SQL and LDAP data is not read.
+// Each server takes an [Inventory] of its Postfix and Dovecot settings, its
+// users and their quotas, and the names in its certificates. Inventories can
+// contain secrets, so the servers exchange them directly over their SSH link
+// and cluster members never see them. Configuration files, such as maps and
+// DKIM keys, are compared separately and can be copied on request. Data in SQL
+// and LDAP isn't read.
 //
-// Equal settings need not have equal effects, above all between versions of Dovecot. So the package also asks for the quotas that
-// Dovecot enforces, and lets an administrator try one real account on both servers.
+// The same settings don't always produce the same behavior, especially across
+// Dovecot versions. The package therefore also compares the quotas that Dovecot
+// actually enforces, and lets the admin test a real account on both servers.
+//
+// Start with [Server] and its ListDifferences and Compare methods.
 package drift

@@ -11,28 +11,31 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// This file reads the settings and the users of Dovecot. It lets doveconf hide the passwords that it knows, because each server
-// may have its own, for example for its SQL database.
+// This file adds Dovecot's settings and users to an inventory. We let doveconf
+// hide the passwords it recognizes, because they can legitimately differ, for
+// example if each server has its own SQL database.
 
 var (
 	versionHeading = regexp.MustCompile(`^# (\d+\.\d+)\.`)
 	sectionHeading = regexp.MustCompile(`^([^\s"]+)(?: ("(?:[^"\\]|\\.)*"|[^\s=]\S*))? \{$`)
 
-	// These match the name of a setting with its sections. Dovecot 2.4 prints ssl_server_cert_file in a section ssl_server.
+	// These match a setting's full path, including its sections. Dovecot 2.4
+	// prints ssl_server_cert_file inside an ssl_server section.
 	dovecotCertificate = regexp.MustCompile(`\bssl_(alt_)?cert$|\bssl_server[_/](alt_)?cert_file$`)
 	dovecotKeyPath     = regexp.MustCompile(`\bssl_(\w+[_/])?(cert|key|dh)(_file|_password)?$`)
 	dovecotOurs        = regexp.MustCompile(` mailraft[\w-]*(/|$)|\bdoveadm_password$`)
 	dovecotUnordered   = regexp.MustCompile(`(protocols|plugins|networks|listen|address|mechanisms|extensions|capability)$`)
 
-	// quotaField matches the fields of a user database that set a limit. Other fields, such as quota_over_flag, follow the usage.
+	// quotaField matches the userdb fields that set a quota limit. It excludes
+	// fields that depend on usage, such as quota_over_flag.
 	quotaField = regexp.MustCompile(`quota.*(rule\d*|size|count|percentage|extra)$`)
 )
 
 func (in *Inventory) readDovecot(ctx context.Context, d doveadm.Server) error {
 	out, err := doveadm.RunProgram(ctx, "doveconf", "-c", d.Config, "-n")
-	mechanisms, failure := doveadm.RunProgram(ctx, "doveconf", "-c", d.Config, "auth_mechanisms")
-	if err != nil || failure != nil {
-		return explainFailure("doveconf -n")
+	mechanisms, mechanismsErr := doveadm.RunProgram(ctx, "doveconf", "-c", d.Config, "auth_mechanisms")
+	if err != nil || mechanismsErr != nil {
+		return commandError("doveconf -n")
 	}
 
 	in.addDovecot(out)
@@ -40,23 +43,27 @@ func (in *Inventory) readDovecot(ctx context.Context, d doveadm.Server) error {
 	return nil
 }
 
-// noMechanism matches all but the enabled mechanisms in a list. Dovecot 2.4 may print it as a section with a line for each.
-var noMechanism = regexp.MustCompile(`auth_mechanisms|\S+ = no\b|= yes\b|[={}]`)
+// mechanismNoise matches everything in "doveconf auth_mechanisms" output except
+// the enabled mechanisms. Dovecot 2.4 may print the list as a section with one
+// line per mechanism.
+var mechanismNoise = regexp.MustCompile(`auth_mechanisms|\S+ = no\b|= yes\b|[={}]`)
 
-// addMechanisms adds the output of "doveconf auth_mechanisms", in place of the setting. Unlike that, it includes the default.
+// addMechanisms replaces the auth_mechanisms item with the output of "doveconf
+// auth_mechanisms", which, unlike "doveconf -n", includes the default.
 func (in *Inventory) addMechanisms(text string) {
 	const name, isUnordered = "Dovecot auth_mechanisms", true
 	maps.DeleteFunc(in.Items, func(other string, _ Item) bool { return strings.HasPrefix(other, name) })
 
-	list := normalizeList(noMechanism.ReplaceAllString(strings.ToLower(text), ""), isUnordered)
+	list := normalizeList(mechanismNoise.ReplaceAllString(strings.ToLower(text), ""), isUnordered)
 	in.Items[name] = Item{Kind: behaviorItem, Value: list, Shown: list}
 }
 
-// addDovecot adds the output of "doveconf -n". A setting gets a name such as "Dovecot service imap/process_limit".
+// addDovecot adds the settings in the output of "doveconf -n", under names such
+// as "Dovecot service imap/process_limit".
 func (in *Inventory) addDovecot(text string) {
 	var sections []string
-	var isEmpty bool           // the innermost section has no line yet
-	counts := map[string]int{} // of the sections with the same name
+	var isEmpty bool           // the innermost section has no lines so far
+	counts := map[string]int{} // occurrences of each section path
 
 	for line := range strings.Lines(text) {
 		line = strings.TrimSpace(line)
@@ -74,10 +81,10 @@ func (in *Inventory) addDovecot(text string) {
 			}
 
 		case heading != nil:
-			name := nameSection(heading[1], strings.Trim(heading[2], `"`))
+			name := redactSection(heading[1], strings.Trim(heading[2], `"`))
 			in.addDatabaseOrder(heading[1], name)
 
-			// The sections passdb and userdb of Dovecot 2.3 have no names, so they get numbers.
+			// Dovecot 2.3's passdb and userdb sections are unnamed, so number them.
 			counts[within(name)]++
 			isNameless := isDatabase(name) || strings.Contains(name, hidden)
 			if count := counts[within(name)]; count > 1 && isNameless {
@@ -86,13 +93,13 @@ func (in *Inventory) addDovecot(text string) {
 			sections = append(sections, name)
 
 		case line == "}" && len(sections) > 0:
-			if isEmpty { // "quota user { }" turns the quota on
+			if isEmpty { // even an empty section matters: "quota user { }" enables the quota
 				in.addDovecotSetting(strings.Join(sections, "/"), present)
 			}
 			sections = sections[:len(sections)-1]
 
 		case isSetting:
-			in.addDovecotSetting(within(showName(key)), strings.Trim(value, ` "`))
+			in.addDovecotSetting(within(redactName(key)), strings.Trim(value, ` "`))
 		}
 		isEmpty = heading != nil
 	}
@@ -100,7 +107,8 @@ func (in *Inventory) addDovecot(text string) {
 
 func isDatabase(kind string) bool { return kind == "passdb" || kind == "userdb" }
 
-// addDatabaseOrder notes the order of named user and password databases, because Dovecot 2.4 asks them in that order.
+// addDatabaseOrder records the order of named passdb and userdb sections,
+// because Dovecot 2.4 queries them in that order.
 func (in *Inventory) addDatabaseOrder(kind, section string) {
 	name, isNamed := strings.CutPrefix(section, kind+" ")
 	isNamedDatabase := isDatabase(kind) && isNamed
@@ -121,32 +129,35 @@ func (in *Inventory) addDovecotSetting(name, value string) {
 	in.Items["Dovecot "+name] = Item{
 		Kind:        dovecotItem,
 		Value:       value,
-		Shown:       showDovecotSetting(name, value),
+		Shown:       redactDovecotSetting(name, value),
 		IsUnordered: dovecotUnordered.MatchString(name),
 		IsOurs:      dovecotOurs.MatchString(name),
 	}
 }
 
-// readUsers adds the users and their quotas. It asks only the user database, and opens no mailbox.
+// readUsers adds the users and their quota fields. It only queries the userdb
+// and doesn't open any mailboxes.
 func (in *Inventory) readUsers(ctx context.Context, d doveadm.Server) error {
 	users, err := d.ListUsers(ctx)
 	if err != nil {
-		return explainFailure("doveadm user '*'")
+		return commandError("doveadm user '*'")
 	}
 
-	// doveadm would take such a name for a pattern, and look up none of the others.
+	// doveadm would treat a name with wildcards as a pattern and look up none
+	// of the other users in the batch.
 	users = slices.DeleteFunc(users, func(name string) bool { return strings.ContainsAny(name, "*?") })
 	slices.Sort(users)
 
 	const usersPerCommand = 500
-	for some := range slices.Chunk(slices.Compact(users), usersPerCommand) {
-		// The exit code is that of the last unknown or failed user, so only the output tells a disabled account from a failure.
-		out, _ := d.Doveadm(ctx, append([]string{"user", "-u", "--"}, some...)...)
+	for batch := range slices.Chunk(slices.Compact(users), usersPerCommand) {
+		// The exit code only reflects the last unknown or failed user, so use
+		// the output to tell a disabled account from a failed lookup.
+		out, _ := d.Doveadm(ctx, append([]string{"user", "-u", "--"}, batch...)...)
 		in.addUsers(string(out))
 
-		for _, user := range some {
-			if _, isAnswered := in.Items["user "+user]; !isAnswered {
-				return explainFailure("doveadm user -u " + user)
+		for _, user := range batch {
+			if _, ok := in.Items["user "+user]; !ok {
+				return commandError("doveadm user -u " + user)
 			}
 		}
 	}
@@ -155,7 +166,7 @@ func (in *Inventory) readUsers(ctx context.Context, d doveadm.Server) error {
 
 var unknownUser = regexp.MustCompile(`^userdb lookup: user (.*) doesn't exist$`)
 
-// addUsers adds the output of "doveadm user -u".
+// addUsers adds the users and quota fields in the output of "doveadm user -u".
 func (in *Inventory) addUsers(text string) {
 	var user string
 	for line := range strings.Lines(text) {
@@ -175,7 +186,7 @@ func (in *Inventory) addUsers(text string) {
 			quota := in.Items["quota for "+user]
 			quota.Kind, quota.Parent, quota.IsUnordered = quotaItem, "user "+user, true
 			quota.Value += " " + strings.TrimSpace(field) + "=" + value
-			quota.Shown = strings.TrimSpace(quota.Shown + " " + showQuota(value))
+			quota.Shown = strings.TrimSpace(quota.Shown + " " + redactQuota(value))
 			in.Items["quota for "+user] = quota
 		}
 	}

@@ -11,9 +11,10 @@ import (
 	"mailraft/mailhost/configfile"
 )
 
-// Files are compared separately from settings, with their own calls. The result
-// of Compare decides about handover and failback, and neither an updated
-// blocklist nor an unreadable file may turn a reboot into an outage.
+// Configuration files are compared separately from settings, using their own
+// RPCs. The result of Compare affects automatic switchover and failback, and an
+// updated blocklist or an unreadable file must not turn a reboot into an
+// outage.
 
 // FileDifference is a file that differs between the servers. Name is its path.
 type FileDifference struct {
@@ -24,20 +25,20 @@ type FileDifference struct {
 	ownDigest, otherDigest [sha256.Size]byte
 }
 
-// FileInventory is the reply to ScanFiles.
+// FileInventory is the response to the ScanFiles RPC.
 type FileInventory struct {
 	Files    configfile.Inventory
 	Accepted []string // IDs of accepted differences
 }
 
 // ScanFiles takes an inventory of this host's configuration files.
-func (o *offer) ScanFiles(_ struct{}, reply *FileInventory) (err error) {
+func (o *rpcService) ScanFiles(_ struct{}, reply *FileInventory) (err error) {
 	*reply, err = o.server.takeFileInventory(o.ctx)
 	return err
 }
 
 // ExportFiles returns the files with the given paths and digests.
-func (o *offer) ExportFiles(digests map[string][sha256.Size]byte, reply *[]configfile.File) error {
+func (o *rpcService) ExportFiles(digests map[string][sha256.Size]byte, reply *[]configfile.File) error {
 	in, err := o.server.takeFileInventory(o.ctx)
 	if err != nil {
 		return err

@@ -76,7 +76,7 @@ func TestFilesDoNotAffectTheSettingsComparison(t *testing.T) {
 	}
 }
 
-func TestAnEditVoidsAcceptanceAndConfirmation(t *testing.T) {
+func TestEditInvalidatesAcceptanceAndConfirmation(t *testing.T) {
 	a, b, _ := startPair(t)
 	a.setAliases("edited", nil)
 	listed := a.onlyFileDifference()

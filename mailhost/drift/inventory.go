@@ -13,56 +13,58 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// An inventory is complete or missing. If it lacked a part that could not be read, such as the users of a dead database, each
-// item of that part would look like a difference.
+// Taking an inventory is all or nothing. If we skipped a part that couldn't be
+// read, such as the users while the userdb is down, every item in it would show
+// up as a difference.
 
-// Inventory is what one server knows about itself. Its values can have secrets, so it must go only to the other server.
+// Inventory is a snapshot of one server's mail configuration. Its values can
+// contain secrets, so it must only be sent to the peer.
 type Inventory struct {
-	Items     map[string]Item // by a name that has no secret, such as "Postfix message_size_limit"
-	HostNames []string        // short and full, in lower case
+	Items     map[string]Item // keyed by a name without secrets, such as "Postfix message_size_limit"
+	HostNames []string        // short and fully qualified, in lowercase
 	Addresses []string
-	Version   string   // of Dovecot, such as "2.3"
-	Stored    []string // the users whose mailbox is on this server
+	Version   string   // Dovecot version, such as "2.3"
+	Stored    []string // users who have a mailbox on this server
 
-	Accepted []string // IDs of the differences that an administrator has accepted on this server
-	Lasting  []string // IDs of the differences that have counted in the last comparison of this server
+	Accepted []string // IDs of the differences that an admin has accepted
+	Lasting  []string // IDs of the differences that this server's last Compare reported
 }
 
-// Item is a setting, a user, a quota, or a name in a certificate.
+// Item is one entry in an inventory: a setting, user, quota or certificate name.
 type Item struct {
 	Kind   itemKind
 	Value  string
-	Shown  string // Value without all that could be a secret
-	Parent string // the item that this one belongs to; if a server lacks that item, only that is a difference
+	Shown  string // Value with possible secrets redacted
+	Parent string // name of the containing item; if one server doesn't have it, only the parent is reported
 
-	IsDefault   bool // the administrator has not set it; two defaults are not compared
-	IsUnordered bool // Value is a list whose order has no meaning
-	IsOurs      bool // "mailraft host connect" has set it, and the service checks it on each server
+	IsDefault   bool // not set explicitly; two defaults are never compared
+	IsUnordered bool // Value is a list whose order doesn't matter
+	IsOurs      bool // set by "mailraft host connect" and checked separately on each server
 
-	Program, DNSName string // of a name in a certificate
+	Program, DNSName string // only set for a certificate name
 }
 
 type itemKind int
 
 const (
-	postfixItem itemKind = iota // a setting
-	dovecotItem                 // a setting
+	postfixItem itemKind = iota // a Postfix setting
+	dovecotItem                 // a Dovecot setting
 	userItem
 	quotaItem
 	certificateItem
-	behaviorItem // something that Dovecot does, in words that are the same for all its versions
+	behaviorItem // Dovecot behavior, described in a version-independent way
 )
 
 const (
-	present  = "present"  // the value of an item that a server only has or lacks
-	disabled = "disabled" // the value of a user that Dovecot lists, but does not know
+	present  = "present"  // for items where only existence matters
+	disabled = "disabled" // for users that Dovecot lists but can't look up
 )
 
-// readPrograms reads all programs of this host.
-func readPrograms(ctx context.Context) (*Inventory, error) {
+// readInventory takes an inventory of this host, leaving Accepted and Lasting unset.
+func readInventory(ctx context.Context) (*Inventory, error) {
 	l, err := dovecot.ReadLayout(ctx, doveadm.Server{})
 	if err != nil {
-		return nil, explainFailure("doveconf -n")
+		return nil, commandError("doveconf -n")
 	}
 	inventory := &Inventory{Items: map[string]Item{}, Stored: doveadm.ListStored(l.StateDir)}
 
@@ -91,12 +93,13 @@ func readPrograms(ctx context.Context) (*Inventory, error) {
 	return inventory, inventory.readUsers(ctx, l.Server())
 }
 
-// explainFailure returns the error for a command that has failed. It leaves out the command's messages, which can quote a secret.
-func explainFailure(command string) error {
+// commandError returns an error that tells the admin to run the failed command.
+// It omits the command's output, which may quote a secret.
+func commandError(command string) error {
 	return fmt.Errorf("command failed; run it to see why: %s", command)
 }
 
-// addHostName adds a name of this host, and its first label.
+// addHostName adds name and its first label to in.HostNames.
 func (in *Inventory) addHostName(name string) {
 	name = strings.ToLower(strings.TrimSpace(name))
 	if short, _, _ := strings.Cut(name, "."); short != "" && short != "localhost" {
@@ -104,13 +107,14 @@ func (in *Inventory) addHostName(name string) {
 	}
 }
 
-// addCertificates adds the names for which the certificates in a file are valid. A missing file is valid for no name.
+// addCertificates adds an item for each DNS name in the certificates at path.
+// An unreadable file is treated as having none.
 func (in *Inventory) addCertificates(program, path string) {
 	text, _ := os.ReadFile(path)
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		certificate, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {
-			continue // a key
+			continue // not a certificate; probably the key
 		}
 
 		names := certificate.DNSNames
@@ -120,16 +124,18 @@ func (in *Inventory) addCertificates(program, path string) {
 		for _, name := range names {
 			name = strings.ToLower(name)
 
-			// No user connects to such a name. The certificate that Debian makes has the name of the host at its installation.
+			// Skip names that clients never connect to. Debian's self-signed
+			// certificate, for example, uses whatever hostname was set at
+			// install time.
 			if !strings.Contains(name, ".") || strings.HasSuffix(name, ".localdomain") {
 				continue
 			}
 			item := Item{Kind: certificateItem, Value: present, Shown: present, Program: program, DNSName: name}
-			in.Items[nameCertificate(program, name)] = item
+			in.Items[certificateItemName(program, name)] = item
 		}
 	}
 }
 
-func nameCertificate(program, dnsName string) string {
+func certificateItemName(program, dnsName string) string {
 	return "certificate name " + dnsName + " in " + program
 }

@@ -13,28 +13,32 @@ import (
 	"mailraft/mailhost/postfix"
 )
 
-// This file reads main.cf and master.cf through postconf. It compares values before their expansion, because one changed
-// parameter would otherwise appear in all that refer to it.
+// This file adds main.cf and master.cf to an inventory, using postconf. Values
+// are compared unexpanded, because one changed parameter would otherwise show
+// up in every parameter that refers to it.
 
 var (
-	// The paths of certificates and keys are not compared, because only the names in the certificates matter.
+	// Certificate and key paths aren't compared. Only the names in the
+	// certificates matter.
 	postfixCertificate = regexp.MustCompile(`^smtpd_tls_((|d|ec)cert_file|chain_files)$`)
 	postfixKeyPath     = regexp.MustCompile(`_tls_((|d|ec)(cert|key)_file|chain_files)$`)
 
 	postfixUnordered = regexp.MustCompile(`^(mydestination|inet_protocols)$|(networks|_interfaces|_domains|_hosts|_exceptions)$`)
 
-	// serviceOption matches "-o name=value" and "-o {name = value}" in a line of master.cf.
+	// serviceOption matches "-o name=value" and "-o {name = value}" in a
+	// master.cf entry.
 	serviceOption = regexp.MustCompile(` -o (\{([^{}]|\{[^{}]*})*}|\S+)`)
 )
 
-// postconfOutput has what postconf prints.
+// postconfOutput holds the output of the postconf commands that readPostfix runs.
 type postconfOutput struct {
-	all, own, builtIn, expanded string // parameters of main.cf
-	services                    string // lines of master.cf
-	options, expandedOptions    string // parameters in these lines
+	all, explicit, builtIn, expanded string // main.cf parameters
+	services                         string // master.cf entries
+	options, expandedOptions         string // -o overrides in master.cf
 }
 
-// readPostfix adds the settings and the certificates of Postfix, if it is installed.
+// readPostfix adds Postfix's settings and certificates. It does nothing if
+// Postfix isn't installed.
 func (in *Inventory) readPostfix(ctx context.Context) (err error) {
 	if _, err := exec.LookPath("postconf"); err != nil {
 		return nil
@@ -42,11 +46,11 @@ func (in *Inventory) readPostfix(ctx context.Context) (err error) {
 
 	var out postconfOutput
 	for command, text := range map[string]*string{
-		"postconf": &out.all, "postconf -n": &out.own, "postconf -d": &out.builtIn, "postconf -x": &out.expanded,
+		"postconf": &out.all, "postconf -n": &out.explicit, "postconf -d": &out.builtIn, "postconf -x": &out.expanded,
 		"postconf -M": &out.services, "postconf -P": &out.options, "postconf -Px": &out.expandedOptions,
 	} {
 		if *text, err = program.Run(ctx, "", strings.Fields(command)...); err != nil {
-			return explainFailure("postconf -n; postconf -M")
+			return commandError("postconf -n; postconf -M")
 		}
 	}
 
@@ -55,12 +59,12 @@ func (in *Inventory) readPostfix(ctx context.Context) (err error) {
 }
 
 func (in *Inventory) addPostfix(out postconfOutput) {
-	own, builtIn, expanded := parseParameters(out.own), parseParameters(out.builtIn), parseParameters(out.expanded)
-	delete(own, "config_directory") // postconf adds it, and main.cf cannot set it
+	explicit, builtIn, expanded := parseParameters(out.explicit), parseParameters(out.builtIn), parseParameters(out.expanded)
+	delete(explicit, "config_directory") // postconf always prints it, but main.cf can't set it
 	in.Items["Postfix"] = Item{Value: present, Shown: present}
 
 	in.addHostName(expanded["myhostname"])
-	for _, word := range splitList(expanded["proxy_interfaces"]) { // the public addresses of a host behind NAT
+	for _, word := range splitList(expanded["proxy_interfaces"]) { // public addresses of a host behind NAT
 		if address := net.ParseIP(strings.Trim(word, "[]")); address != nil {
 			in.Addresses = append(in.Addresses, address.String())
 		}
@@ -69,14 +73,16 @@ func (in *Inventory) addPostfix(out postconfOutput) {
 	// Add main.cf.
 	for name, value := range parseParameters(out.all) {
 		_, isBuiltIn := builtIn[name]
-		_, isSet := own[name]
+		_, isSet := explicit[name]
 
-		// Such a default is a formula. Debian 12 sets its result for some parameters, and Debian 13 for others.
+		// Expand defaults that depend on compatibility_level. Debian 12 and 13
+		// each set different ones explicitly, so one server may have the
+		// formula where the other has its result.
 		if !isSet && strings.Contains(value, "$compatibility_level") {
 			value = expanded[name]
 		}
 
-		item := describeParameter(name, value, isBuiltIn)
+		item := parameterItem(name, value, isBuiltIn)
 		item.Parent, item.IsDefault = "Postfix", !isSet
 		in.Items["Postfix "+name] = item
 	}
@@ -86,12 +92,12 @@ func (in *Inventory) addPostfix(out postconfOutput) {
 	for option, value := range parseParameters(out.options) {
 		service, name := path.Split(option)
 		_, isBuiltIn := builtIn[name]
-		item := describeParameter(name, value, isBuiltIn)
+		item := parameterItem(name, value, isBuiltIn)
 		item.Parent, item.IsOurs = "Postfix service "+path.Clean(service), isOurService(path.Clean(service))
 		in.Items["Postfix "+option] = item
 	}
 
-	// Add the certificates that either file names.
+	// Add the certificates referenced in either file.
 	for name, value := range parseParameters(out.expanded + out.expandedOptions) {
 		if postfixCertificate.MatchString(path.Base(name)) {
 			for _, file := range splitList(value) {
@@ -101,11 +107,11 @@ func (in *Inventory) addPostfix(out postconfOutput) {
 	}
 }
 
-// addServices adds the lines of master.cf without their options.
+// addServices adds the master.cf entries, without their -o options.
 func (in *Inventory) addServices(lines string) {
 	const nameColumns, argumentColumn = 2, 8
 	for line := range strings.Lines(lines) {
-		line, command, _ := strings.Cut(line, " argv=") // its own -o is no option of Postfix
+		line, command, _ := strings.Cut(line, " argv=") // any -o after argv= belongs to the external command
 		words := strings.Fields(serviceOption.ReplaceAllString(line, "") + " " + command)
 		if len(words) < argumentColumn {
 			continue
@@ -121,10 +127,10 @@ func (in *Inventory) addServices(lines string) {
 	}
 }
 
-func isOurService(name string) bool { return name == "mailraft/unix" || name == postfix.NoticeService }
+func isOurService(name string) bool { return name == "mailraft/unix" || name == postfix.BounceService }
 
-// describeParameter returns the item for a parameter of main.cf, or for an option in master.cf.
-func describeParameter(name, value string, isBuiltIn bool) Item {
+// parameterItem returns the Item for a main.cf parameter or a master.cf override.
+func parameterItem(name, value string, isBuiltIn bool) Item {
 	switch {
 	case postfixKeyPath.MatchString(name) && value != "":
 		return Item{Value: present, Shown: present}
@@ -135,8 +141,8 @@ func describeParameter(name, value string, isBuiltIn bool) Item {
 
 	item := Item{Value: value, Shown: hidden, IsUnordered: postfixUnordered.MatchString(name)}
 	item.IsOurs = strings.HasPrefix(value, "mailraft:")
-	if isBuiltIn { // a parameter of the site's own can be anything, such as a password
-		item.Shown = showParameter(name, value)
+	if isBuiltIn { // a user-defined parameter could hold anything, including a password
+		item.Shown = redactParameter(name, value)
 	}
 	return item
 }

@@ -14,57 +14,64 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// Equal fields in the user databases do not make equal quotas. In Dovecot 2.4, for example, a size inside the section "quota"
-// outranks that of the user. So this file asks both Dovecots for the limits that they enforce. Each answer costs a process, and
-// may count a whole mailbox, so one user stands for all who have the same fields.
+// Identical userdb fields don't guarantee identical quotas. In Dovecot 2.4, for
+// example, a size in the quota section overrides the user's. This file
+// therefore queries both servers for the limits they actually enforce. Each
+// query starts a process and may scan a whole mailbox, so we only check one
+// user for each distinct set of quota fields.
 
 const (
-	sampleMax    = 20
-	quotaTimeout = inventoryTimeout / sampleMax
+	maxSample    = 20
+	quotaTimeout = inventoryTimeout / maxSample
 )
 
-// chooseSample returns one copied user of each distinct quota. It skips the users whose fields already make a difference.
+// chooseSample returns one replicated user for each distinct set of quota
+// fields, up to maxSample in total. It skips users whose fields are already
+// known to differ.
 func chooseSample(own, other *Inventory, known []Difference) (users []string) {
 	differs := map[string]bool{}
 	for _, d := range known {
 		differs[d.Name] = true
 	}
 
-	isCopied, isChosen := makeSet(other.Stored), map[[2]string]bool{}
+	isReplicated, isChosen := makeSet(other.Stored), map[[2]string]bool{}
 	for _, user := range slices.Sorted(slices.Values(own.Stored)) {
 		name := "quota for " + user
 		fields := [2]string{own.Items[name].Value, other.Items[name].Value}
 		isKnown := isPresent(own.Items["user "+user]) && isPresent(other.Items["user "+user])
-		if isKnown && isCopied[user] && !differs[name] && !isChosen[fields] {
+		if isKnown && isReplicated[user] && !differs[name] && !isChosen[fields] {
 			users, isChosen[fields] = append(users, user), true
 		}
 	}
-	return users[:min(len(users), sampleMax)]
+	return users[:min(len(users), maxSample)]
 }
 
-// compareLimits returns the differences between the limits that the servers enforce for some users.
+// compareLimits returns the differences in the quotas that the two servers
+// enforce for users.
 func (s *Server) compareLimits(ctx context.Context, peer Peer, own, other Inventory, users []string) ([]Difference, error) {
 	if len(users) == 0 {
 		return nil, nil
 	}
 
 	var err error
-	other.Items = nil // the reply would be added to the map
+	other.Items = nil // gob would merge the response into the existing map
 	own.Items, err = s.readLimits(ctx, users)
 	if err := errors.Join(err, s.callPeer(ctx, peer, "Drift.ReadLimits", users, &other.Items)); err != nil {
 		return nil, err
 	}
 
-	// One slow or damaged mailbox must not make the servers differ. The service of the pair reports that mailbox.
-	isUnanswered := func(d Difference) bool { return !isPresent(own.Items[d.Name]) || !isPresent(other.Items[d.Name]) }
-	return slices.DeleteFunc(findDifferences(&own, &other, peer.IsFirst), isUnanswered), nil
+	// Don't report a difference just because one mailbox is slow or damaged.
+	// The replication service reports those.
+	isIncomplete := func(d Difference) bool { return !isPresent(own.Items[d.Name]) || !isPresent(other.Items[d.Name]) }
+	return slices.DeleteFunc(diffInventories(&own, &other, peer.IsFirst), isIncomplete), nil
 }
 
-// readLimits returns the quota that this Dovecot enforces for each user. It leaves out a user if doveadm fails.
+// readLimits returns the quota that the local Dovecot enforces for each user.
+// Users for whom doveadm fails are omitted.
 func readLimits(ctx context.Context, users []string) (map[string]Item, error) {
 	l, err := dovecot.ReadLayout(ctx, doveadm.Server{})
 	if err != nil {
-		return nil, explainFailure("doveconf -n")
+		return nil, commandError("doveconf -n")
 	}
 
 	items := map[string]Item{}
@@ -76,7 +83,8 @@ func readLimits(ctx context.Context, users []string) (map[string]Item, error) {
 	return items, nil
 }
 
-// readLimit returns the limits of a user, in words that are the same for all versions of Dovecot.
+// readLimit returns user's quota limits in a form that doesn't depend on the
+// Dovecot version.
 func readLimit(ctx context.Context, l dovecot.Layout, user string) (string, error) {
 	if !l.HasQuota {
 		return "no quota in mail_plugins", nil
@@ -86,13 +94,14 @@ func readLimit(ctx context.Context, l dovecot.Layout, user string) (string, erro
 	defer cancel()
 	out, err := l.Server().Doveadm(ctx, "-f", "json", "quota", "get", "-u", user)
 	if err != nil {
-		return "", explainFailure("doveadm quota get -u " + user)
+		return "", commandError("doveadm quota get -u " + user)
 	}
-	return describeLimits(out)
+	return formatLimits(out)
 }
 
-// describeLimits returns the limits in the output of "doveadm quota get". It leaves out the names of the quotas, and the usage.
-func describeLimits(out []byte) (string, error) {
+// formatLimits summarizes the limits in the JSON output of "doveadm quota get",
+// ignoring quota root names and current usage.
+func formatLimits(out []byte) (string, error) {
 	var rows []struct {
 		Type  string `json:"type"`
 		Limit string `json:"limit"`
@@ -104,7 +113,7 @@ func describeLimits(out []byte) (string, error) {
 	var limits []string
 	units := map[string]string{"STORAGE": " KiB", "MESSAGE": " messages"}
 	for _, r := range rows {
-		if n, _ := strconv.Atoi(r.Limit); n != noLimit { // "-" means no limit too
+		if n, _ := strconv.Atoi(r.Limit); n != noLimit { // "-" also means unlimited, and parses as 0
 			limits = append(limits, r.Limit+units[r.Type])
 		}
 	}

@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// storeUsers returns an inventory with a mailbox for each user, and with the user's field for the quota.
+// storeUsers returns an inventory in which each user has a mailbox and the
+// given userdb quota field.
 func storeUsers(quotas map[string]string) *Inventory {
 	in := &Inventory{Items: map[string]Item{}}
 	for user, quota := range quotas {
@@ -16,7 +17,7 @@ func storeUsers(quotas map[string]string) *Inventory {
 	return in
 }
 
-func TestSampleHasOneCopiedUserOfEachEqualQuota(t *testing.T) {
+func TestSampleHasOneReplicatedUserPerMatchingQuota(t *testing.T) {
 	quotas := map[string]string{"anna": "1G", "bert": "1G", "carl": "1G", "dora": "2G", "emil": "3G", "fred": "4G"}
 	own := storeUsers(quotas)
 	quotas["emil"] = "9G"
@@ -24,7 +25,7 @@ func TestSampleHasOneCopiedUserOfEachEqualQuota(t *testing.T) {
 	other.Stored = slices.DeleteFunc(other.Stored, func(user string) bool { return user == "anna" })
 	other.addUsers("userdb lookup: user fred doesn't exist\n")
 
-	got := chooseSample(own, other, findDifferences(own, other, false))
+	got := chooseSample(own, other, diffInventories(own, other, false))
 	if want := []string{"bert", "dora"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
@@ -47,7 +48,7 @@ func TestLimitsLeaveOutNamesAndUsage(t *testing.T) {
 		`[{"root":"user","type":"STORAGE","value":"7","limit":"-"}]`:                                                    "unlimited",
 		`[]`: "unlimited",
 	} {
-		if got, err := describeLimits([]byte(out)); got != want {
+		if got, err := formatLimits([]byte(out)); got != want {
 			t.Errorf("%s gives %q, %v; want %q", out, got, err, want)
 		}
 	}
@@ -65,7 +66,7 @@ func TestEnforcedQuotaDiffersDespiteEqualFields(t *testing.T) {
 	a.expect(true)
 }
 
-func TestMailboxThatTellsNoQuotaIsNoDifference(t *testing.T) {
+func TestMailboxWithUnknownQuotaIsIgnored(t *testing.T) {
 	a, b, _ := startPair(t)
 	a.enforce("300 KiB")
 	a.expect(true)

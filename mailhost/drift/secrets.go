@@ -5,10 +5,12 @@ import (
 	"strings"
 )
 
-// Settings can have secrets in many forms: passwords, inline tables, URLs, arguments of commands, and keys in the names of DNS
-// block lists. No list of these forms is complete, so this file lists the forms that are harmless, and hides all others.
+// This file redacts settings for display. Secrets can appear in many forms:
+// passwords, inline tables, URLs, command arguments, and API keys in DNS
+// blocklist names. No denylist could cover them all, so we allowlist the forms
+// known to be safe and hide everything else.
 
-// hidden stands for text that could be a secret.
+// hidden replaces text that might be a secret.
 const hidden = "(hidden)"
 
 var (
@@ -16,54 +18,62 @@ var (
 	plainValue = regexp.MustCompile(`(?i)^(|yes|no|` + present + `|unlimited|\d+ ?([kmgt]?b?|[smhdw]|(sec|min|hour|day|week)s?))$`)
 	quotaRule  = regexp.MustCompile(`^[\w*/. -]+:(ignore|((storage|bytes|messages)=[+-]?\d+[a-zA-Z%]*:?)+)$`)
 
-	// plainWord matches a keyword or a path, a version of TLS, a table in a file, an address with its mask or port, and a Unix socket.
+	// plainWord matches a keyword, path, TLS version, file-based table, address
+	// with a mask or port, or Unix socket.
 	plainWord = regexp.MustCompile(`^([\w$!%~\\/.()*+<>-]+|[<>]=TLSv[\d.]+|(proxy:)?[a-z]+:[/~$][\w${}%/.-]*|` +
 		`[\d.]+:\d+|[\da-f]*::[\da-f:/]*|([\w-]+:)?\[[\w.:-]+]([:/]\d+)?|(lmtp:)?(unix:[\w/.-]+|inet:[\w.-]+:\d+))$`)
 
-	// plainChoice matches a choice between two keywords, such as "${stress?{10}:{300}}".
+	// plainChoice matches a Postfix conditional that chooses between two
+	// keywords, such as "${stress?{10}:{300}}".
 	plainChoice = regexp.MustCompile(`\$\{\w+\?\{[\w$]*}:\{[\w$]*}}`)
 
-	// After such a word, the words of a list of Postfix can be data instead of keywords.
+	// inlineData matches the start of an inline table or URL. The words that
+	// follow it in a list may be data rather than keywords.
 	inlineData = regexp.MustCompile(`(^|[^$])\{|static:|://`)
 	blockList  = regexp.MustCompile(`rbl|dnsbl|dnswl|rhsbl|rhswl`)
 
-	// A number is no harmless value for these settings of Dovecot.
+	// dovecotSecret matches Dovecot settings whose values are hidden even if
+	// they look harmless, such as a number.
 	dovecotSecret = regexp.MustCompile(`(?i)(pass|pw|secret|key|token|salt|nonce|credential|args)[^/]*$|fields|environment|parameters`)
 	dovecotPlain  = regexp.MustCompile(`(^|[/_])(driver|protocols?|plugins|mechanisms|extensions|networks|listen|address|ssl|` +
 		`location|home|path|dir|prefix|separator|special_use|auto|type|user|group|uid|gid|hostname|format)$`)
 )
 
-// showParameter returns the harmless parts of the value of one of Postfix's own parameters.
-func showParameter(name, value string) string {
+// redactParameter returns the value of a built-in Postfix parameter with
+// possible secrets hidden.
+func redactParameter(name, value string) string {
 	isCommandLine := strings.Contains(name, "command") && !plainValue.MatchString(value)
 	if isCommandLine || strings.HasSuffix(name, "_environment") {
 		return hidden
 	}
-	return showWords(value, blockList.MatchString(name+value))
+	return redactWords(value, blockList.MatchString(name+value))
 }
 
-// showDovecotSetting returns the harmless parts of a value. Plugins can add any setting, so only known settings show their words.
-func showDovecotSetting(name, value string) string {
+// redactDovecotSetting returns value with possible secrets hidden. Plugins can
+// define arbitrary settings, so free-form text is only shown for known ones.
+func redactDovecotSetting(name, value string) string {
 	switch {
 	case dovecotSecret.MatchString(name) && value != present:
 		return hidden
 	case dovecotPlain.MatchString(name):
-		const hidesDomains = false // only the block lists of Postfix have keys in their domains
-		return showWords(value, hidesDomains)
+		const hidesDomains = false // only Postfix blocklists have keys in their domain names
+		return redactWords(value, hidesDomains)
 	}
-	return showQuota(value)
+	return redactQuota(value)
 }
 
-// showQuota returns a value if it is a number, a size or a rule with such limits.
-func showQuota(value string) string {
+// redactQuota returns value if it's a number, size, duration, boolean or quota
+// rule, and hidden otherwise.
+func redactQuota(value string) string {
 	if plainValue.MatchString(value) || quotaRule.MatchString(value) {
 		return value
 	}
 	return hidden
 }
 
-// showWords returns the harmless words of a list.
-func showWords(value string, hidesDomains bool) string {
+// redactWords hides every word in a list that isn't known to be safe. If
+// hidesDomains is set, it hides domain names too.
+func redactWords(value string, hidesDomains bool) string {
 	var shown []string
 	for _, word := range splitList(value) {
 		form := plainChoice.ReplaceAllString(word, "keyword")
@@ -81,15 +91,15 @@ func showWords(value string, hidesDomains bool) string {
 	return strings.Join(shown, " ")
 }
 
-// nameSection returns the name of a section of Dovecot, such as "service imap", without a secret.
-func nameSection(kind, name string) string {
+// redactSection returns the display name of a Dovecot section, such as "service imap".
+func redactSection(kind, name string) string {
 	if hasAddress := kind == "local" || kind == "remote"; !hasAddress {
-		name = showName(name)
+		name = redactName(name)
 	}
-	return strings.TrimSpace(showName(kind) + " " + name)
+	return strings.TrimSpace(redactName(kind) + " " + name)
 }
 
-func showName(name string) string {
+func redactName(name string) string {
 	if !plainName.MatchString(name) {
 		return hidden
 	}

@@ -20,56 +20,63 @@ import (
 	"mailraft/mailhost/sshlink"
 )
 
-// An administrator changes the two servers one after the other, and may want some settings to differ. This file fetches both
-// inventories, and decides which differences are worth a finding.
+// This file fetches both inventories and decides which differences to report.
+// Not all of them are problems: admins update the servers one at a time, and
+// may want some settings to differ.
 
-// inventoryTimeout limits the time for one inventory, because a user database can hang.
+// inventoryTimeout limits how long taking an inventory can take, in case the
+// userdb hangs.
 const inventoryTimeout = 3 * time.Minute
 
-// Server is this host. It is safe for concurrent use.
+// Server compares this host with its peer and serves the peer's requests to do
+// the same. It is safe for concurrent use.
 type Server struct {
-	acceptedFile string
-	readLink     func(context.Context) (sshlink.Config, error)
-	readPrograms func(context.Context) (*Inventory, error)
-	readLimits   func(ctx context.Context, users []string) (map[string]Item, error)
-	scanFiles    func(context.Context) (configfile.Inventory, error)
+	acceptedFile  string
+	readLink      func(context.Context) (sshlink.Config, error)
+	readInventory func(context.Context) (*Inventory, error)
+	readLimits    func(ctx context.Context, users []string) (map[string]Item, error)
+	scanFiles     func(context.Context) (configfile.Inventory, error)
 
-	mu      sync.Mutex
-	seen    []string // IDs of the unaccepted differences in the last comparison
-	lasting []string // those of them that have counted
+	mu       sync.Mutex
+	seen     []string // IDs of the unaccepted differences in the last Compare
+	reported []string // the subset of seen that was reported
 }
 
-// Peer is the other server.
+// Peer identifies the other server in the pair.
 type Peer struct {
-	Addr string // without a port
-	// IsFirst must be true on exactly one of the servers, so that both give a difference the same ID.
+	Addr string // host only, without a port
+	// IsFirst must be true on exactly one of the two servers, so that both
+	// compute the same ID for a difference.
 	IsFirst bool
 }
 
-// NewServer returns this host. The file has the differences that were accepted on either server.
+// NewServer returns a Server for this host. It calls readLink before each
+// request to get the SSH link's configuration, and stores the differences
+// accepted on either server in acceptedFile.
 func NewServer(readLink func(context.Context) (sshlink.Config, error), acceptedFile string) *Server {
 	return &Server{
-		acceptedFile: acceptedFile,
-		readLink:     readLink,
-		readPrograms: readPrograms,
-		readLimits:   readLimits,
-		scanFiles:    configfile.Scan,
+		acceptedFile:  acceptedFile,
+		readLink:      readLink,
+		readInventory: readInventory,
+		readLimits:    readLimits,
+		scanFiles:     configfile.Scan,
 	}
 }
 
-// Register offers the inventory to the other server, until ctx ends.
+// Register adds the "Drift" service to methods so that the peer can call it.
+// Its handlers run under ctx.
 func (s *Server) Register(ctx context.Context, methods *rpc.Server) {
-	_ = methods.RegisterName("Drift", &offer{ctx: ctx, server: s}) // fails only for a type without methods
+	_ = methods.RegisterName("Drift", &rpcService{ctx: ctx, server: s}) // only fails if the type has no RPC methods
 }
 
-// offer has the methods that net/rpc calls.
-type offer struct {
+// rpcService implements the RPCs that the peer calls.
+type rpcService struct {
 	ctx    context.Context
 	server *Server
 }
 
-// TakeInventory takes a new inventory of this host.
-func (o *offer) TakeInventory(_ struct{}, reply *Inventory) error {
+// TakeInventory returns a fresh inventory of this host.
+func (o *rpcService) TakeInventory(_ struct{}, reply *Inventory) error {
 	inventory, err := o.server.takeInventory(o.ctx)
 	if err == nil {
 		*reply = *inventory
@@ -77,23 +84,27 @@ func (o *offer) TakeInventory(_ struct{}, reply *Inventory) error {
 	return err
 }
 
-// ReadLimits asks the Dovecot of this host for the quotas of some users.
-func (o *offer) ReadLimits(users []string, reply *map[string]Item) (err error) {
+// ReadLimits returns the quotas that the local Dovecot enforces for users.
+func (o *rpcService) ReadLimits(users []string, reply *map[string]Item) (err error) {
 	*reply, err = o.server.readLimits(o.ctx, users)
 	return err
 }
 
-// TryAccount tries an account on this host.
-func (o *offer) TryAccount(a Account, reply *[]Outcome) (err error) {
+// TryAccount tests an account on this host.
+func (o *rpcService) TryAccount(a Account, reply *[]Outcome) (err error) {
 	*reply, err = tryAccount(o.ctx, a)
 	return err
 }
 
-// Accept stores the differences that were accepted on the other server.
-func (o *offer) Accept(ids []string, _ *struct{}) error { return o.server.addAccepted(ids) }
+// Accept records the IDs of differences that were accepted on the peer.
+func (o *rpcService) Accept(ids []string, _ *struct{}) error { return o.server.addAccepted(ids) }
 
-// Compare compares the servers for a report. A difference counts if the last comparison has found it too, or if it counts on the
-// other server. isEqual is false as soon as there is an unaccepted difference, so that the caller can soon look again.
+// Compare compares the two servers and summarizes their unaccepted differences.
+// To avoid flagging a change that is still being rolled out, it only includes a
+// difference if the previous call also saw it or the peer already reports it.
+//
+// isEqual is false as soon as there is any unaccepted difference, even one that
+// isn't included yet, so that the caller knows to check again soon.
 func (s *Server) Compare(ctx context.Context, peer Peer) (c api.Comparison, isEqual bool, err error) {
 	c.At = mail.At(time.Now())
 	differences, _, err := s.ListDifferences(ctx, peer)
@@ -104,7 +115,7 @@ func (s *Server) Compare(ctx context.Context, peer Peer) (c api.Comparison, isEq
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	wasSeen := makeSet(s.seen)
-	s.seen, s.lasting = nil, nil
+	s.seen, s.reported = nil, nil
 
 	for _, d := range differences {
 		if d.IsAccepted {
@@ -112,25 +123,27 @@ func (s *Server) Compare(ctx context.Context, peer Peer) (c api.Comparison, isEq
 		}
 		s.seen = append(s.seen, d.id)
 		if wasSeen[d.id] || d.countsOnPeer {
-			s.lasting = append(s.lasting, d.id)
+			s.reported = append(s.reported, d.id)
 			c.First = append(c.First, d.Name)
 		}
 	}
 
-	c.Count = len(s.lasting)
-	c.First = c.First[:min(c.Count, api.DifferencesMax)]
+	c.Count = len(s.reported)
+	c.First = c.First[:min(c.Count, api.MaxDifferences)]
 	return c, len(s.seen) == 0, nil
 }
 
-// ListDifferences returns all differences that the servers have now, also the accepted ones, in a fixed order.
-// isMixed reports that the servers have different versions of Dovecot, whose settings were therefore not compared.
+// ListDifferences returns all current differences, including accepted ones, in
+// a deterministic order. isMixed reports that the servers run different Dovecot
+// versions, in which case Dovecot's settings aren't compared.
 func (s *Server) ListDifferences(ctx context.Context, peer Peer) (_ []Difference, isMixed bool, _ error) {
 	var other Inventory
 	if err := s.callPeer(ctx, peer, "Drift.TakeInventory", struct{}{}, &other); err != nil {
 		return nil, false, err
 	}
 
-	// A replaced server gets the accepted differences back from the survivor.
+	// Merge the peer's accepted differences, so that a replacement server
+	// inherits them.
 	if err := s.addAccepted(other.Accepted); err != nil {
 		return nil, false, err
 	}
@@ -139,7 +152,7 @@ func (s *Server) ListDifferences(ctx context.Context, peer Peer) (_ []Difference
 		return nil, false, err
 	}
 
-	differences := findDifferences(own, &other, peer.IsFirst)
+	differences := diffInventories(own, &other, peer.IsFirst)
 	enforced, err := s.compareLimits(ctx, peer, *own, other, chooseSample(own, &other, differences))
 	if err != nil {
 		return nil, false, err
@@ -150,20 +163,21 @@ func (s *Server) ListDifferences(ctx context.Context, peer Peer) (_ []Difference
 func (s *Server) takeInventory(ctx context.Context) (*Inventory, error) {
 	ctx, cancel := context.WithTimeout(ctx, inventoryTimeout)
 	defer cancel()
-	inventory, err := s.readPrograms(ctx)
+	inventory, err := s.readInventory(ctx)
 	if err != nil {
 		return nil, err
 	}
 
 	s.mu.Lock()
-	inventory.Lasting = s.lasting
+	inventory.Lasting = s.reported
 	s.mu.Unlock()
 
 	inventory.Accepted, err = s.readAccepted()
 	return inventory, err
 }
 
-// Accept lets both servers ignore some differences, for as long as these have their present values.
+// Accept makes both servers ignore the given differences until one of their
+// values changes.
 func (s *Server) Accept(ctx context.Context, peer Peer, differences []Difference) error {
 	var ids []string
 	for _, d := range differences {
@@ -193,7 +207,7 @@ func (s *Server) addAccepted(ids []string) error {
 		return err
 	}
 
-	text, _ := json.Marshal(all) // strings cannot fail
+	text, _ := json.Marshal(all) // marshaling strings can't fail
 	return files.WriteFile(s.acceptedFile, text)
 }
 

@@ -19,7 +19,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// testServer is a host that has only one setting, and one user.
+// testServer is a fake host with a single setting and a single user.
 type testServer struct {
 	*Server
 	t    *testing.T
@@ -27,13 +27,14 @@ type testServer struct {
 
 	mu      sync.Mutex
 	limit   string
-	quota   string // that Dovecot enforces; empty if it tells none
+	quota   string // enforced by Dovecot; empty if it reports none
 	failure error
 	aliases string
 	scanErr error
 }
 
-// startPair starts two servers on two addresses of loopback, and returns them with their link.
+// startPair starts two servers on different loopback addresses and returns them
+// along with their link configuration.
 func startPair(t *testing.T) (a, b *testServer, end sshlink.Config) {
 	t.Helper()
 	probe, err := net.Listen("tcp", "127.0.0.1:0")
@@ -47,11 +48,11 @@ func startPair(t *testing.T) (a, b *testServer, end sshlink.Config) {
 		s, own := &testServer{t: t, peer: peer, limit: "1"}, end
 		own.Port.Listen = addr
 		s.Server = &Server{
-			acceptedFile: filepath.Join(t.TempDir(), "accepted.json"),
-			readLink:     func(context.Context) (sshlink.Config, error) { return own, nil },
-			readPrograms: s.readLimit,
-			readLimits:   s.readQuota,
-			scanFiles:    s.scanAliases,
+			acceptedFile:  filepath.Join(t.TempDir(), "accepted.json"),
+			readLink:      func(context.Context) (sshlink.Config, error) { return own, nil },
+			readInventory: s.readLimit,
+			readLimits:    s.readQuota,
+			scanFiles:     s.scanAliases,
 		}
 		methods := rpc.NewServer()
 		s.Register(t.Context(), methods)
@@ -94,7 +95,7 @@ func (s *testServer) set(limit string, failure error) {
 	s.limit, s.failure = limit, failure
 }
 
-// expect compares the servers, and checks the names of the differences that count.
+// expect compares the servers and checks the names of the reported differences.
 func (s *testServer) expect(wantEqual bool, want ...string) {
 	s.t.Helper()
 	c, isEqual, err := s.Compare(s.t.Context(), s.peer)
@@ -122,7 +123,7 @@ func TestDifferenceCountsWhenItIsSeenTwiceInARow(t *testing.T) {
 	b.expect(true)
 }
 
-func TestAcceptanceHoldsOnBothServersUntilAValueChanges(t *testing.T) {
+func TestAcceptanceAppliesToBothServersUntilAValueChanges(t *testing.T) {
 	a, b, _ := startPair(t)
 	a.set("2", nil)
 	differences, _, err := a.ListDifferences(t.Context(), a.peer)
@@ -150,7 +151,7 @@ func TestUnreadablePartOfThePeerIsAnError(t *testing.T) {
 	}
 }
 
-func TestStrangersGetNoInventoryAndKeepNoPeerOut(t *testing.T) {
+func TestUntrustedClientsCannotReadInventoryOrBlockThePeer(t *testing.T) {
 	a, _, end := startPair(t)
 	for range 100 {
 		idle, err := net.Dial("tcp", net.JoinHostPort(a.peer.Addr, strconv.Itoa(end.Port.LinkNumber())))
@@ -167,7 +168,8 @@ func TestStrangersGetNoInventoryAndKeepNoPeerOut(t *testing.T) {
 	}
 }
 
-// The exit code of doveadm is that of the last user, so a disabled account can hide a failure.
+// doveadm's exit code only reflects the last user, so a disabled account can
+// mask a failed lookup.
 func TestFailedLookupOfOneUserIsAnError(t *testing.T) {
 	dir := t.TempDir()
 	const script = `#!/bin/sh

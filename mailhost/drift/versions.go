@@ -7,11 +7,14 @@ import (
 	"strings"
 )
 
-// Dovecot 2.4 has renamed most settings, and writes quotas in another way. A comparison with 2.3 would list hundreds of
-// harmless differences, and hide the real ones. This file reduces an inventory to the items that mean the same in both versions.
+// Dovecot 2.4 renamed most settings and changed the quota syntax, so comparing
+// it with 2.3 would bury the real differences under hundreds of harmless ones.
+// This file reduces an inventory to the items that mean the same thing in both
+// versions.
 
-// keepComparable returns the inventory without the settings of Dovecot, and with each quota as its limit in bytes.
-func (in *Inventory) keepComparable() *Inventory {
+// versionNeutral returns a copy of in without Dovecot's settings, and with each
+// quota converted to a limit in bytes.
+func (in *Inventory) versionNeutral() *Inventory {
 	kept := *in
 	kept.Items = maps.Clone(in.Items)
 	for name, item := range in.Items {
@@ -32,13 +35,15 @@ func (in *Inventory) keepComparable() *Inventory {
 	return &kept
 }
 
-// storageLimit matches "quota_rule=*:storage=1G" and "quota_rule=*:bytes=1024" of 2.3, and "quota_storage_size=1G" of 2.4.
+// storageLimit matches Dovecot 2.3's "quota_rule=*:storage=1G" and
+// "quota_rule=*:bytes=1024", and 2.4's "quota_storage_size=1G".
 var storageLimit = regexp.MustCompile(`(?i)(?:=\*:(?:\S*:)?(storage|bytes)|storage_size)=(\d+) ?([BKMGT]?)`)
 
-// noLimit is how Dovecot writes a quota without a limit.
+// noLimit is Dovecot's value for an unlimited quota.
 const noLimit = 0
 
-// parseStorageLimit returns the lowest limit for a whole mailbox in the fields of a user, in bytes, or noLimit.
+// parseStorageLimit returns the lowest mailbox-wide storage limit in a user's
+// quota fields, in bytes, or noLimit if there is none.
 func parseStorageLimit(fields string) (lowest uint64) {
 	shifts := map[string]int{"K": 10, "M": 20, "G": 30, "T": 40}
 	for _, match := range storageLimit.FindAllStringSubmatch(fields, -1) {
@@ -47,7 +52,7 @@ func parseStorageLimit(fields string) (lowest uint64) {
 			unit = "K"
 		}
 
-		limit, _ := strconv.ParseUint(digits, 10, 64) // Dovecot refuses a larger number
+		limit, _ := strconv.ParseUint(digits, 10, 64) // Dovecot rejects values that overflow
 		limit <<= shifts[unit]
 		if limit != noLimit && (lowest == noLimit || limit < lowest) {
 			lowest = limit

@@ -57,7 +57,7 @@ func TestMechanismsAreComparedBetweenVersions(t *testing.T) {
 		old.addMechanisms("auth_mechanisms = plain login\n")
 		upgraded.addMechanisms(printed)
 
-		if got := findDifferences(old, upgraded, false); (len(got) > 0) != differs {
+		if got := diffInventories(old, upgraded, false); (len(got) > 0) != differs {
 			t.Errorf("%q gives %v", printed, got)
 		}
 	}

@@ -8,35 +8,41 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
-// account is the mailbox that a request is about. Its home and its owner come from the caller, or else from a lookup.
+// account is a request together with the mailbox it applies to. home and owner
+// are either supplied by the hook's caller or filled in by loadFromUserdb.
 type account struct {
 	*request
 	user  string
 	home  string
 	owner owner
 
-	// dovecot is request.server, or a version of it that uses connections to the doveadm server.
+	// dovecot runs this account's doveadm commands. It is request.server unless
+	// preferConnections is in effect.
 	dovecot doveadm.Server
 }
 
-// openAccount returns a mailbox whose home and owner are not known yet.
-func (r *request) openAccount(user string) *account {
+// newAccount returns an account for user, with home and owner unset.
+func (r *request) newAccount(user string) *account {
 	return &account{request: r, user: user, dovecot: r.server}
 }
 
-// preferConnections sends the commands to the doveadm server, which is many times faster than a program for each. Only root may
-// connect, and that server does not know the user of a rehearsal.
+// preferConnections sends subsequent commands over the doveadm server's socket,
+// which is many times faster than starting a process for each. It does nothing
+// if we aren't root (only root may connect) or during a self-test (the server
+// doesn't know the test user).
 func (a *account) preferConnections() {
-	if isRoot() && !a.isRehearsal() {
+	if isRoot() && !a.isSelfTest() {
 		a.dovecot = a.server.PreferConnections(a.BaseDir)
 	}
 }
 
-// avoidConnections starts a program for each further command. After a failure, that may still work.
+// avoidConnections goes back to starting a doveadm process for each command,
+// which may still work when the doveadm server is failing.
 func (a *account) avoidConnections() { a.dovecot = a.server }
 
-// disableACLs runs all further commands as separate processes that ignore ACLs.
-// Raising UIDs needs the "a" right, which a site may withhold from the owner.
+// disableACLs runs subsequent commands as separate processes that ignore ACLs.
+// Bumping UIDs requires the "a" right, which a site may withhold from the
+// owner.
 func (a *account) disableACLs() {
 	override := "acl_driver="
 	if a.Version == "2.3" {
@@ -50,15 +56,17 @@ func (a *account) client() mailbox.Client {
 	return mailbox.Client{Server: a.dovecot.Execute, User: a.user}
 }
 
-// lookUp asks the user database for the home and the owner. A hook that is not root needs no owner.
-func (a *account) lookUp(ctx context.Context) error {
-	found, err := a.dovecot.LookUp(ctx, a.user)
+// loadFromUserdb sets home and owner from Dovecot's userdb. A missing or
+// invalid owner is an error only when running as root, since otherwise we never
+// switch to it.
+func (a *account) loadFromUserdb(ctx context.Context) error {
+	entry, err := a.dovecot.LookupAccount(ctx, a.user)
 	if err != nil {
 		return err
 	}
 
-	a.home = found.Home
-	if a.owner, err = parseOwner(found.UID, found.GID); err != nil && isRoot() {
+	a.home = entry.Home
+	if a.owner, err = parseOwner(entry.UID, entry.GID); err != nil && isRoot() {
 		return fmt.Errorf("userdb must return a uid and gid for %s: %w", a.user, err)
 	}
 	return nil

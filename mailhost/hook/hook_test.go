@@ -13,7 +13,7 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
-func TestRaiseGoesToABlockOfThisServerThatIsHalfABlockAway(t *testing.T) {
+func TestBumpUsesOwnBlockAtLeastHalfABlockAhead(t *testing.T) {
 	for _, c := range []struct{ next, first, want uint64 }{
 		{next: 1, first: 4, want: 4},
 		{next: 1, first: 5, want: 5},
@@ -22,15 +22,15 @@ func TestRaiseGoesToABlockOfThisServerThatIsHalfABlockAway(t *testing.T) {
 		{next: 4 * blockSize, first: 4, want: 6},
 		{next: 8*blockSize + 1, first: 5, want: 9},
 	} {
-		change, err := planRaise(mailbox.Folder{UIDNext: mailbox.Number(c.next)}, c.first)
+		change, err := planBump(mailbox.Folder{UIDNext: mailbox.Number(c.next)}, c.first)
 		if got := uint64(change.MinUIDNext); got != c.want*blockSize || err != nil {
 			t.Errorf("%+v: got the UID %d and %v", c, got, err)
 		}
 	}
 }
 
-func TestFolderWithoutFurtherUIDsIsNotRaised(t *testing.T) {
-	if change, err := planRaise(mailbox.Folder{UIDNext: 1<<32 - blockSize}, 4); err == nil {
+func TestBumpFailsWhenUIDsAreExhausted(t *testing.T) {
+	if change, err := planBump(mailbox.Folder{UIDNext: 1<<32 - blockSize}, 4); err == nil {
 		t.Errorf("got %+v", change)
 	}
 }
@@ -51,7 +51,7 @@ func TestMissingRoleMeansASingleServer(t *testing.T) {
 	}
 }
 
-func TestDamagedRoleIsAnError(t *testing.T) {
+func TestCorruptRoleIsAnError(t *testing.T) {
 	r := newTestRequest(t)
 	for _, text := range []string{"", "4", "0 0", "four 0"} {
 		if err := os.WriteFile(filepath.Join(r.roleDir, RoleFile), []byte(text), 0o644); err != nil {
@@ -81,7 +81,7 @@ func TestAdvancingARoleNeitherLowersNorOpensIt(t *testing.T) {
 	}
 }
 
-func TestRootOwnsNoMail(t *testing.T) {
+func TestOwnerCannotBeRootOrInvalid(t *testing.T) {
 	for _, uid := range []string{"0", "root", "", "-1", "no-such-user", "4294967296", "4294967295"} {
 		if o, err := parseOwner(uid, "5000"); err == nil {
 			t.Errorf("%q: got %+v", uid, o)
@@ -120,7 +120,7 @@ func TestOwnerCannotReadAFileOfRoot(t *testing.T) {
 		return err
 	}
 
-	if err := (owner{uid: 4711, gid: 4711}).act(read); !errors.Is(err, fs.ErrPermission) {
+	if err := (owner{uid: 4711, gid: 4711}).impersonate(read); !errors.Is(err, fs.ErrPermission) {
 		t.Errorf("as the owner: got %v", err)
 	}
 	if err := read(); err != nil {
@@ -128,9 +128,9 @@ func TestOwnerCannotReadAFileOfRoot(t *testing.T) {
 	}
 }
 
-func TestRaiseWaitsWhileAllSlotsAreTaken(t *testing.T) {
+func TestBumpWaitsWhileAllSlotsAreTaken(t *testing.T) {
 	r := newTestRequest(t)
-	for number := range countSlots() {
+	for number := range numSlots() {
 		s := r.openSlot(number)
 		defer s.release()
 		if !files.TryLock(s.file) {
@@ -148,9 +148,9 @@ func TestRaiseWaitsWhileAllSlotsAreTaken(t *testing.T) {
 	}
 }
 
-func TestWaiverHoldsOnlyForItsBlockItsUserAndItsCounters(t *testing.T) {
+func TestExemptionRequiresMatchingBlockUserAndCounters(t *testing.T) {
 	r, inbox := newTestRequest(t), []mailbox.Folder{{GUID: "a1", UIDNext: 7}}
-	if err := r.storeWaivers([]string{"4", string(mailbox.NewWaiver("ann", inbox))}); err != nil {
+	if err := r.storeExemptions([]string{"4", string(mailbox.NewExemption("ann", inbox))}); err != nil {
 		t.Fatal(err)
 	}
 
@@ -166,7 +166,7 @@ func TestWaiverHoldsOnlyForItsBlockItsUserAndItsCounters(t *testing.T) {
 		"a restored backup":          {user: "ann", folders: []mailbox.Folder{{GUID: "a1", UIDNext: 6}}, block: 4},
 		"an empty disk":              {user: "ann", block: 4},
 	} {
-		if got := r.isWaived(c.user, c.folders, c.block); got != c.want {
+		if got := r.isExempt(c.user, c.folders, c.block); got != c.want {
 			t.Errorf("%s: waived is %t", name, got)
 		}
 	}

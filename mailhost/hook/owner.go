@@ -12,34 +12,45 @@ import (
 	"syscall"
 )
 
-// Root must not follow the links of a user. A child process under the user's uid would be no remedy, because a user with a shell
-// can attach to it. So the hook itself takes the owner's effective ids while it touches a file. That ends root's capabilities,
-// which setfsuid would keep. Its real and saved uid stay root, so the owner can neither attach to it nor signal it: see ptrace(2).
+// The hook usually runs as root, but must not follow a user's symlinks with
+// root's privileges. Starting a child process under the user's uid wouldn't be
+// safe either, because a user with shell access could attach a debugger to it.
+//
+// Instead, the hook switches its own effective uid and gid while it accesses a
+// user's files. Unlike setfsuid, this drops all of root's effective
+// capabilities. The real and saved uids remain root, so the user can't attach
+// to the process or signal it. See ptrace(2).
 
-// owner is the system user that owns the files of a mailbox.
+// owner is the system user that owns a mailbox's files.
 type owner struct{ uid, gid int }
 
-// parseOwner takes numbers or names. It returns an error for root.
+// parseOwner resolves a user and group, each given as a name or a numeric ID.
+// It returns an error if either is invalid or the user is root.
 func parseOwner(uid, gid string) (owner, error) {
-	uid, gid = findNumber("passwd", uid), findNumber("group", gid)
+	uid, gid = resolveID("passwd", uid), resolveID("group", gid)
 
-	// The kernel would cut a larger number down, perhaps to root, and takes the largest one for "no change".
-	number, uidErr := strconv.ParseUint(uid, 10, 32)
-	group, gidErr := strconv.ParseUint(gid, 10, 32)
-	if uidErr != nil || gidErr != nil || number == 0 || max(number, group) == math.MaxUint32 {
+	// Limit IDs to 32 bits, because the kernel would truncate larger ones,
+	// possibly to 0. MaxUint32 is also invalid, since it means "leave
+	// unchanged".
+	uidNum, uidErr := strconv.ParseUint(uid, 10, 32)
+	gidNum, gidErr := strconv.ParseUint(gid, 10, 32)
+	if uidErr != nil || gidErr != nil || uidNum == 0 || max(uidNum, gidNum) == math.MaxUint32 {
 		return owner{}, fmt.Errorf("%q is not a valid non-root mail owner", uid+":"+gid)
 	}
-	return owner{uid: int(number), gid: int(group)}, nil
+	return owner{uid: int(uidNum), gid: int(gidNum)}, nil
 }
 
-// findNumber returns the id of a name in the database "passwd" or "group", or else the name. Dovecot passes mail_uid and mail_gid
-// on as they are written, and without cgo, package user would miss the names in LDAP.
-func findNumber(database, name string) string {
+// resolveID returns the numeric ID for name in the "passwd" or "group"
+// database. It returns name unchanged if it's already numeric or can't be
+// resolved. Dovecot passes us mail_uid and mail_gid exactly as configured, so
+// they may be names.
+func resolveID(database, name string) string {
 	if _, err := strconv.Atoi(name); err == nil || name == "" {
 		return name
 	}
 
-	// The files spare most sites a further process.
+	// Try the local files first, which saves most sites a subprocess. Without
+	// cgo, os/user can't see users and groups in LDAP, so fall back to getent.
 	if database == "passwd" {
 		if found, err := user.Lookup(name); err == nil {
 			return found.Uid
@@ -48,7 +59,7 @@ func findNumber(database, name string) string {
 		return found.Gid
 	}
 
-	entry, _ := exec.Command("getent", database, "--", name).Output() // it fails for an unknown name
+	entry, _ := exec.Command("getent", database, "--", name).Output() // fails for an unknown name
 	if fields := strings.Split(string(entry), ":"); len(fields) > 2 {
 		return fields[2]
 	}
@@ -57,48 +68,51 @@ func findNumber(database, name string) string {
 
 func isRoot() bool { return os.Geteuid() == 0 }
 
-// act calls work with the rights of the owner. They apply to the whole process, so no other goroutine may work meanwhile.
-// A hook that is not root has these rights already.
-func (o owner) act(work func() error) error {
+// impersonate calls fn with the owner's effective uid and groups. The switch
+// affects the whole process, so no other goroutine may do any work until it
+// returns. If we aren't root, we already have the owner's privileges and just
+// call fn.
+func (o owner) impersonate(fn func() error) error {
 	if !isRoot() {
-		return work()
+		return fn()
 	}
 	if o.uid == 0 {
 		return errors.New("mailbox has no valid non-root owner")
 	}
 
-	ownGID := os.Getegid()
-	ownGroups, err := syscall.Getgroups()
+	savedGID := os.Getegid()
+	savedGroups, err := syscall.Getgroups()
 	if err != nil {
 		return err
 	}
 
-	// A login goes on to further programs, which must get the rights that Dovecot has given to the hook.
+	// Restore the exact credentials that Dovecot gave us, because the rest of
+	// the login chain inherits them.
 	defer func() {
-		if err := errors.Join(syscall.Seteuid(0), syscall.Setegid(ownGID), syscall.Setgroups(ownGroups)); err != nil {
+		if err := errors.Join(syscall.Seteuid(0), syscall.Setegid(savedGID), syscall.Setgroups(savedGroups)); err != nil {
 			panic(fmt.Sprint("cannot restore root privileges: ", err))
 		}
 	}()
 
-	if err := errors.Join(syscall.Setgroups(o.listGroups()), syscall.Setegid(o.gid), syscall.Seteuid(o.uid)); err != nil {
+	if err := errors.Join(syscall.Setgroups(o.groups()), syscall.Setegid(o.gid), syscall.Seteuid(o.uid)); err != nil {
 		return fmt.Errorf("cannot switch to uid %d: %w", o.uid, err)
 	}
-	return work()
+	return fn()
 }
 
-// listGroups returns the groups of the owner, including those that /etc/group gives it.
-func (o owner) listGroups() []int {
-	groups := []int{o.gid}
+// groups returns the owner's gid and its supplementary groups from /etc/group.
+func (o owner) groups() []int {
+	gids := []int{o.gid}
 	account, err := user.LookupId(strconv.Itoa(o.uid))
-	if err != nil { // the uid of a virtual user needs no name
-		return groups
+	if err != nil { // virtual users needn't have a passwd entry
+		return gids
 	}
 
-	ids, _ := account.GroupIds() // without them, the owner only has fewer rights
+	ids, _ := account.GroupIds() // on error, we just run with fewer groups
 	for _, id := range ids {
 		if gid, err := strconv.Atoi(id); err == nil {
-			groups = append(groups, gid)
+			gids = append(gids, gid)
 		}
 	}
-	return groups
+	return gids
 }

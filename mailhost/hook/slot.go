@@ -13,34 +13,40 @@ import (
 	"mailraft/internal/files"
 )
 
-// After a failover, all users reconnect at once. If all their raises ran together, each would end only with the last one. So the
-// processes of the hook share a semaphore: a few files, of which a raise must lock one. They wait in a blocking lock, because
-// polling costs a crowd a fifth more.
+// After a failover, all users reconnect at once. If their UID bumps all ran
+// concurrently, nobody would get in until nearly all of them had finished. Hook
+// processes therefore share a semaphore, made of a few lock files called slots.
+// Waiters use a blocking lock, because polling makes a reconnect storm about
+// 20% more expensive.
 //
-// Each account that can open such a file can lock it for ever. So the files belong to root, or to the one user that runs all logins.
-// A hook that cannot open them raises without a slot.
+// Anyone who can open a slot file can hold its lock forever, so the files are
+// accessible only to root or to the single user that runs all logins. A hook
+// that can't open them bumps without a slot.
 
-// slotTime is how long a raise keeps its slot. A huge or locked mailbox then goes on without one, and holds up no others.
-const slotTime = 3 * time.Second
+// maxSlotHold is how long a bump can keep its slot. After that it continues
+// without one, so that a huge or locked mailbox doesn't hold up the others.
+const maxSlotHold = 3 * time.Second
 
-func countSlots() int { return 2 * runtime.NumCPU() }
+func numSlots() int { return 2 * runtime.NumCPU() }
 
-// slot is a locked file, or nil if the hook cannot open the files.
+// slot is one unit of the semaphore. file is nil if the slot file couldn't be opened.
 type slot struct{ file *os.File }
 
-func (s slot) release() { s.file.Close() } // a second call, or one for nil, only returns an error
+func (s slot) release() { s.file.Close() } // safe to call twice, or with a nil file
 
 func (r *request) openSlot(number int) slot {
 	file, _ := os.OpenFile(filepath.Join(r.roleDir, fmt.Sprint("slot-", number)), os.O_RDONLY|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
 	return slot{file: file}
 }
 
-// trySlots takes a free slot, and returns false if there is none.
+// trySlots acquires any free slot without blocking, and reports whether it
+// succeeded. A slot whose file can't be opened counts as free. The slot is
+// released automatically after maxSlotHold.
 func (r *request) trySlots() (slot, bool) {
-	for number := range countSlots() {
+	for number := range numSlots() {
 		s := r.openSlot(number)
 		if s.file == nil || files.TryLock(s.file) {
-			time.AfterFunc(slotTime, s.release)
+			time.AfterFunc(maxSlotHold, s.release)
 			return s, true
 		}
 		s.release()
@@ -48,9 +54,10 @@ func (r *request) trySlots() (slot, bool) {
 	return slot{}, false
 }
 
-// awaitSlot waits for a random slot until ctx ends.
+// awaitSlot picks a slot at random and blocks until it's acquired or ctx is
+// done. The slot is released automatically after maxSlotHold.
 func (r *request) awaitSlot(ctx context.Context) (slot, error) {
-	s := r.openSlot(rand.N(countSlots()))
+	s := r.openSlot(rand.N(numSlots()))
 	if s.file == nil {
 		return s, nil
 	}
@@ -59,18 +66,18 @@ func (r *request) awaitSlot(ctx context.Context) (slot, error) {
 		s.release()
 		return slot{}, err
 	}
-	time.AfterFunc(slotTime, s.release)
+	time.AfterFunc(maxSlotHold, s.release)
 	return s, nil
 }
 
-// shareSlots gives the files to the user that runs all logins, if there is one. It is best effort.
-func (r *request) shareSlots() {
+// chownSlots makes LoginUser, if set, the owner of the slot files. Errors are ignored.
+func (r *request) chownSlots() {
 	o, err := parseOwner(r.LoginUser, "0")
 	if err != nil {
 		return
 	}
 
-	for number := range countSlots() {
+	for number := range numSlots() {
 		s := r.openSlot(number)
 		_ = s.file.Chown(o.uid, o.gid)
 		s.release()

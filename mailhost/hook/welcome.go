@@ -12,7 +12,7 @@ import (
 // mailbox, because others can create INBOX as a side effect. The caller must not
 // hold the lock on the home directory, since the script may deliver mail.
 func (a *account) welcome(ctx context.Context) {
-	if len(a.WelcomeOverrides) == 0 || a.isRehearsal() {
+	if len(a.WelcomeOverrides) == 0 || a.isSelfTest() {
 		return
 	}
 

@@ -18,10 +18,12 @@ import (
 // member's socket. They ask the member's health listener instead. It's already
 // open to local users, and our firewall table stops them from impersonating it.
 
-// ActiveURLFile holds the health check URL for this server's database copy. It's world-readable.
+// ActiveURLFile holds the health check URL for this server's database copy.
+// It's world-readable.
 const ActiveURLFile = "/var/lib/mailraft-active.url"
 
-// activeTimeout only matters if the member hangs. Without a quorum, it answers after one second.
+// activeTimeout only matters if the member hangs. Without a quorum, it responds
+// after one second.
 const activeTimeout = 5 * time.Second
 
 // Errors returned by IsActive.
@@ -31,7 +33,8 @@ var (
 	ErrNoQuorum     = errors.New(`the local member has no quorum; see "mailraft status"`)
 )
 
-// WriteActiveURL writes ActiveURLFile. s must name this server.
+// WriteActiveURL writes ActiveURLFile, given the local member's HTTP port.
+// s.Servers must include this server.
 func (s Host) WriteActiveURL(httpPort string) error {
 	url := fmt.Appendf(nil, "http://127.0.0.1:%s/active/%s/%s\n", httpPort, s.Database, s.Servers.Self().Copy)
 	return files.WriteOwned(system.Path(ActiveURLFile), url, os.Geteuid(), os.Getegid(), 0o644)

@@ -15,48 +15,51 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// The two servers keep copies of the mail that waits in each other's Postfix. Package queuemirror does that work. This file gives it
-// the programs and the addresses of this host.
+// Each server keeps a replica of the mail queued in its peer's Postfix. Package
+// queuemirror does the work, and this file wires it up to the local Postfix and
+// the peer's address.
 
 const (
-	copiesDir    = StateDir + "/spool"
+	mirrorDir    = StateDir + "/spool"
 	probeTimeout = 5 * time.Second
-	// queueDirLife is the time after which Postfix is asked for its queue directory again.
-	queueDirLife = time.Minute
+	// queueDirTTL is how long we cache the location of Postfix's queue directory.
+	queueDirTTL = time.Minute
 )
 
-// ErrNoPostfix means that this host has no mail to mirror.
+// ErrNoPostfix means that this host has no Postfix queue to mirror.
 var ErrNoPostfix = errors.New(`mailraft is not connected to Postfix on this host; see "mailraft host connect"`)
 
-// HasMirror reports whether this server copies the mail of its Postfix.
+// HasMirror reports whether this server mirrors its Postfix queue to its peer.
 func (s Host) HasMirror() bool { return s.HasPostfixPair() && !s.IsMirrorOff }
 
-// HasPostfixPair reports whether the Postfix of this server is connected, and has a peer.
+// HasPostfixPair reports whether this server's Postfix is connected to mailraft
+// and the server has a peer.
 func (s Host) HasPostfixPair() bool { return len(s.Postfix) > 0 && len(s.Servers) == 2 }
 
-// NewMirror returns the mirror of this server. It trusts only the saved address of the other one, and needs no member.
+// NewMirror returns this server's queue mirror. The mirror only connects to the
+// peer address saved in s, and works without a cluster member.
 func (s Host) NewMirror(log hclog.Logger) *queuemirror.Mirror {
-	findQueue := new(queueFinder).find
-	if !s.HasPostfixPair() { // a Postfix that is not connected must not get our files
+	findQueue := new(queueDirCache).get
+	if !s.HasPostfixPair() { // never put files in the queue of a Postfix that we don't manage
 		findQueue = func(context.Context) (string, error) { return "", ErrNoPostfix }
 	}
 
 	return &queuemirror.Mirror{
-		Dir:       system.Path(copiesDir),
-		IsOff:     !s.HasMirror(),
-		Logger:    log,
-		FindQueue: findQueue,
-		Wake: func(ctx context.Context) {
-			_, _ = program.Run(ctx, "", "postkick", "public", "qmgr", "I") // a stopped Postfix finds the mail when it starts
+		Dir:      system.Path(mirrorDir),
+		IsOff:    !s.HasMirror(),
+		Logger:   log,
+		QueueDir: findQueue,
+		WakePostfix: func(ctx context.Context) {
+			_, _ = program.Run(ctx, "", "postkick", "public", "qmgr", "I") // if Postfix is stopped, it picks up the mail at startup
 		},
 		Dial: func(ctx context.Context) (queuemirror.Conn, error) {
-			end, err := ReadLink(ctx)
+			link, err := ReadLink(ctx)
 			if err != nil {
 				return nil, err
 			}
-			return end.Dial(ctx, s.Servers.Peer().Addr)
+			return link.Dial(ctx, s.Servers.Peer().Addr)
 		},
-		AnswersSMTP: func(ctx context.Context) bool {
+		IsPeerSMTPOpen: func(ctx context.Context) bool {
 			conn, err := system.Dial(ctx, net.JoinHostPort(s.Servers.Peer().Addr, "25"), probeTimeout)
 			if err == nil {
 				conn.Close()
@@ -66,17 +69,18 @@ func (s Host) NewMirror(log hclog.Logger) *queuemirror.Mirror {
 	}
 }
 
-// queueFinder remembers the queue directory of Postfix for a while.
-type queueFinder struct {
-	mu    sync.Mutex
-	dir   string
-	found time.Time
+// queueDirCache caches the location of Postfix's queue directory. It is safe
+// for concurrent use.
+type queueDirCache struct {
+	mu        sync.Mutex
+	dir       string
+	fetchedAt time.Time
 }
 
-func (q *queueFinder) find(ctx context.Context) (string, error) {
+func (q *queueDirCache) get(ctx context.Context) (string, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if time.Since(q.found) < queueDirLife {
+	if time.Since(q.fetchedAt) < queueDirTTL {
 		return q.dir, nil
 	}
 
@@ -89,6 +93,6 @@ func (q *queueFinder) find(ctx context.Context) (string, error) {
 		return "", err
 	}
 
-	q.dir, q.found = system.Path(dir), time.Now()
+	q.dir, q.fetchedAt = system.Path(dir), time.Now()
 	return q.dir, nil
 }

@@ -13,42 +13,47 @@ import (
 	"mailraft/mailhost/sshlink"
 )
 
-// ReadLink returns the port and the secret with which the usual Dovecot of this host reaches its peer.
+// ReadLink returns the port and secret that this host's default Dovecot
+// instance uses to reach its peer.
 func ReadLink(ctx context.Context) (sshlink.Config, error) {
 	return dovecot.ReadLink(ctx, doveadm.Server{})
 }
 
-// Sync says what the synchronization of a pair works on. Only one server has it, the driver.
+// Sync configures mailbox replication for a pair. It only exists on the driver,
+// the server that runs the replication scheduler.
 type Sync struct {
-	Peer        string   `json:"peer"` // HOST:PORT of the other server's doveadm port
+	Peer        string   `json:"peer"` // HOST:PORT of the peer's doveadm listener
 	Database    string   `json:"database"`
 	Copy        string   `json:"copy"`
 	PeerCopy    string   `json:"peer_copy"`
-	Members     []string `json:"members"`  // HOST:PORT of their cluster ports
-	IdentityDir string   `json:"identity"` // has the certificate for these ports
+	Members     []string `json:"members"`  // HOST:PORT of each member's cluster port
+	IdentityDir string   `json:"identity"` // holds the certificate for connecting to Members
 }
 
-// findSyncFile returns the file with the Sync of a Dovecot. That of the usual one is not among Dovecot's settings, because sites
-// copy those to the other server, which must not become a second driver.
-func findSyncFile(d doveadm.Server) string {
+// syncFile returns the path of the Sync file for d. For the default instance,
+// it's outside Dovecot's configuration directory, because sites often copy that
+// directory to the peer, which must not become a second driver.
+func syncFile(d doveadm.Server) string {
 	if d.Config == "" {
 		return "/etc/mailraft/sync.json"
 	}
 	return filepath.Join(d.OwnDir(), "sync.json")
 }
 
-// ReadSync returns nil unless this server is the driver.
-func ReadSync(d doveadm.Server) (*Sync, error) { return readJSON[*Sync](findSyncFile(d)) }
+// ReadSync returns the replication configuration for d, or nil if this server
+// isn't the driver.
+func ReadSync(d doveadm.Server) (*Sync, error) { return readJSON[*Sync](syncFile(d)) }
 
-// WriteSync makes this server the driver, or ends that role if s is nil. The service reads it when it starts.
+// WriteSync saves s, making this server the driver. If s is nil, the server
+// stops being the driver. The change takes effect when the service restarts.
 func WriteSync(d doveadm.Server, s *Sync) error {
 	if s == nil {
-		return system.RemoveAll(findSyncFile(d))
+		return system.RemoveAll(syncFile(d))
 	}
 
-	text, _ := json.Marshal(s) // strings cannot fail
-	path := system.Path(findSyncFile(d))
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil { // only the package creates it
+	text, _ := json.Marshal(s) // marshaling strings can't fail
+	path := system.Path(syncFile(d))
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil { // may not exist unless mailraft was installed as a package
 		return err
 	}
 	return files.WriteFile(path, text)

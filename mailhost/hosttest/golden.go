@@ -15,41 +15,48 @@ import (
 	"github.com/rogpeppe/go-internal/diff"
 )
 
-// A reviewer must be able to read the change of a golden file. So these files have the state that a command leaves instead of
-// the order of its steps, no comments, and for most sites only what differs from BaseSite.
+// Golden files are meant to produce diffs that a reviewer can read. They record
+// the state a command leaves behind rather than the order of its steps, omit
+// comments, and for most sites show only the differences from BaseSite.
 
 var rewrite = flag.Bool("rewrite", false, "regenerate the golden files")
 
-// BaseSite is lab/hosts/testdata/site.sh on Debian 12.
+// BaseSite is the recording that other sites are compared with. It was made
+// from lab/hosts/testdata/site.sh on Debian 12.
 const BaseSite = "dovecot-2.3"
 
-// sites also has that site on Debian 13, and those of docs/install/installers.md. A prepared site has got the remedies of that page.
+// sites lists all recordings: BaseSite, its Debian 13 equivalent, and the
+// setups in docs/install/installers.md. The "-prepared" variants have that
+// page's fixes applied.
 var sites = []string{BaseSite, "dovecot-2.4", "Debian", "Debian-prepared", "ISPConfig", "ISPmail", "iRedMail", "iRedMail-prepared",
 	"Mail-in-a-Box", "Modoboa"}
 
-// readableDiff is the number of changed lines above which the whole result is easier to read.
-const readableDiff = 150
+// maxDiffLines is the longest diff worth showing. Beyond that, the full result
+// is easier to read.
+const maxDiffLines = 150
 
-// CompareSites runs a scenario on each recorded site, and compares the results or refusals with a golden file.
+// CompareSites runs scenario on a new Host for each recorded site, and compares
+// the combined results with testdata/NAME.golden. An error from scenario is
+// recorded in the golden file and doesn't fail the test.
 func CompareSites(t *testing.T, name string, scenario func(*testing.T, *Host) (string, error)) {
 	var all string
 	results := map[string]string{}
 	for _, site := range sites {
-		t.Log("site", site) // no subtest, because the golden file needs all sites
+		t.Log("site", site) // no subtests: the golden file needs every site
 		result, err := scenario(t, New(t, site))
 		if err != nil {
 			all += fmt.Sprintf("==== %s is refused\n%v\n\n", site, err)
 			continue
 		}
 
-		model := strings.TrimSuffix(site, "-prepared")
-		if results[model] == "" {
-			model = BaseSite
+		baseline := strings.TrimSuffix(site, "-prepared")
+		if results[baseline] == "" {
+			baseline = BaseSite
 		}
 		results[site] = result
 
-		if difference := Diff(results[model], result); site != BaseSite && strings.Count(difference, "\n") <= readableDiff {
-			all += fmt.Sprintf("==== %s, compared with %s\n%s\n", site, model, difference)
+		if difference := Diff(results[baseline], result); site != BaseSite && strings.Count(difference, "\n") <= maxDiffLines {
+			all += fmt.Sprintf("==== %s, compared with %s\n%s\n", site, baseline, difference)
 		} else {
 			all += fmt.Sprintf("==== %s\n%s\n", site, result)
 		}
@@ -57,13 +64,16 @@ func CompareSites(t *testing.T, name string, scenario func(*testing.T, *Host) (s
 	Compare(t, name, all)
 }
 
-// randomText matches secrets, tokens, and the checksum of HAProxy's file, which changes with its comments.
+// randomText matches secrets and tokens. It also matches the HAProxy
+// configuration's checksum, which changes whenever a comment does.
 var randomText = regexp.MustCompile(`mailraft-host1\.[\w-]+|\b[A-Z2-7]{26}\b|\b[0-9a-f]{64}\b`)
 
-// mask replaces the parts of a text that differ from run to run.
+// mask replaces the parts of text that vary between runs.
 func mask(text string) string { return randomText.ReplaceAllString(text, "RANDOM") }
 
-// Compare compares a text with testdata/NAME.golden.
+// Compare fails the test if text differs from testdata/NAME.golden, ignoring
+// random values such as secrets. With the -rewrite flag, it updates the file
+// first unless the test has already failed.
 func Compare(t *testing.T, name, text string) {
 	t.Helper()
 	path, got := "testdata/"+name+".golden", []byte(mask(text))
@@ -73,36 +83,37 @@ func Compare(t *testing.T, name, text string) {
 		}
 	}
 
-	want, _ := os.ReadFile(path) // the diff shows a missing file
+	want, _ := os.ReadFile(path) // a missing file shows up in the diff
 	if d := diff.Diff(path, want, "now", got); d != nil {
 		t.Errorf("if this change is intended, run \"make generate\":\n%s", d)
 	}
 }
 
-// Diff returns the removed and added lines, each below the file or outermost section that has it. It has no line numbers and no
-// other context, so that a change to both texts leaves it as it is.
+// Diff returns the lines removed from old and added in text, grouped under the
+// file or top-level section they belong to. It omits line numbers and context,
+// so that making the same change to both inputs doesn't affect the result.
 func Diff(old, text string) (changed string) {
 	old, text = mask(old), mask(text)
 	oldLines := strings.SplitAfter(old, "\n")
 	_, hunks, _ := strings.Cut(string(diff.Diff("", []byte(old), "", []byte(text))), "+++ \n")
 
-	var passed int // lines of old
+	var consumed int // lines of old consumed so far
 	var lastHeading string
 	var isInChange bool
 	for line := range strings.Lines(hunks) {
 		switch line[0] {
 		case '@':
-			_, _ = fmt.Sscanf(line, "@@ -%d", &passed) // each header begins so
-			passed = max(passed-1, 0)
+			_, _ = fmt.Sscanf(line, "@@ -%d", &consumed) // every hunk header matches
+			consumed = max(consumed-1, 0)
 		case ' ':
-			passed++
+			consumed++
 		default:
-			if heading := findHeading(oldLines[:passed]); !isInChange && heading != lastHeading {
+			if heading := findHeading(oldLines[:consumed]); !isInChange && heading != lastHeading {
 				changed, lastHeading = changed+"  "+heading, heading
 			}
 			changed += line[:1] + " " + line[1:]
 			if line[0] == '-' {
-				passed++
+				consumed++
 			}
 		}
 		isInChange = line[0] == '-' || line[0] == '+'
@@ -110,7 +121,9 @@ func Diff(old, text string) (changed string) {
 	return changed
 }
 
-// findHeading returns the outermost section that is open after some lines, or else the last line that begins with "==".
+// findHeading returns the opening line of the top-level section that is still
+// open at the end of lines. If there isn't one, it returns the last "=="
+// heading.
 func findHeading(lines []string) string {
 	isClosed := false
 	for _, line := range slices.Backward(lines) {
@@ -126,10 +139,12 @@ var (
 	outerSection   = regexp.MustCompile(`^\S.*\{\n`)
 	commentOrBlank = regexp.MustCompile(`(?m)^[ \t]*(#.*)?\n| # .*`)
 	jsonField      = regexp.MustCompile(`,("[a-z_]+":)`)
-	innerPorts     = regexp.MustCompile(`dport != \{ ([^}]*), \}`) // many rules of the firewall repeat this list
+	internalPorts  = regexp.MustCompile(`dport != \{ ([^}]*), \}`) // repeated in many firewall rules
 )
 
-// DescribeFiles returns the name, mode and text of each file below a directory.
+// DescribeFiles returns the name, mode and contents of every file under dir.
+// Comments and blank lines are removed, and JSON and nftables files are
+// reformatted for readable diffs.
 func (h *Host) DescribeFiles(dir string) (all string) {
 	h.Must(fs.WalkDir(os.DirFS(system.Path(dir)), ".", func(name string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {
@@ -141,8 +156,8 @@ func (h *Host) DescribeFiles(dir string) (all string) {
 
 		text := commentOrBlank.ReplaceAllString(string(content)+"\n", "")
 		switch {
-		case strings.HasSuffix(name, ".nft") && innerPorts.MatchString(text):
-			list := innerPorts.FindStringSubmatch(text)[1]
+		case strings.HasSuffix(name, ".nft") && internalPorts.MatchString(text):
+			list := internalPorts.FindStringSubmatch(text)[1]
 			text = "INNER = " + list + "\n" + strings.ReplaceAll(text, list, "INNER")
 		case strings.HasSuffix(name, ".json"):
 			text = jsonField.ReplaceAllString(strings.ReplaceAll(text, "},{", "},\n  {"), ",\n $1")
@@ -153,13 +168,14 @@ func (h *Host) DescribeFiles(dir string) (all string) {
 	return all
 }
 
-// DescribePostfix returns main.cf and master.cf, with a line for each option of a service.
+// DescribePostfix returns main.cf, sorted, and master.cf with each service
+// option on its own line.
 func (h *Host) DescribePostfix() string {
-	parameters := strings.Join(slices.Sorted(strings.Lines(h.Answers["postconf -n"])), "")
-	return "== main.cf\n" + parameters + "== master.cf\n" + strings.ReplaceAll(h.Answers["postconf -M"], " -o ", "\n  -o ")
+	parameters := strings.Join(slices.Sorted(strings.Lines(h.Outputs["postconf -n"])), "")
+	return "== main.cf\n" + parameters + "== master.cf\n" + strings.ReplaceAll(h.Outputs["postconf -M"], " -o ", "\n  -o ")
 }
 
-// DescribeChanges returns Changes as a sorted set, and empties that list.
+// DescribeChanges returns h.Changes, sorted and deduplicated, and then clears it.
 func (h *Host) DescribeChanges() string {
 	commands := slices.Compact(slices.Sorted(slices.Values(h.Changes)))
 	h.Changes = nil

@@ -8,8 +8,9 @@ import (
 	"mailraft/internal/system"
 )
 
-// BuildHook compiles the hook, and lets the setup find it until the test ends. It is for tests that set up a real Dovecot
-// in their own process.
+// BuildHook compiles mailraft-hook and makes the setup code use it for the rest
+// of the test. It's for tests that set up a real Dovecot from within the test
+// process.
 func BuildHook(t *testing.T) {
 	dir := t.TempDir()
 	if out, err := exec.Command("go", "build", "-o", dir, "mailraft/cmd/mailraft-hook").CombinedOutput(); err != nil {

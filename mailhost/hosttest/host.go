@@ -1,8 +1,16 @@
-// Package hosttest is a fake mailbox server for golden tests, which need neither root nor Dovecot nor Postfix. Its files are in a
-// temporary directory, and its programs replay the answers of real sites in any order. testdata/record.sh records them anew.
+// Package hosttest provides a fake mailbox server, so that golden tests can run
+// without root, Dovecot or Postfix.
 //
-// The fake Dovecot never reads our settings. So these tests show what a change of the code does to each site, and only the tests
-// in lab show that the result works. A Host replaces the variables of package system, so its tests cannot run in parallel.
+// [New] returns a [Host] whose files live in a temporary directory and whose
+// commands replay, in any order, output recorded on real installations
+// ("sites"). [Host.InstallPackage] adds a stub [Member], and [CompareSites]
+// runs a scenario against every recording. Use testdata/record.sh to update the
+// recordings.
+//
+// The fake Dovecot never reads the configuration we generate. These tests show
+// how a code change affects each site, but only the tests in lab show that the
+// result works. A Host replaces global variables in package system, so tests
+// that use one can't run in parallel.
 package hosttest
 
 import (
@@ -21,29 +29,35 @@ import (
 	"mailraft/internal/system"
 )
 
-// These are the address of a Host, and the main file of its Dovecot.
+// The IP address and main Dovecot configuration file of every Host.
 const (
 	Addr          = "192.0.2.11"
 	DovecotConfig = "/etc/dovecot/dovecot.conf"
 )
 
-// Host is a server on which Dovecot and Postfix run.
+// Host is a fake server running Dovecot and Postfix.
 type Host struct {
-	// Answers has the output of each command that changes nothing. A last line such as "exit status 1" lets it fail.
-	Answers map[string]string
-	// Changes lists the other commands that have run. They succeed, unless Answers has them too.
+	// Outputs maps a command line to its output. To make the command fail, end
+	// the output with a line such as "exit status 1".
+	Outputs map[string]string
+	// Changes logs the state-changing commands that have run, which all
+	// succeed. A command with an entry in Outputs is replayed instead and isn't
+	// logged.
 	Changes []string
 
+	// Programs to report as not installed, and ports to report as in use.
 	MissingPrograms, BusyPorts []string
 
 	t *testing.T
 }
 
-// New lets package system lead to a recorded site until the test ends.
+// New returns a Host that replays the named site's recording, and redirects
+// package system to it for the rest of the test.
 func New(t *testing.T, site string) *Host {
-	h := &Host{t: t, Answers: readRecording(t, site)}
+	h := &Host{t: t, Outputs: readRecording(t, site)}
 
-	// The setup syncs each file, which costs nothing in memory. The path of t.TempDir would be too long for Unix sockets.
+	// Prefer tmpfs, because setup fsyncs every file. We can't use t.TempDir,
+	// since its path is too long for Unix sockets.
 	root, err := os.MkdirTemp("/dev/shm", "host")
 	if err != nil {
 		root, err = os.MkdirTemp("", "host")
@@ -56,15 +70,15 @@ func New(t *testing.T, site string) *Host {
 	replace(t, &system.LookPath, h.lookPath)
 	replace(t, &system.Executable, func() (string, error) { return "/usr/bin/mailraft", nil })
 	replace(t, &system.Geteuid, func() int { return 0 })
-	replace(t, &system.LookupUser, h.lookUpUser)
-	replace(t, &system.LookupUserID, h.lookUpUser)
+	replace(t, &system.LookupUser, h.lookupUser)
+	replace(t, &system.LookupUserID, h.lookupUser)
 	replace(t, &system.LookupGroup, func(name string) (*user.Group, error) { return &user.Group{Name: name}, nil })
 	replace(t, &system.InterfaceAddrs, func() ([]net.Addr, error) { return []net.Addr{&net.IPAddr{IP: net.ParseIP(Addr)}}, nil })
 	replace(t, &system.Listen, h.listen)
 	replace(t, &system.DialWith, dial)
 
 	h.WriteFile(DovecotConfig, "!include_try local.conf\n")
-	baseDir := strings.TrimSpace(h.Answers["doveconf -hPx base_dir"])
+	baseDir := strings.TrimSpace(h.Outputs["doveconf -hPx base_dir"])
 	for _, name := range []string{"/usr/bin/mailraft-hook", "/usr/lib/dovecot/lmtp", "/run/systemd/system", baseDir + "/master.pid"} {
 		h.WriteFile(name, "#!stand-in\n")
 	}
@@ -77,7 +91,7 @@ func replace[T any](t *testing.T, variable *T, value T) {
 	t.Cleanup(func() { *variable = old })
 }
 
-// Must ends the test after an error.
+// Must fails the test immediately if err is not nil.
 func (h *Host) Must(err error) {
 	h.t.Helper()
 	if err != nil {
@@ -85,7 +99,8 @@ func (h *Host) Must(err error) {
 	}
 }
 
-// WriteFile gives the host a file that all users can read.
+// WriteFile writes a world-readable file on the host, creating parent
+// directories as needed.
 func (h *Host) WriteFile(name, text string) {
 	path := system.Path(name)
 	h.Must(errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(text), 0o644), os.Chmod(path, 0o644)))
@@ -98,8 +113,8 @@ func (h *Host) lookPath(name string) (string, error) {
 	return "/usr/bin/" + name, nil
 }
 
-func (h *Host) lookUpUser(nameOrID string) (*user.User, error) {
-	for line := range strings.Lines(h.Answers["getent passwd"]) {
+func (h *Host) lookupUser(nameOrID string) (*user.User, error) {
+	for line := range strings.Lines(h.Outputs["getent passwd"]) {
 		fields := strings.Split(line, ":") // see passwd(5)
 		if u := (&user.User{Username: fields[0], Uid: fields[2], HomeDir: fields[5]}); u.Username == nameOrID || u.Uid == nameOrID {
 			return u, nil
@@ -115,7 +130,8 @@ func (h *Host) listen(network, addr string) (net.Listener, error) {
 	return net.Listen(network, "127.0.0.1:0")
 }
 
-// dial reaches each address, but the peer hangs up at once.
+// dial succeeds for any address, returning a connection that the peer has
+// already closed.
 func dial(*net.Dialer, context.Context, string, string) (net.Conn, error) {
 	near, far := net.Pipe()
 	return connection{near}, far.Close()

@@ -15,19 +15,20 @@ import (
 	"mailraft/member/config"
 )
 
-// These are the addresses of the other hosts of the boundary.
+// Addresses of the other two hosts in the cluster.
 const PeerAddr, WitnessAddr = "192.0.2.12", "192.0.2.13"
 
 const (
 	packagedConfig = "name = \"\"\nhostname = \"\"\ndir = \"/var/lib/mailraft\"\n[cluster]\nlisten = \"\"\n" +
 		"[smtp]\nlisten = \":25\"\n[http]\nlisten = \"127.0.0.1:8125\"\n"
-	askMemberPID = "systemctl show --value --property=MainPID " + config.ServiceName
+	memberPIDCommand = "systemctl show --value --property=MainPID " + config.ServiceName
 )
 
-// Member is a stub of the member on a Host. It accepts each order, and adds it to the Changes of the host.
+// Member is a stub for the admin API of the member on a Host. It accepts every
+// write request and logs it in the host's Changes.
 type Member struct {
 	Client *api.Client
-	Status api.Status // a test changes it between two commands
+	Status api.Status // tests may modify this between commands
 
 	NextHops []api.NextHop
 
@@ -35,13 +36,14 @@ type Member struct {
 	isRunning bool
 }
 
-// InstallPackage gives the host the package of mailraft. Its member answers after Start.
+// InstallPackage simulates installing the mailraft package, and returns the
+// host's member. The member responds with 503 until Start is called.
 func (h *Host) InstallPackage() *Member {
 	h.WriteFile(config.DefaultPath, packagedConfig)
 	h.Must(os.MkdirAll(system.Path("/var/lib/mailraft"), 0o755))
-	h.Answers[askMemberPID] = "0\n"
-	h.Answers["systemctl show --property=User --value "+config.ServiceName] = "mailraft\n"
-	h.Answers["getent passwd"] += "mailraft:x:900:900::/var/lib/mailraft:\n"
+	h.Outputs[memberPIDCommand] = "0\n"
+	h.Outputs["systemctl show --property=User --value "+config.ServiceName] = "mailraft\n"
+	h.Outputs["getent passwd"] += "mailraft:x:900:900::/var/lib/mailraft:\n"
 
 	m := &Member{host: h}
 	m.Status.Boundary.ID, m.Status.Member.Leader = "boundary", 1
@@ -58,7 +60,8 @@ func (h *Host) InstallPackage() *Member {
 	return m
 }
 
-// Start does to the host what the creation of a member does.
+// Start simulates creating the member. It fills in the configuration file and
+// marks the member as running.
 func (m *Member) Start(smtpListen string) {
 	draft, err := config.LoadDraft(system.Path(config.DefaultPath))
 	m.host.Must(err)
@@ -71,10 +74,11 @@ func (m *Member) Start(smtpListen string) {
 	}
 
 	m.host.WriteFile(config.DefaultPath, draft.Text())
-	m.isRunning, m.host.Answers[askMemberPID] = true, "1\n"
+	m.isRunning, m.host.Outputs[memberPIDCommand] = true, "1\n"
 }
 
-// AddDatabase gives the boundary the database DB1, with the copy a on the peer, and b on this host.
+// AddDatabase adds database DB1 to the cluster's status, with copy "a" on the
+// peer and copy "b" on this host. active names the active copy.
 func (m *Member) AddDatabase(active string) {
 	m.Status.Databases = []api.Database{{Name: "DB1", Active: active, Copies: []api.DatabaseCopy{
 		{Copy: api.Copy{Name: "a", Addr: "lmtp://" + net.JoinHostPort(PeerAddr, "24")}},
@@ -83,22 +87,22 @@ func (m *Member) AddDatabase(active string) {
 }
 
 func (m *Member) serve(w http.ResponseWriter, r *http.Request) {
-	var reply any = struct{}{}
+	var resp any = struct{}{}
 	switch {
 	case !m.isRunning:
 		w.WriteHeader(http.StatusServiceUnavailable)
 	case r.Method != http.MethodGet:
-		order, _ := io.ReadAll(r.Body) // the golden file shows a failure
-		m.host.Changes = append(m.host.Changes, r.Method+" "+r.URL.Path+" "+strings.TrimSpace(string(order)))
+		body, _ := io.ReadAll(r.Body) // an error would show up in the golden file
+		m.host.Changes = append(m.host.Changes, r.Method+" "+r.URL.Path+" "+strings.TrimSpace(string(body)))
 		if strings.HasSuffix(r.URL.Path, "/tokens") {
-			reply = map[string]string{"token": "token", "address": net.JoinHostPort(Addr, "8025")}
+			resp = map[string]string{"token": "token", "address": net.JoinHostPort(Addr, "8025")}
 		}
 	case r.URL.Path == "/v1/status":
-		reply = m.Status
+		resp = m.Status
 	case r.URL.Path == "/v1/next-hops":
-		reply = api.List[api.NextHop]{Items: m.NextHops}
+		resp = api.List[api.NextHop]{Items: m.NextHops}
 	}
-	if err := json.NewEncoder(w).Encode(reply); err != nil {
+	if err := json.NewEncoder(w).Encode(resp); err != nil {
 		m.host.t.Error(err)
 	}
 }

@@ -15,13 +15,14 @@ import (
 	"github.com/rogpeppe/go-internal/txtar"
 )
 
-// This file has the programs of a Host. They replay a recording, and postconf also edits it.
+// This file fakes the programs on a Host by replaying recorded output. The fake
+// postconf also updates the recording, so that later queries see its changes.
 
 //go:embed testdata/*.txt testdata/*.diff
 var recordings embed.FS
 
-// usualAnswers are equal for all sites.
-var usualAnswers = map[string]string{
+// commonOutputs is the command output shared by all sites.
+var commonOutputs = map[string]string{
 	"hostname --fqdn":      "host1.example.org\n",
 	"postfix status":       "",
 	"doveconf -hPx listen": "*, ::\n",
@@ -29,13 +30,13 @@ var usualAnswers = map[string]string{
 
 	"doveadm -f flow fetch -A uid mailbox Expunged":    "",
 	"doveadm -f flow mailbox status -A messages INBOX": "",
-	// A rehearsal needs a real Dovecot. It finds none in this directory, and is skipped.
+	// The self-test needs a real Dovecot. A nonexistent base_dir makes it skip.
 	"doveconf -x base_dir libexec_dir default_internal_user default_internal_group service": "base_dir = /nowhere\n",
 }
 
 var (
-	// These match the commands that need no recording.
-	changingCommand = regexp.MustCompile(`^(systemctl|nft|sievec|doveadm reload|postfix stop|postqueue -f)\b`)
+	// These two match commands that succeed without a recording.
+	mutatingCommand = regexp.MustCompile(`^(systemctl|nft|sievec|doveadm reload|postfix stop|postqueue -f)\b`)
 	silentCheck     = regexp.MustCompile(`^(systemctl (cat|show|is-enabled)|nft --check|haproxy -c|bash|ss) `)
 
 	configOption = regexp.MustCompile(` -c \S*/etc/dovecot/\S+`)
@@ -43,10 +44,11 @@ var (
 	hunkHeader   = regexp.MustCompile(`^@@ -(\d+)(,0)?`)
 )
 
-// readRecording returns the output of each command at a site.
+// readRecording returns the output of each command on site. A site is stored
+// either in full (SITE.txt) or as a patch against BaseSite (SITE.diff).
 func readRecording(t *testing.T, site string) map[string]string {
 	text, err := recordings.ReadFile("testdata/" + site + ".txt")
-	if patch, missing := recordings.ReadFile("testdata/" + site + ".diff"); missing == nil {
+	if patch, patchErr := recordings.ReadFile("testdata/" + site + ".diff"); patchErr == nil {
 		text, err = recordings.ReadFile("testdata/" + BaseSite + ".txt")
 		text = []byte(applyPatch(string(text), string(patch)))
 	}
@@ -54,16 +56,16 @@ func readRecording(t *testing.T, site string) map[string]string {
 		t.Fatal(err)
 	}
 
-	answers := maps.Clone(usualAnswers)
+	outputs := maps.Clone(commonOutputs)
 	for _, f := range txtar.Parse(text).Files {
-		answers[f.Name] = string(f.Data)
+		outputs[f.Name] = string(f.Data)
 	}
-	return answers
+	return outputs
 }
 
-// applyPatch applies the hunks of "diff -U0".
+// applyPatch applies a patch in "diff -U0" format to text.
 func applyPatch(text, patch string) string {
-	lines := slices.Insert(strings.SplitAfter(text, "\n"), 0, "") // diff counts from 1
+	lines := slices.Insert(strings.SplitAfter(text, "\n"), 0, "") // line numbers start at 1
 	var next int
 	for line := range strings.Lines(patch) {
 		switch line[0] {
@@ -84,12 +86,12 @@ func applyPatch(text, patch string) string {
 }
 
 func (h *Host) run(cmd *exec.Cmd) error {
-	out, code := h.answer(cmd.Args), "0"
+	out, code := h.replay(cmd.Args), "0"
 	if match := exitStatus.FindStringSubmatch(out); match != nil {
 		out, code = strings.TrimSuffix(out, match[0]), match[1]
 	}
 	if cmd.Stdout != nil {
-		_, _ = io.WriteString(cmd.Stdout, out) // it is a buffer
+		_, _ = io.WriteString(cmd.Stdout, out) // always a buffer, so it can't fail
 	}
 
 	if cmd.ProcessState = exitWith(code); !cmd.ProcessState.Success() {
@@ -100,29 +102,32 @@ func (h *Host) run(cmd *exec.Cmd) error {
 
 var exitStates = map[string]*os.ProcessState{}
 
-// exitWith returns the state of a process that has ended with a code. Only a real process can create one.
+// exitWith returns a ProcessState with the given exit code. The only way to get
+// one is to run a real process, so the results are cached.
 func exitWith(code string) *os.ProcessState {
 	if exitStates[code] == nil {
 		cmd := exec.Command("/bin/sh", "-c", "exit "+code)
-		_ = cmd.Run() // the state has the failure
+		_ = cmd.Run() // only ProcessState matters
 		exitStates[code] = cmd.ProcessState
 	}
 	return exitStates[code]
 }
 
-func (h *Host) answer(words []string) string {
+// replay returns the output of a command, logging it in Changes or applying it
+// to the recording as appropriate. An unknown command fails the test.
+func (h *Host) replay(words []string) string {
 	command := configOption.ReplaceAllString(strings.Join(words, " "), "")
-	out, isRecorded := h.Answers[command]
+	out, isRecorded := h.Outputs[command]
 	switch {
 	case isRecorded || silentCheck.MatchString(command):
-	case changingCommand.MatchString(command):
+	case mutatingCommand.MatchString(command):
 		h.Changes = append(h.Changes, command)
 	case words[0] == "postconf":
 		for _, arg := range words[2:] {
 			out += h.Postconf(words[1], arg)
 		}
 		if words[1] == "-e" {
-			h.Answers["postconf -x"] = h.expand(h.Answers["postconf -x"])
+			h.Outputs["postconf -x"] = h.expand(h.Outputs["postconf -x"])
 		}
 	default:
 		h.t.Errorf("no recorded output for %q; add it to mailhost/hosttest/testdata/questions.sh and run record.sh", command)
@@ -130,7 +135,8 @@ func (h *Host) answer(words []string) string {
 	return out
 }
 
-// Postconf imitates postconf(1) with a flag and one argument.
+// Postconf simulates running postconf(1) with one flag and one argument, and
+// returns its output. An unsupported flag fails the test.
 func (h *Host) Postconf(flag, arg string) string {
 	name, value, isAssignment := strings.Cut(arg, "=")
 	parameter, service := name+" =", strings.Replace(name, "/", " ", 1)+" "
@@ -143,7 +149,7 @@ func (h *Host) Postconf(flag, arg string) string {
 		h.replaceLine("postconf -x", parameter, parameter+" "+value+"\n")
 	case flag == "-X":
 		h.replaceLine("postconf -n", parameter, "")
-		h.replaceLine("postconf -x", parameter, parameter+"\n") // the default was not recorded
+		h.replaceLine("postconf -x", parameter, parameter+"\n") // we don't know the default
 	case flag == "-M" && isAssignment:
 		h.replaceLine("postconf -M", service, value+"\n")
 	case flag == "-M":
@@ -156,14 +162,14 @@ func (h *Host) Postconf(flag, arg string) string {
 	return ""
 }
 
-// expand replaces the references to parameters of Postfix in a text.
+// expand recursively expands references to Postfix parameters in text.
 func (h *Host) expand(text string) string {
 	return os.Expand(text, func(name string) string { return h.expand(strings.TrimSpace(h.Postconf("-xh", name))) })
 }
 
-// findLine returns the line of a command's output that has a prefix, or "".
+// findLine returns the first line of command's output that starts with prefix, or "".
 func (h *Host) findLine(command, prefix string) string {
-	for line := range strings.Lines(h.Answers[command]) {
+	for line := range strings.Lines(h.Outputs[command]) {
 		if strings.HasPrefix(line, prefix) {
 			return line
 		}
@@ -171,11 +177,12 @@ func (h *Host) findLine(command, prefix string) string {
 	return ""
 }
 
-// replaceLine replaces the line that findLine finds, or else adds a line.
+// replaceLine replaces the first line of command's output that starts with
+// prefix. If there isn't one, it appends line.
 func (h *Host) replaceLine(command, prefix, line string) {
 	if old := h.findLine(command, prefix); old != "" {
-		h.Answers[command] = strings.Replace("\n"+h.Answers[command], "\n"+old, "\n"+line, 1)[1:]
+		h.Outputs[command] = strings.Replace("\n"+h.Outputs[command], "\n"+old, "\n"+line, 1)[1:]
 	} else {
-		h.Answers[command] += line
+		h.Outputs[command] += line
 	}
 }

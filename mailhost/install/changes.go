@@ -12,13 +12,16 @@ import (
 	"github.com/rogpeppe/go-internal/diff"
 )
 
-// The commands rewrite files of other programs as root. They print each change, so that the administrator can check it first.
+// The commands rewrite other programs' files as root, so they print each change
+// for the admin to review.
 
-// printFileChanges prints the diff of each file that other users may read.
+// printFileChanges prints a diff for each file in plan. It omits the contents
+// of binary files and of files that aren't world-readable, which contain the
+// secret.
 func printFileChanges(w io.Writer, setup *dovecot.Setup, plan *dovecot.Plan) {
 	fmt.Fprintf(w, "Dovecot %s (%s): %s to change.\n", setup.Version, setup.Config, english.Plural(len(plan.Files), "file", ""))
 	for _, f := range plan.Files {
-		switch isSecret := f.Mode&0o004 == 0; { // other users may not read the file
+		switch isSecret := f.Mode&0o004 == 0; {
 		case f.IsBinary:
 			fmt.Fprintf(w, "\n%s\n  (binary file; readable only by root)\n", f.Path)
 		case isSecret:
@@ -30,18 +33,19 @@ func printFileChanges(w io.Writer, setup *dovecot.Setup, plan *dovecot.Plan) {
 	fmt.Fprintln(w)
 }
 
-// printNotes prints what the administrator should know about a plan.
+// printNotes prints plan's notes for the admin.
 func printNotes(w io.Writer, plan *dovecot.Plan) {
 	for _, note := range plan.Notes {
 		fmt.Fprintln(w, "Note:", note)
 	}
 }
 
-// printDiff prints the change of a file as a unified diff, or nothing if the texts are equal. It hides the values in the lines
-// of context, because the administrator's settings may have a password there.
+// printDiff prints a unified diff from old to text, or nothing if they're
+// equal. Values in context lines are masked, because the admin's settings may
+// include passwords.
 func printDiff(w io.Writer, path, old, text string) {
 	unified := diff.Diff(path, []byte(old), path, []byte(text))
-	if _, lines, differs := strings.Cut(string(unified), "\n"); differs { // the first line only repeats the path
+	if _, lines, differs := strings.Cut(string(unified), "\n"); differs { // skip the line that repeats the path
 		fmt.Fprint(w, "\n", unchangedSetting.ReplaceAllString(lines, "$1 ..."))
 	}
 }

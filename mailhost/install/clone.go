@@ -20,8 +20,9 @@ import (
 )
 
 // A new server is often a clone of the one that invites it. These preflight
-// checks find what it has inherited. They can't prove that the original still
-// has the same data, so their remedies move files aside and never delete them.
+// checks detect the state it has inherited. They can't prove that the original
+// still has the same data, so the fixes they suggest move files aside rather
+// than deleting them.
 
 // hasCopiedMember reports whether this host has the configuration or data of
 // another member. own is this host's address.
@@ -44,7 +45,7 @@ func (h *host) hasCopiedMember(invited invitation, own string) bool {
 func (h *host) copiedMemberError() error {
 	dirs := []string{"/etc/mailraft", h.member.Values.Dir, hostconfig.StateDir, "/var/lib/mailraft-console"}
 
-	// A witness has neither Dovecot nor Postfix.
+	// These lookups fail on a witness, which has neither Dovecot nor Postfix.
 	if layout, err := dovecot.ReadLayout(h.ctx, doveadm.Server{}); err == nil {
 		dirs = append(dirs, layout.StateDir)
 	}
@@ -56,16 +57,16 @@ func (h *host) copiedMemberError() error {
 		return err != nil
 	})
 
-	units := []string{config.ServiceName, hostconfig.Service, haproxyService, fenceService, firewallService, "mailraft-console"}
+	units := []string{config.ServiceName, hostconfig.Service, haproxyService, reconcileService, firewallService, "mailraft-console"}
 	return fmt.Errorf(`this host has another member's configuration or data, probably from cloning; that member must never run here:
   systemctl disable --now %s
   %s; do mv -T --backup=numbered "$dir" "$dir.cloned"; done
   dpkg-reconfigure mailraft    # or reinstall the package`, strings.Join(units, " "), mail.ShellCommand("for dir in", dirs...))
 }
 
-// checkCopiedMailboxes returns an error if a clone of the survivor still has its
-// mailboxes. They're marked as used, so replication would treat their stale
-// contents as changes to merge into the live ones.
+// checkCopiedMailboxes returns an error if a replacement server was cloned from
+// the survivor and still has its mail. The cloned mailboxes are marked as used,
+// so replication would merge their stale contents into the live ones.
 func (h *host) checkCopiedMailboxes(invited invitation, own string) error {
 	// Once the copied member has been moved aside, its directory is the only sign of a clone.
 	_, err := system.Stat(h.member.Values.Dir + ".cloned")
@@ -84,7 +85,7 @@ func (h *host) checkCopiedMailboxes(invited invitation, own string) error {
 // Comparing queue IDs with the original wouldn't be enough, because it may have
 // sent those messages since the clone was taken.
 func (h *host) checkQueue() error {
-	if !h.isBehindPostfix() || slices.Contains(h.Consents, consentOwnQueue) {
+	if !h.isBehindPostfix() || slices.Contains(h.Confirmations, confirmOwnQueue) {
 		return nil
 	}
 
@@ -100,20 +101,20 @@ func (h *host) checkQueue() error {
   (cd "$(postconf -xh queue_directory)" && mv maildrop incoming active deferred hold "$(mktemp -d "$PWD.cloned.XXXX")")
   postfix check && systemctl start postfix
 if "postqueue -p" shows mail that only this server has, add --confirm %s instead`,
-		english.Plural(queue.Messages, "message", ""), strings.Join(append(slices.Clone(h.Consents), consentOwnQueue), ","))
+		english.Plural(queue.Messages, "message", ""), strings.Join(append(slices.Clone(h.Confirmations), confirmOwnQueue), ","))
 }
 
 // checkHostname returns an error if a new member would share its short or fully
 // qualified name with an existing one.
 func (h *host) checkHostname(invited invitation) error {
-	hostname, _ := os.Hostname() // "boundary join" reports a failure
+	hostname, _ := os.Hostname() // "boundary join" will report any error
 	name, _, _ := strings.Cut(hostname, ".")
 	const otherPlaces = "update /etc/hosts and Postfix's myhostname"
 
 	if slices.ContainsFunc(invited.Names, func(other string) bool { return strings.EqualFold(other, name) }) {
 		return fmt.Errorf(`another host is also named %s; run "hostnamectl set-hostname NAME", and %s`, name, otherPlaces)
 	}
-	if fqdn, _ := h.findFQDN(); fqdn != "" && strings.EqualFold(fqdn, invited.Hostname) {
+	if fqdn, _ := h.detectFQDN(); fqdn != "" && strings.EqualFold(fqdn, invited.Hostname) {
 		return fmt.Errorf(`the other server is also named %s; %s, and check the result with "hostname --fqdn"`, fqdn, otherPlaces)
 	}
 	return nil

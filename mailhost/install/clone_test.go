@@ -39,8 +39,8 @@ func TestGoldenCloneOfSurvivor(t *testing.T) {
 
 		s.invited.IsReplacement, s.invited.Hostname = true, "host1.example.org"
 		s.BusyPorts = []string{"8124"}
-		s.Answers["postqueue -j"] = queuedMessage
-		s.Answers["doveadm -f flow mailbox status -A messages INBOX"] = "anna@example.org INBOX messages=3\n"
+		s.Outputs["postqueue -j"] = queuedMessage
+		s.Outputs["doveadm -f flow mailbox status -A messages INBOX"] = "anna@example.org INBOX messages=3\n"
 		hosttest.Compare(t, "clone", s.joinError(t)+"\n")
 	}
 }
@@ -51,8 +51,8 @@ func TestJoinListsLeftoversOfPartlyCleanedClone(t *testing.T) {
 	s.Must(err)
 	s.invited.Names = strings.Split(hostname, ".")[:1]
 	s.WriteFile("/var/lib/mailraft/identity/member.json", "{}")
-	s.Answers["postqueue -j"] = queuedMessage
-	s.Answers["postfix status"] = "exit status 1\n"
+	s.Outputs["postqueue -j"] = queuedMessage
+	s.Outputs["postfix status"] = "exit status 1\n"
 
 	// Starting Postfix has to come after moving the queue.
 	text := s.joinError(t)
@@ -65,17 +65,17 @@ func TestJoinListsLeftoversOfPartlyCleanedClone(t *testing.T) {
 	}
 }
 
-func TestOwnQueueNeedsConsentOnlyOnce(t *testing.T) {
+func TestOwnQueueNeedsConfirmationOnlyOnce(t *testing.T) {
 	s := newTestServer(hosttest.New(t, hosttest.BaseSite))
-	s.Answers["postqueue -j"] = queuedMessage
-	s.options.Consents = []string{consentMoreMail}
+	s.Outputs["postqueue -j"] = queuedMessage
+	s.options.Confirmations = []string{confirmMoreMail}
 	if text := s.joinError(t); !strings.Contains(text, "--confirm more-mail,own-queue") {
 		t.Errorf("the error doesn't name the consent:\n%s", text)
 	}
 
-	s.options.Consents = []string{consentOwnQueue}
+	s.options.Confirmations = []string{confirmOwnQueue}
 	s.Must(Join(t.Context(), s.options))
-	s.options.Consents = nil
+	s.options.Confirmations = nil
 	s.Must(Join(t.Context(), s.options))
 }
 

@@ -17,8 +17,10 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// "mailraft status" names only the first differences between the two servers, because the members must not learn their values.
-// This file has the command that shows them all to root, and accepts those that are wanted.
+// This file implements "mailraft host compare", which shows root every
+// difference between the two servers and lets intentional ones be accepted.
+// "mailraft status" lists only the names of the first few, because the values
+// must not be disclosed to the members.
 
 const notCompared = `
 Not compared: passwords, aliases and other data in SQL or LDAP, and Dovecot's query files.
@@ -30,30 +32,35 @@ The servers run different versions of Dovecot, so its settings other than the au
 mechanisms are not compared. See docs/install/debian-13.md for how to check passwords and paths.
 `
 
-// Compare shows the differences between the two servers. It returns an error if one of them is not accepted.
-// With a TriedUser, it returns an error unless that account works alike on both servers.
+// Compare prints the configuration differences between the two servers, after
+// accepting those selected by o.Accept or o.AcceptAll. It returns an error if
+// any unaccepted differences remain.
+//
+// If o.TryUser is set, Compare tests that account instead, and returns an error
+// unless it works the same way on both servers.
 func Compare(ctx context.Context, o Options) error {
 	switch {
-	case o.TriedUser == "":
+	case o.TryUser == "":
 		return runOnHost(ctx, o, (*host).compare)
-	case o.AcceptsAll || len(o.Accept) > 0:
+	case o.AcceptAll || len(o.Accept) > 0:
 		return UsageError{errors.New("--try cannot be combined with --accept or --accept-all")}
 	}
 	return runOnHost(ctx, o, (*host).tryAccount)
 }
 
-// tryAccount shows side by side what the servers do for one user.
+// tryAccount tests one account on both servers and prints the results side by side.
 func (h *host) tryAccount() error {
 	if len(h.saved.Servers) != 2 {
 		return errors.New(`no second server is configured; run "mailraft host init" or "mailraft host connect"`)
 	}
 	peer := drift.Peer{Addr: h.saved.Servers.Peer().Addr}
 
-	// Until "host connect", the first server has the secret of the pair only in its own file.
+	// Until "host connect" has run, the first server has the pair's secret only
+	// in the saved pairing and not in Dovecot's settings.
 	readLink := hostconfig.ReadLink
-	if todo := h.saved.Pairing; todo != nil {
+	if pairing := h.saved.Pairing; pairing != nil {
 		readLink = func(context.Context) (sshlink.Config, error) {
-			return sshlink.Config{Port: sshlink.Port{Number: todo.DoveadmPort}, Secret: todo.Secret}, nil
+			return sshlink.Config{Port: sshlink.Port{Number: pairing.DoveadmPort}, Secret: pairing.Secret}, nil
 		}
 	}
 
@@ -61,22 +68,23 @@ func (h *host) tryAccount() error {
 	if err != nil {
 		return fmt.Errorf("cannot read password: %w", err)
 	}
-	account := drift.Account{User: h.TriedUser, Password: password}
+	account := drift.Account{User: h.TryUser, Password: password}
 	own, other, err := drift.NewServer(readLink, system.Path(hostconfig.AcceptedFile)).TryAccount(h.ctx, peer, account)
 	if err != nil {
 		return fmt.Errorf("cannot test the account: %w", err)
 	}
 
-	if faulty := h.printOutcomes(own, other); len(faulty) > 0 {
+	if failedSteps := h.printOutcomes(own, other); len(failedSteps) > 0 {
 		return fmt.Errorf("these steps failed or differ between the servers: %s; check the mail logs, and do not move any users yet",
-			strings.Join(faulty, ", "))
+			strings.Join(failedSteps, ", "))
 	}
-	h.printf("\n%s works the same on both servers.\n", h.TriedUser)
+	h.printf("\n%s works the same on both servers.\n", h.TryUser)
 	return nil
 }
 
-// printOutcomes prints a table, and the errors below it. It returns the steps that fail or differ.
-func (h *host) printOutcomes(own, other []drift.Outcome) (faulty []string) {
+// printOutcomes prints a table of both servers' results, followed by any
+// errors. It returns the steps that failed or differ.
+func (h *host) printOutcomes(own, other []drift.Outcome) (failedSteps []string) {
 	peer, table := h.saved.Servers.Peer().Addr, h.newTable()
 	var failures string
 	describe := func(o drift.Outcome, place string) string {
@@ -91,7 +99,7 @@ func (h *host) printOutcomes(own, other []drift.Outcome) (faulty []string) {
 	for i, here := range own {
 		fmt.Fprintf(table, "%s\t%s\t%s\n", here.Step, describe(here, "here"), describe(other[i], "on "+peer))
 		if !here.Works || here != other[i] {
-			faulty = append(faulty, here.Step)
+			failedSteps = append(failedSteps, here.Step)
 		}
 	}
 	table.Flush()
@@ -99,12 +107,13 @@ func (h *host) printOutcomes(own, other []drift.Outcome) (faulty []string) {
 	if failures != "" {
 		h.println(failures)
 	}
-	return faulty
+	return failedSteps
 }
 
-// newDriftServer locates the other server and prepares to compare with it.
+// newDriftServer locates the other server and returns a drift.Server for
+// comparing with it.
 func (h *host) newDriftServer() (*drift.Server, error) {
-	if h.findDatabase(); len(h.Servers) != 2 || !h.HasOwnCopy {
+	if h.locateDatabase(); len(h.Servers) != 2 || !h.HasOwnCopy {
 		return nil, errors.New("no database has one copy on this host and one on another member's host")
 	}
 	return drift.NewServer(hostconfig.ReadLink, system.Path(hostconfig.AcceptedFile)), nil
@@ -115,13 +124,13 @@ func (h *host) compare() error {
 	if err != nil {
 		return err
 	}
-	differences, isMixed, err := server.ListDifferences(h.ctx, h.DescribePeer())
+	differences, mixedVersions, err := server.ListDifferences(h.ctx, h.DriftPeer())
 	if err != nil {
 		return fmt.Errorf("cannot compare the servers: %w", err)
 	}
 
 	// An unreadable file must not keep the admin from seeing or accepting other differences.
-	files, filesErr := server.CompareFiles(h.ctx, h.DescribePeer())
+	files, filesErr := server.CompareFiles(h.ctx, h.DriftPeer())
 	if filesErr != nil {
 		filesErr = fmt.Errorf("cannot compare files: %w", filesErr)
 	}
@@ -132,13 +141,14 @@ func (h *host) compare() error {
 		return errors.Join(err, filesErr)
 	}
 
-	// The service compares at once, so that "mailraft status" follows. If it is stopped, that is a finding of its own.
+	// Make the service compare again now, so that "mailraft status" is up to
+	// date. Ignore errors, since a stopped service is reported separately.
 	_ = h.runProgram("systemctl", "reload", hostconfig.Service)
 
 	switch {
 	case len(differences) > 0:
 		h.printDifferences(differences)
-	case isMixed:
+	case mixedVersions:
 		h.println("Postfix settings, users, quotas and certificate names match.")
 	default:
 		h.println("Postfix and Dovecot settings, users, quotas and certificate names match.")
@@ -148,15 +158,15 @@ func (h *host) compare() error {
 	} else if filesErr == nil {
 		h.println("Maps, password files, global Sieve scripts, filter configuration and DKIM keys match.")
 	}
-	if isMixed {
+	if mixedVersions {
 		h.printf(notComparable)
 	}
 	h.printf(notCompared)
 
-	open := slices.DeleteFunc(differences, func(d drift.Difference) bool { return d.IsAccepted })
-	if len(open) > 0 {
+	unaccepted := slices.DeleteFunc(differences, func(d drift.Difference) bool { return d.IsAccepted })
+	if len(unaccepted) > 0 {
 		err = fmt.Errorf("found %s; make the servers match, or run: mailraft host compare --accept NAME",
-			english.Plural(len(open), "unaccepted difference", ""))
+			english.Plural(len(unaccepted), "unaccepted difference", ""))
 	}
 	if fallbackErr := postfix.CheckFallback(h.ctx, h.Servers.Self().Addr); fallbackErr != nil {
 		err = errors.Join(err, fmt.Errorf("%w; run: mailraft host connect", fallbackErr))
@@ -164,7 +174,8 @@ func (h *host) compare() error {
 	return errors.Join(err, filesErr)
 }
 
-// acceptDifferences accepts the differences that the options name, and marks them in the list.
+// acceptDifferences accepts the differences selected by h.Accept or
+// h.AcceptAll, and sets their IsAccepted field in place.
 func (h *host) acceptDifferences(server *drift.Server, differences []drift.Difference) error {
 	for _, name := range h.Accept {
 		if !slices.ContainsFunc(differences, func(d drift.Difference) bool { return d.Name == name }) {
@@ -174,7 +185,7 @@ func (h *host) acceptDifferences(server *drift.Server, differences []drift.Diffe
 
 	var chosen []drift.Difference
 	for i, d := range differences {
-		if h.AcceptsAll || slices.Contains(h.Accept, d.Name) {
+		if h.AcceptAll || slices.Contains(h.Accept, d.Name) {
 			differences[i].IsAccepted = true
 			chosen = append(chosen, d)
 		}
@@ -183,7 +194,7 @@ func (h *host) acceptDifferences(server *drift.Server, differences []drift.Diffe
 	if len(chosen) == 0 {
 		return nil
 	}
-	return server.Accept(h.ctx, h.DescribePeer(), chosen)
+	return server.Accept(h.ctx, h.DriftPeer(), chosen)
 }
 
 func (h *host) newTable() *tabwriter.Writer {

@@ -20,53 +20,61 @@ import (
 	"mailraft/member/config"
 )
 
-// connect leads mail and mail programs to the active Dovecot. It first checks all that it can.
+// connect implements "mailraft host connect", which routes deliveries and mail
+// clients to the active Dovecot. It runs every check it can before changing
+// anything.
 func (h *host) connect() error {
-	// findPair must be the first argument, because the checks read the database and the servers that it sets.
-	if err := reportPreflight(h.findPair(), h.checkServer(), h.checkOtherHosts(), h.checkIMAPAddresses()); err != nil {
+	// resolvePair must come first, because the other checks use the database
+	// and servers that it sets.
+	if err := reportPreflight(h.resolvePair(), h.checkServer(), h.checkOtherHosts(), h.checkIMAPAddresses()); err != nil {
 		return err
 	}
 
-	// A Pairing is the work on Dovecot that "host init" or "host join" has left for connect. It is nil once that is done.
-	todo := h.saved.Pairing
-	if todo != nil && h.IsDryRun { // the later steps need a Dovecot that has our settings
+	// The pairing is the Dovecot setup that "host init" or "host join" left for
+	// us to finish, or nil if that has been done.
+	pairing := h.saved.Pairing
+	if pairing != nil && h.IsDryRun { // later steps need our settings in Dovecot
 		return h.endDryRun()
 	}
-	if err := h.changeServer(); err != nil {
+	if err := h.configureServer(); err != nil {
 		return fmt.Errorf("%w\nEarlier steps remain in effect and are safe to rerun", err)
 	}
 	if h.IsDryRun {
 		return h.endDryRun()
 	}
 
-	h.printSummary(todo)
+	h.printSummary(pairing)
 	return nil
 }
 
-// changeServer makes the changes of connect. Postfix is changed last, so that mail takes the new way only when that is complete.
-// The service is stopped meanwhile, also during the given first steps.
-func (h *host) changeServer(steps ...func() error) error {
-	steps = append(steps, h.protect)
-	if todo := h.saved.Pairing; todo != nil {
+// configureServer runs the given steps and then makes all of connect's changes,
+// with mailraft-host stopped throughout. Postfix is changed last so that mail
+// isn't rerouted until the new path is complete.
+func (h *host) configureServer(steps ...func() error) error {
+	steps = append(steps, h.configureFirewall)
+	if pairing := h.saved.Pairing; pairing != nil {
 		steps = append(steps, h.pairDovecot)
-		if todo.AddsDatabase { // only on the first server of a new boundary
+		if pairing.AddsDatabase { // only on a new cluster's first server
 			steps = append(steps, h.addDatabase)
 		}
 	}
 
-	// Both lists have the same steps. findTransports usually comes first, because connectMember reads the settings that it finds.
-	// But it needs Dovecot's LMTP port. If Dovecot has lost the settings of an earlier run, connectUsers must first restore them.
+	// The branches differ only in order. detectTransports normally comes first,
+	// because connectMember uses its results. However, it needs Dovecot's LMTP
+	// port, so if Dovecot has lost the settings from an earlier run,
+	// moveClientPorts must restore them first.
 	wasConnected := len(h.setup.Moved) > 0
 	if wasConnected && h.reachLMTP() != nil {
-		steps = append(steps, h.connectMember, h.connectUsers, h.findTransports, h.save)
+		steps = append(steps, h.connectMember, h.moveClientPorts, h.detectTransports, h.save)
 	} else {
-		steps = append(steps, h.findTransports, h.save, h.connectMember, h.connectUsers)
+		steps = append(steps, h.detectTransports, h.save, h.connectMember, h.moveClientPorts)
 	}
 
-	return h.pauseService(append(steps, h.writeActiveURL, h.connectPostfix, h.endPairing)...)
+	return h.withServiceStopped(append(steps, h.writeActiveURL, h.connectPostfix, h.finishPairing)...)
 }
 
-// writeActiveURL tells "host is-active" which database copy this server has.
+// writeActiveURL saves the URL that "host is-active" queries for this server's
+// database copy.
 func (h *host) writeActiveURL() error {
 	if h.IsDryRun || !hostconfig.IsConnected() {
 		return nil
@@ -74,35 +82,42 @@ func (h *host) writeActiveURL() error {
 	return h.saved.WriteActiveURL(h.HTTPPort)
 }
 
-// endPairing records that no work is left. Only Dovecot's settings keep the secret.
-func (h *host) endPairing() error {
+// finishPairing clears the saved pairing. From then on, the secret is stored
+// only in Dovecot's settings.
+func (h *host) finishPairing() error {
 	h.saved.Pairing = nil
 	return h.save()
 }
 
-// findPair sets the database and its two servers. Once they are saved, it takes other addresses from the boundary only with
-// consent, because the witness can change the boundary, and must not be able to lead users to a host of its choice.
-// After a success, h.Servers has exactly two entries: this host, and then the other server.
-func (h *host) findPair() error {
-	h.findDatabase() // sets h.Database, h.Servers and h.HasOwnCopy from the boundary
+// resolvePair sets h.Database and h.Servers. On success, h.Servers has exactly
+// two entries: this host, followed by the other server.
+//
+// Once the servers' addresses have been saved, different ones reported by the
+// cluster are accepted only with --confirm. The witness can modify the
+// cluster's state, and must not be able to redirect users to a host of its
+// choosing.
+func (h *host) resolvePair() error {
+	h.locateDatabase() // sets h.Database, h.Servers and h.HasOwnCopy
 
-	// isNamed means that the boundary names both servers: a database has a copy here, and one on another member's host.
-	isNamed, isSaved := h.HasOwnCopy && len(h.Servers) == 2, len(h.saved.Servers) == 2
+	// The cluster knows the pair if a database has one copy here and one on
+	// another member's host.
+	isReported, isSaved := h.HasOwnCopy && len(h.Servers) == 2, len(h.saved.Servers) == 2
 	switch {
-	case !isNamed && !isSaved:
+	case !isReported && !isSaved:
 		return errors.New("no database has one copy on this host and one on another member's host; " +
 			`run "mailraft host init" first, or add a database using the addresses from "mailraft boundary members"`)
-	case !isNamed || h.saved.Pairing != nil:
-		// During a pairing, the saved pair is the administrator's choice, and the boundary may not have its database yet.
-		h.findSavedPair()
+	case !isReported || h.saved.Pairing != nil:
+		// While pairing, the saved servers are the admin's choice, and the
+		// cluster may not have the database yet.
+		h.useSavedPair()
 		return nil
 	}
 
-	named, saved := joinAddresses(h.Servers), joinAddresses(h.saved.Servers)
-	hasMoved := isSaved && named != saved
-	if hasMoved && strings.Join(h.Consents, ",") != named {
+	reported, saved := joinAddresses(h.Servers), joinAddresses(h.saved.Servers)
+	hasMoved := isSaved && reported != saved
+	if hasMoved && strings.Join(h.Confirmations, ",") != reported {
 		return fmt.Errorf("the cluster reports that the servers have moved from %s to %s; if you did not move them, "+
-			"a member has been compromised; if you did, add --confirm %[2]s", saved, named)
+			"a member has been compromised; if you did, add --confirm %[2]s", saved, reported)
 	}
 
 	h.saved.Database, h.saved.Servers = h.Database.Name, h.Servers
@@ -117,36 +132,40 @@ func joinAddresses(servers hostconfig.Servers) string {
 	return strings.Join(addrs, ",")
 }
 
-// findSavedPair sets the database and its servers from hostconfig.HostFile. The boundary may lack the database, or the other member.
-func (h *host) findSavedPair() {
+// useSavedPair sets h.Database and h.Servers from hostconfig.HostFile. It works
+// even if the database or the other member isn't in the cluster yet.
+func (h *host) useSavedPair() {
 	h.Database, h.Servers, h.HasOwnCopy = api.Database{Name: h.saved.Database}, h.saved.Servers, true
 	if i := slices.IndexFunc(h.status.Databases, func(d api.Database) bool { return d.Name == h.saved.Database }); i >= 0 {
 		h.Database = h.status.Databases[i]
 	}
 }
 
-// checkOtherHosts returns an error if the other hosts are not ready for this server.
+// checkOtherHosts returns an error unless the other server and the witness are
+// ready for this server to be connected.
 func (h *host) checkOtherHosts() error {
-	todo := h.saved.Pairing
+	pairing := h.saved.Pairing
 	switch {
-	case todo == nil && h.setup.DoveadmPort == 0:
+	case pairing == nil && h.setup.DoveadmPort == 0:
 		return errors.New(`this Dovecot server is not part of a pair; first run "mailraft dovecot setup" with --doveadm-port or --peer`)
 	case len(h.status.Members) < 3:
 		return errors.New(`the cluster has fewer than three members; first run "mailraft host join" on the witness and the second server`)
-	case todo == nil || !todo.AddsDatabase:
+	case pairing == nil || !pairing.AddsDatabase:
 		return nil
 	}
 
-	// "host init" sets AddsDatabase, and saves both servers with it.
-	other := net.JoinHostPort(h.saved.Servers.Peer().Addr, strconv.Itoa(todo.DoveadmPort))
-	if err := logInToPeer(h.ctx, other, todo.Secret); err != nil {
+	// "host init" saves both servers when it sets AddsDatabase, so Peer is safe
+	// to call.
+	other := net.JoinHostPort(h.saved.Servers.Peer().Addr, strconv.Itoa(pairing.DoveadmPort))
+	if err := logInToPeer(h.ctx, other, pairing.Secret); err != nil {
 		return fmt.Errorf(`cannot log in to the second server: %w; check that "mailraft host join" succeeded there `+
 			"and that its firewall allows connections from this server", err)
 	}
 	return nil
 }
 
-// printSummary says what connect has changed, and what comes next. done is the pairing that it has finished, or nil.
+// printSummary prints what connect changed and what to do next. done is the
+// pairing that it completed, or nil.
 func (h *host) printSummary(done *hostconfig.Pairing) {
 	var ports []string
 	for _, p := range h.Ports {
@@ -165,7 +184,7 @@ func (h *host) printSummary(done *hostconfig.Pairing) {
 
 	switch {
 	case done == nil:
-		// The command has only repaired the settings.
+		// This was only a repair, so there's no next step.
 	case len(h.Database.Copies) == 0 && !done.AddsDatabase:
 		h.printf("Next, run \"mailraft host connect\" on %s.\n", other.Addr)
 	default:
@@ -173,61 +192,72 @@ func (h *host) printSummary(done *hostconfig.Pairing) {
 	}
 }
 
-// pauseService runs steps while the service of this host is stopped, because it would report their restarts as faults. After
-// a failure, it starts the service only if an earlier run has enabled it.
-func (h *host) pauseService(steps ...func() error) error {
+// withServiceStopped runs steps with mailraft-host stopped, because its
+// watchdog would report the restarts as failures. On success, it enables and
+// starts the service. On failure, it starts the service only if it was already
+// enabled.
+func (h *host) withServiceStopped(steps ...func() error) error {
 	wasEnabled := h.runProgram("systemctl", "is-enabled", hostconfig.Service) == nil
 	if wasEnabled {
 		steps = slices.Insert(steps, 0, func() error { return h.runSystemctl("stop", hostconfig.Service) })
 	}
 	err := runSteps(steps...)
 
-	h.ctx = context.WithoutCancel(h.ctx) // an interrupted command must not leave the server unwatched
+	h.ctx = context.WithoutCancel(h.ctx) // restart the watchdog even if we were interrupted
 	switch {
 	case err == nil:
-		return errors.Join(h.enableFence(), h.runSystemctl("enable", hostconfig.Service), h.runSystemctl("restart", hostconfig.Service))
+		return errors.Join(
+			h.setReconcileUnit(),
+			h.runSystemctl("enable", hostconfig.Service),
+			h.runSystemctl("restart", hostconfig.Service),
+		)
 	case wasEnabled:
 		return errors.Join(err, h.runSystemctl("start", hostconfig.Service))
 	}
 	return err
 }
 
-// checkIMAPAddresses returns an error if the members would reach HAProxy, and so perhaps another copy, when they ask a copy.
+// checkIMAPAddresses returns an error if a copy's IMAP address doesn't use a
+// direct port. The members would reach HAProxy instead, which could route them
+// to a different copy.
 func (h *host) checkIMAPAddresses() error {
 	for _, c := range h.Database.Copies {
 		u, err := url.Parse(c.IMAP)
 		if err != nil || c.IMAP == "" {
 			continue
 		}
-		if port, _ := strconv.Atoi(u.Port()); port < dovecot.DirectBy {
+		if port, _ := strconv.Atoi(u.Port()); port < dovecot.DirectPortOffset {
 			return fmt.Errorf("the IMAP address of copy %s would point to HAProxy; add %d to its port: "+
 				"mailraft database copy set %s %s --imap URL",
-				c.Name, dovecot.DirectBy, h.Database.Name, c.Name)
+				c.Name, dovecot.DirectPortOffset, h.Database.Name, c.Name)
 		}
 	}
 	return nil
 }
 
-// listOwnAddresses returns the addresses from which Postfix and HAProxy connect.
-func (h *host) listOwnAddresses() []string {
+// trustedAddrs returns the addresses that Postfix and HAProxy on either server
+// connect from.
+func (h *host) trustedAddrs() []string {
 	return []string{"127.0.0.1", "::1", h.Servers.Self().Addr, h.Servers.Peer().Addr}
 }
 
-// connectMember lets the member trust both Postfixes, and answer both HAProxies.
+// connectMember configures the local member to relay mail for both servers'
+// Postfix and to serve both servers' HAProxy health checks. It then restarts
+// the member.
 func (h *host) connectMember() error {
 	old, smtp := h.member.Text(), h.member.Values.SMTP
-	addOwn := func(list []string) []string {
+	addTrusted := func(list []string) []string {
 		list = slices.DeleteFunc(slices.Clone(list), func(addr string) bool { return slices.Contains(h.formerAddrs, addr) })
-		return slices.Compact(slices.Sorted(slices.Values(slices.Concat(list, h.listOwnAddresses()))))
+		return slices.Compact(slices.Sorted(slices.Values(slices.Concat(list, h.trustedAddrs()))))
 	}
 
 	err := h.member.Set("http.listen", ":"+h.HTTPPort)
 	if len(h.saved.Postfix) > 0 {
-		err = errors.Join(err, h.member.SetList("smtp.relay-networks", addOwn(smtp.RelayNetworks)),
-			h.member.SetList("smtp.limits.exempt-networks", addOwn(smtp.Limits.ExemptNetworks)))
+		err = errors.Join(err, h.member.SetList("smtp.relay-networks", addTrusted(smtp.RelayNetworks)),
+			h.member.SetList("smtp.limits.exempt-networks", addTrusted(smtp.Limits.ExemptNetworks)))
 	}
-	if _, invalid := h.member.Complete(); err != nil || invalid != nil {
-		return ConfigError{cmp.Or(err, invalid)}
+	if _, invalidErr := h.member.Complete(); err != nil || invalidErr != nil {
+		return ConfigError{cmp.Or(err, invalidErr)}
 	}
 
 	printDiff(h.Out, config.DefaultPath, old, h.member.Text())
@@ -239,10 +269,11 @@ func (h *host) connectMember() error {
 	return h.runSystemctl("restart", config.ServiceName)
 }
 
-// connectUsers gives the ports for mail programs to HAProxy. If that fails, both programs get their old settings back.
-func (h *host) connectUsers() error {
-	oldProxy, _ := system.ReadFile(hostconfig.HAProxyFile) // there is none at the first run
-	h.setup.Proxies, h.setup.Moved = h.listOwnAddresses(), h.Ports
+// moveClientPorts hands the mail client ports over from Dovecot to HAProxy. If
+// they can't be started with the new configuration, it rolls both back.
+func (h *host) moveClientPorts() error {
+	oldProxy, _ := system.ReadFile(hostconfig.HAProxyFile) // doesn't exist on the first run
+	h.setup.Proxies, h.setup.Moved = h.trustedAddrs(), h.Ports
 	plan, err := h.setup.Plan(h.ctx)
 	if err != nil {
 		return ConfigError{err}
@@ -262,38 +293,43 @@ func (h *host) connectUsers() error {
 	if err := h.runSystemctl("enable", haproxyService); err != nil {
 		return err
 	}
-	if err := h.loadUserPorts(); err != nil {
-		// Users have no server now, so return to the ports that have worked.
+	if err := h.reloadClientPorts(); err != nil {
+		// Users can't connect at this point, so go back to the configuration
+		// that worked.
 		err = fmt.Errorf("cannot move the client ports to HAProxy: %w", plan.Undo(err))
 		if len(oldProxy) > 0 {
 			err = errors.Join(err, files.WriteFile(system.Path(hostconfig.HAProxyFile), oldProxy))
 			return errors.Join(err, h.runSystemctl("restart", "dovecot", haproxyService))
 		}
 
-		// This was the first run, so Dovecot gets the ports back.
+		// This was the first run, so give the ports back to Dovecot.
 		err = errors.Join(err, h.runSystemctl("disable", "--now", haproxyService), os.Remove(system.Path(hostconfig.HAProxyFile)))
 		return errors.Join(err, h.runSystemctl("restart", "dovecot"))
 	}
 	return nil
 }
 
-// loadUserPorts lets Dovecot and HAProxy use their new settings.
-func (h *host) loadUserPorts() error {
+// reloadClientPorts makes Dovecot and HAProxy pick up their new configuration.
+func (h *host) reloadClientPorts() error {
 	if !h.isReplacing() {
 		return h.runSystemctl("restart", "dovecot", haproxyService)
 	}
 
-	// A new HAProxy serves no user until a quorum names the active server, and the survivor has just restarted its member.
+	// We've just restarted the surviving server's member, so wait for a leader.
+	// A restarted HAProxy can't serve users until a quorum tells it which
+	// server is active.
 	hasLeader := func() (bool, error) {
-		var now api.Status // h.status must keep the new address of the other server
-		err := h.Member.Get(h.ctx, "/v1/status", nil, &now)
-		return now.Member.Leader != 0, err
+		var status api.Status // h.status must keep the other server's new address
+		err := h.Member.Get(h.ctx, "/v1/status", nil, &status)
+		return status.Member.Leader != 0, err
 	}
 	if err := h.await("the cluster has a leader", hasLeader); err != nil {
 		return err
 	}
 
-	// No port moves, so a reload suffices. A restart would kill the checks for duplicates, while a failover may still resend mail.
+	// No ports are moving, so reloading Dovecot is enough. A restart would kill
+	// duplicate checks in progress, and the failover may still be resubmitting
+	// mail.
 	if err := h.runSystemctl("reload-or-restart", "dovecot"); err != nil {
 		return err
 	}

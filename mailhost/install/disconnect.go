@@ -20,30 +20,33 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// disconnect takes mailraft off this host. Invariant: when it has run on both servers, only the active one accepts mail,
-// and has all mail that either has accepted.
+// disconnect implements "mailraft host disconnect", which takes mailraft out of
+// service on this host. Once it has run on both servers, only the active one
+// accepts mail, and it has every message that either of them accepted.
 func (h *host) disconnect() error {
-	h.findDatabase()
+	h.locateDatabase()
 	isActive := h.HasOwnCopy && h.Database.Active == h.Servers.Self().Copy
 
-	// The passive server must hand over all its mail. The active one only waits until the members have delivered theirs.
-	steps := []func() error{h.retirePostfix, h.removeCopy, h.retireService, h.disconnectPostfix, h.awaitDelivery}
+	// By default, assume this is the passive server, which must hand over all
+	// its mail. The active server only has to wait for the members to deliver
+	// theirs.
+	steps := []func() error{h.drainPostfix, h.removeCopy, h.disableService, h.disconnectPostfix, h.awaitDelivery}
 	switch {
-	case slices.Contains(h.Consents, h.member.Values.Name):
-		isActive, steps = true, []func() error{h.retireService, h.disconnectPostfix}
-	case len(h.Consents) > 0:
+	case slices.Contains(h.Confirmations, h.member.Values.Name):
+		isActive, steps = true, []func() error{h.disableService, h.disconnectPostfix}
+	case len(h.Confirmations) > 0:
 		return UsageError{fmt.Errorf("--confirm must be %s", h.member.Values.Name)}
 	case len(h.Servers) == 0:
 		return fmt.Errorf("no database has a copy on a member's host; to restore the original configuration anyway, add --confirm %s",
 			h.member.Values.Name)
-	case isActive && len(h.Servers) > 1: // a server that is only down would later take over, and store mail too
+	case isActive && len(h.Servers) > 1: // if the peer is only down, it would later take over and store mail too
 		return fmt.Errorf("this is the active server; run this command on %s first, or if that server will never return, run: "+
 			"mailraft database copy remove %s %s", h.Servers.Peer().Addr, h.Database.Name, h.Servers.Peer().Copy)
 	case isActive:
-		steps = []func() error{h.retireService, h.disconnectPostfix, h.awaitDelivery}
+		steps = []func() error{h.disableService, h.disconnectPostfix, h.awaitDelivery}
 	}
 
-	if err := runSteps(append(steps, h.closeNoticePort)...); err != nil {
+	if err := runSteps(append(steps, h.closeDSNPort)...); err != nil {
 		return errors.Join(err, h.resumeService())
 	}
 
@@ -75,7 +78,7 @@ To remove the deleted-mail folders: cd / && doveadm mailbox delete -A -s %[3]s
 You can ignore errors about users who don't have the folder.
 Remove "mailraft host is-active" from your cron jobs, or they will no longer run.
 `, h.member.Values.Dir, h.setup.StateDir, h.setup.Expunged)
-	h.warnOfReplication()
+	h.warnAboutMariaDB()
 
 	return errors.Join(
 		system.RemoveAll(hostconfig.HostFile),
@@ -88,24 +91,28 @@ Remove "mailraft host is-active" from your cron jobs, or they will no longer run
 	)
 }
 
-// warnOfReplication names a MariaDB that would follow when the administrator clears out the other server.
-func (h *host) warnOfReplication() {
-	sources, _ := mariadb.ListSources(h.ctx) // the site may not use this MariaDB
+// warnAboutMariaDB warns if the local MariaDB is still a replica. Cleaning up
+// the other server would then delete data here too.
+func (h *host) warnAboutMariaDB() {
+	sources, _ := mariadb.ListSources(h.ctx) // the site may not use MariaDB
 	for _, s := range sources {
 		h.printf("\nMariaDB is still replicating from %s. Dropping a database there will also drop it here.\n"+
 			"See \"Stop MariaDB replication\" in docs/install/second-server.md.\n", s.Host)
 	}
 }
 
-// retireService ends the service and its mirror. It would report the next steps as faults, and would load the firewall again.
-func (h *host) retireService() error {
+// disableService stops and disables mailraft-host and retires the queue mirror.
+// If it kept running, the service would report the remaining steps as failures
+// and reload the firewall.
+func (h *host) disableService() error {
 	if err := h.runSystemctl("disable", "--now", hostconfig.Service); err != nil {
 		return err
 	}
 	return h.retireMirror()
 }
 
-// resumeService lets the service watch a server that stays connected because the command has failed.
+// resumeService re-enables mailraft-host after a failed disconnect, so that a
+// server that's still connected continues to be monitored.
 func (h *host) resumeService() error {
 	if !hostconfig.IsConnected() {
 		return nil
@@ -114,8 +121,10 @@ func (h *host) resumeService() error {
 	return h.runSystemctl("enable", "--now", hostconfig.Service)
 }
 
-// retirePostfix stops the Postfix of the passive server when its queue is empty. It would store mail where no user looks.
-func (h *host) retirePostfix() error {
+// drainPostfix waits for the passive server's Postfix queue to empty and then
+// disables Postfix, which would otherwise deliver to mailboxes that nobody
+// reads.
+func (h *host) drainPostfix() error {
 	if len(h.saved.Postfix) == 0 {
 		return nil
 	}
@@ -123,7 +132,7 @@ func (h *host) retirePostfix() error {
 	var drain postfix.Drain
 	return h.await(`the Postfix queue is empty; see "postqueue -p"`, func() (bool, error) {
 		n, stuck, err := drain.Flush(h.ctx)
-		if stuck > 0 { // such mail can wait for days
+		if stuck > 0 { // don't wait: it could take days
 			return false, fmt.Errorf(`the Postfix queue still has %s deferred or on hold (see "postqueue -p"); `+
 				`forward the mail to %s as shown in "Transfer the Postfix queue" in docs/install/uninstall.md, then rerun this command`,
 				english.Plural(stuck, "message", ""), h.saved.Servers.Peer().Addr)
@@ -133,11 +142,11 @@ func (h *host) retirePostfix() error {
 			if err := h.runSystemctl("disable", "--now", "postfix"); err != nil {
 				return false, err
 			}
-			_ = h.runProgram("postfix", "stop") // systemd may return before the instances have ended
-			n, _, err = drain.Flush(h.ctx)      // a message may have arrived meanwhile
+			_ = h.runProgram("postfix", "stop") // systemctl may return before all instances exit
+			n, _, err = drain.Flush(h.ctx)      // a message may have just arrived
 		}
 
-		// Only a running Postfix can get rid of its mail.
+		// If mail is left, Postfix has to be running to deliver it.
 		if n > 0 && !postfix.IsRunning(h.ctx) {
 			err = h.runSystemctl("enable", "--now", "postfix")
 		}
@@ -145,28 +154,29 @@ func (h *host) retirePostfix() error {
 	})
 }
 
-// removeCopy waits for a complete round, which also merges the mail that only the passive server had. Then it removes the copy
-// of this server from the database, so that no failover can activate it.
+// removeCopy removes this server's copy from the database so that no failover
+// can activate it. It first waits for a full replication round, which also
+// merges any mail that only this server had.
 func (h *host) removeCopy() error {
-	if !h.HasOwnCopy { // the command is repeated
+	if !h.HasOwnCopy { // already removed by an earlier run
 		return nil
 	}
 
-	began, own := time.Now(), h.Servers.Self().Copy
+	start, own := time.Now(), h.Servers.Self().Copy
 	err := h.awaitStatus(`the servers are in sync; see "mailraft status"`, func() bool {
-		h.findDatabase()
+		h.locateDatabase()
 		return slices.ContainsFunc(h.Database.Copies, func(c api.DatabaseCopy) bool {
 			if c.Name != own || c.Replication == nil {
 				return false
 			}
 			isIntact := c.Replication.Failures == 0 && !c.Replication.NeedsRepair()
-			return isIntact && c.DataThrough.Std().After(began)
+			return isIntact && c.DataThrough.Std().After(start)
 		})
 	})
 	if err != nil {
 		return err
 	}
-	disabledErr := checkDisabledAccounts(h.Database.Name, h.Database.FindCopy(own))
+	disabledErr := checkDisabledAccounts(h.Database.Name, h.Database.LookupCopy(own))
 	if err := errors.Join(checkQuarantine(h.Database.Quarantine), disabledErr); err != nil {
 		return err
 	}
@@ -175,7 +185,8 @@ func (h *host) removeCopy() error {
 	return h.changeDatabase(ops.CopyRemove, api.Copy{Name: own})
 }
 
-// checkQuarantine returns an error if mail is quarantined. That is its last copy, and only the service can return it to the user.
+// checkQuarantine returns an error if any mail is quarantined. The quarantine
+// holds the last copy, and only the replication service can restore it.
 func checkQuarantine(q *api.Quarantine) error {
 	if q == nil {
 		return nil
@@ -183,8 +194,9 @@ func checkQuarantine(q *api.Quarantine) error {
 	return fmt.Errorf("cannot disconnect yet: %s; then rerun this command", api.DescribeQuarantine(q))
 }
 
-// checkDisabledAccounts returns an error if the passive copy may be the only one with some mail of a disabled account. No
-// round can compare such a mailbox, and this copy may have been active when the mail arrived.
+// checkDisabledAccounts returns an error if some of a disabled account's mail
+// may exist only on the passive copy. Replication can't compare those
+// mailboxes, and this copy may have been active when the mail arrived.
 func checkDisabledAccounts(database string, passive api.DatabaseCopy) error {
 	x := passive.Replication.Exceptions
 	if x == nil {
@@ -197,7 +209,7 @@ func checkDisabledAccounts(database string, passive api.DatabaseCopy) error {
 
 func (h *host) awaitDelivery() error {
 	return h.awaitStatus(`mailraft has delivered all mail; see "mailraft queue list"`, func() bool {
-		// Without a leader, this member may not know of the newest mail.
+		// Without a leader, this member may not know about the latest mail.
 		isEmpty := h.status.Queue.Messages == 0 && h.status.Requests.Open == 0
 		return h.status.Member.Leader != 0 && isEmpty
 	})
@@ -210,7 +222,8 @@ func (h *host) awaitStatus(goal string, isReached func() bool) error {
 	})
 }
 
-// await returns an error if a goal is not reached within five minutes.
+// await prints goal and polls isReached until it returns true or an error. It
+// times out after five minutes.
 func (h *host) await(goal string, isReached func() (bool, error)) error {
 	h.println("waiting until", goal)
 	for end := time.Now().Add(5 * time.Minute); time.Now().Before(end); time.Sleep(3 * time.Second) {

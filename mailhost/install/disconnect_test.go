@@ -10,7 +10,7 @@ import (
 	"mailraft/mailhost/hostconfig"
 )
 
-func TestDisconnectNamesDisabledAccountsThatAreNotCopied(t *testing.T) {
+func TestDisconnectListsUnreplicatedDisabledAccounts(t *testing.T) {
 	passive := api.DatabaseCopy{Replication: &api.Replication{}}
 	if err := checkDisabledAccounts("DB1", passive); err != nil {
 		t.Errorf("a complete copy is refused: %v", err)
@@ -22,7 +22,7 @@ func TestDisconnectNamesDisabledAccountsThatAreNotCopied(t *testing.T) {
 	}
 }
 
-func TestDisconnectNamesQuarantinedMail(t *testing.T) {
+func TestDisconnectListsQuarantinedMail(t *testing.T) {
 	if err := checkQuarantine(nil); err != nil {
 		t.Errorf("a database without quarantined mail is refused: %v", err)
 	}
@@ -33,10 +33,10 @@ func TestDisconnectNamesQuarantinedMail(t *testing.T) {
 	}
 }
 
-func TestDisconnectRefusesSoonIfMailIsStuckInPostfix(t *testing.T) {
+func TestDisconnectFailsEarlyIfMailIsStuckInPostfix(t *testing.T) {
 	for _, queue := range []string{"deferred", "hold"} {
 		s := newJoinedServer(t, "a")
-		s.Answers["postqueue -j"] = `{"queue_name": "` + queue + `", "queue_id": "4C1B2DE52D"}` + "\n"
+		s.Outputs["postqueue -j"] = `{"queue_name": "` + queue + `", "queue_id": "4C1B2DE52D"}` + "\n"
 		h := &host{Options: s.options}
 		var err error
 		h.saved, err = hostconfig.ReadHost()
@@ -44,7 +44,7 @@ func TestDisconnectRefusesSoonIfMailIsStuckInPostfix(t *testing.T) {
 
 		synctest.Test(t, func(t *testing.T) {
 			h.ctx = t.Context()
-			if err := h.retirePostfix(); err == nil || !strings.Contains(err.Error(), "Transfer the Postfix queue") {
+			if err := h.drainPostfix(); err == nil || !strings.Contains(err.Error(), "Transfer the Postfix queue") {
 				t.Errorf("with mail in %s, want a refusal that names the remedy, got %v", queue, err)
 			}
 		})

@@ -1,6 +1,18 @@
-// Package install is the installer of a mailbox server: init, join, connect, replace and disconnect, and the setup of Dovecot
-// alone. It decides in which order Dovecot, Postfix, HAProxy, the firewall and the member of this host are changed, shows each
-// change, and restarts these programs. Each command begins with preflight checks, and is idempotent.
+// Package install implements the "mailraft host" commands that install,
+// reconfigure and uninstall mailraft on a mailbox server, as well as "mailraft
+// dovecot setup". It decides the order in which Dovecot, Postfix, HAProxy, the
+// firewall and the local member are changed, prints each change, and restarts
+// those programs. Commands start with preflight checks and are safe to rerun.
 //
-// It does not read the command line, and changes no other host's settings.
+// A typical installation has two servers and a witness, and is set up with
+// [Init], [Join] and [Connect]; start reading at install.go. [Replace] replaces
+// a lost server, [Reconfigure] applies a package upgrade, and [Disconnect]
+// uninstalls. [SetUpDovecot] configures Dovecot alone. Most commands take
+// [Options] and are implemented as methods on host (host.go).
+//
+// The two servers are called a pair. They authenticate each other with a shared
+// secret, and one of them, the driver, runs mailbox replication.
+//
+// The package doesn't parse command lines, and never changes another host's
+// settings.
 package install

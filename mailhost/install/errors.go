@@ -1,12 +1,14 @@
 package install
 
-// Scripts tell the causes of a failure apart by the exit code. The command line chooses that code by the types in this file.
+// The CLI maps these error types to exit codes, so that scripts can tell
+// failures apart.
 
-// ConfigError means that the settings of a program on this host must be changed before the command can succeed.
+// ConfigError indicates that a program on this host must be reconfigured before
+// the command can succeed.
 type ConfigError struct{ error }
 
-// Unwrap returns the cause.
+// Unwrap returns the underlying error.
 func (e ConfigError) Unwrap() error { return e.error }
 
-// UsageError means that an option has an invalid value.
+// UsageError indicates an invalid option or argument.
 type UsageError struct{ error }

@@ -24,78 +24,88 @@ import (
 	"mailraft/member/config"
 )
 
-// LMTP, the member's SMTP and Dovecot's moved ports trust their clients, and their clients trust whatever answers there. We call
-// them inner ports. This file keeps strangers away from them, and also local users, such as that of a hacked webmail.
+// This file generates the nftables rules that protect the internal ports, such
+// as LMTP, the member's SMTP port and Dovecot's moved ports. These services
+// trust their clients, and their clients trust whatever is listening. The rules
+// therefore block both untrusted hosts and local users, such as a compromised
+// webmail account.
 //
-// When HAProxy takes a port such as 993, Dovecot listens on the moved port 10993 for HAProxy, and (IMAP only) on the direct
-// port 20993 for the members.
+// When HAProxy takes over a port such as 993, Dovecot listens on a "moved" port
+// (10993) for HAProxy and, for IMAP only, on a "direct" port (20993) for the
+// members.
 //
-// Each server judges its own users, also when they connect to the other server, which sees only an address.
+// Each server filters its own users' connections to the other server too,
+// because the other server sees only an IP address.
 
 const (
-	rootUID     = 0
-	pathTimeout = 15 * time.Second
-	deleteTable = "table inet mailraft; delete table inet mailraft"
+	rootUID      = 0
+	probeTimeout = 15 * time.Second
+	deleteTable  = "table inet mailraft; delete table inet mailraft"
 )
 
-// firewall has the values for files/firewall.nft.
+// firewall is the data for the files/firewall.nft template.
 type firewall struct {
 	hostconfig.Addresses
-	Monitors  []string // addresses and networks that may use the HTTP port
+	Monitors  []string // addresses and networks allowed to use the HTTP port
 	MemberUID int
-	Inner     []innerPort
+	Inner     []internalPort
 }
 
-// innerPort names system users by their numbers, because a directory of users may not answer early in a boot.
-type innerPort struct {
+// internalPort describes who may use an internal port. Users are identified by
+// uid, because a directory service may not be available early in boot.
+type internalPort struct {
 	Number      int
-	Owner       int      // the user that opens the port
-	Clients     []int    // the users that may connect, besides root
-	KeptAt      []string // the site had this port at these addresses before, so it may have clients that we do not know
+	Owner       int      // uid of the listener
+	Clients     []int    // uids allowed to connect, besides root
+	KeptAt      []string // addresses left open because the site already listened there and may have other clients
 	carriesMail bool
 }
 
-// programUsers has the system users of the programs on this host. A program that is not installed has rootUID.
-type programUsers struct{ member, postfix, haproxy int }
+// serviceUIDs holds the uids that the services on this host run as. A service
+// that isn't installed gets rootUID.
+type serviceUIDs struct{ member, postfix, haproxy int }
 
-// checkFirewall runs the preflight checks of protect. It changes nothing, and needs no member.
+// checkFirewall runs the preflight checks for configureFirewall. It changes
+// nothing and doesn't need a running member.
 func (h *host) checkFirewall() error {
-	_, err := h.findProgramUsers()
-	if _, missing := system.LookPath("nft"); missing != nil {
-		return errors.Join(err, fmt.Errorf("%w; on Debian, run: apt install nftables", missing))
+	_, err := h.lookupServiceUIDs()
+	if _, pathErr := system.LookPath("nft"); pathErr != nil {
+		return errors.Join(err, fmt.Errorf("%w; on Debian, run: apt install nftables", pathErr))
 	}
 	return err
 }
 
-func (h *host) findProgramUsers() (users programUsers, err error) {
-	findUID := func(name string) int {
-		found, failure := system.LookupUser(cmp.Or(strings.TrimSpace(name), "root"))
-		if failure != nil {
+func (h *host) lookupServiceUIDs() (users serviceUIDs, err error) {
+	lookupUID := func(name string) int {
+		found, lookupErr := system.LookupUser(cmp.Or(strings.TrimSpace(name), "root"))
+		if lookupErr != nil {
 			err = errors.Join(err, fmt.Errorf("cannot look up a user for the firewall rules: %w; create it with: useradd --system %s",
-				failure, strings.TrimSpace(name)))
+				lookupErr, strings.TrimSpace(name)))
 			return rootUID
 		}
-		uid, _ := strconv.Atoi(found.Uid) // it is a number on each system with nftables
+		uid, _ := strconv.Atoi(found.Uid) // always numeric on Linux
 		return uid
 	}
 
-	// If one of these commands fails, that program cannot run either.
-	ofMember, _ := program.Run(h.ctx, "", "systemctl", "show", "--property=User", "--value", config.ServiceName)
-	ofPostfix, _ := program.Run(h.ctx, "", "postconf", "-xh", "mail_owner")
-	users.member, users.postfix = findUID(ofMember), findUID(ofPostfix)
-	if _, missing := system.LookPath("haproxy"); missing == nil {
-		users.haproxy = findUID("haproxy") // files/haproxy.cfg names it
+	// Ignore errors. If one of these queries fails, that service can't run anyway.
+	memberUser, _ := program.Run(h.ctx, "", "systemctl", "show", "--property=User", "--value", config.ServiceName)
+	postfixUser, _ := program.Run(h.ctx, "", "postconf", "-xh", "mail_owner")
+	users.member, users.postfix = lookupUID(memberUser), lookupUID(postfixUser)
+	if _, pathErr := system.LookPath("haproxy"); pathErr == nil {
+		users.haproxy = lookupUID("haproxy") // set in files/haproxy.cfg
 	}
 	return users, err
 }
 
-// protect lets only the proper programs use the inner ports, and answer on them.
-func (h *host) protect() error {
+// configureFirewall installs and enables the rules that let only the expected
+// services listen on or connect to the internal ports.
+func (h *host) configureFirewall() error {
 	if err := h.checkFirewall(); err != nil {
 		return err
 	}
 
-	// The addresses come from the three members, or from the two servers that an earlier command has saved. Either source is enough.
+	// We can get the addresses either from all three members or from the
+	// servers saved by an earlier command.
 	if len(h.status.Members) < 3 && len(h.saved.Servers) == 0 {
 		return errors.New("the other server and the witness must join first, because the firewall needs their addresses")
 	}
@@ -103,9 +113,9 @@ func (h *host) protect() error {
 	if len(h.Allow) > 0 {
 		h.saved.Allow = h.Allow
 	}
-	h.findFilterUsers()
+	h.detectFilterUsers()
 	h.Firewall = firewall{Monitors: h.saved.Allow}
-	if err := runSteps(h.findHosts, h.findInnerPorts, h.tryRules); err != nil {
+	if err := runSteps(h.resolveHosts, h.collectInternalPorts, h.applyRules); err != nil {
 		return err
 	}
 
@@ -113,14 +123,14 @@ func (h *host) protect() error {
 	return errors.Join(h.save(), h.runSystemctl("enable", firewallService), h.runSystemctl("reload-or-restart", firewallService))
 }
 
-// findHosts finds the addresses of the servers and of the witness.
-func (h *host) findHosts() error {
+// resolveHosts adds the addresses of both servers and the witness to h.Firewall.
+func (h *host) resolveHosts() error {
 	var servers, witnesses []string
-	for _, s := range h.saved.Servers { // a server may not have joined yet
+	for _, s := range h.saved.Servers { // includes a server that hasn't joined yet
 		servers = append(servers, s.Addr)
 	}
 	for _, m := range h.status.Members {
-		if m.Witness && m.State == api.MemberRetired { // HAProxy must not believe a former witness
+		if m.Witness && m.State == api.MemberRetired { // HAProxy must not trust a former witness
 			continue
 		}
 
@@ -148,59 +158,64 @@ func (h *host) findHosts() error {
 	return err
 }
 
-// findInnerPorts finds the inner ports with their programs. Dovecot, Postfix and HAProxy open their ports as root.
-func (h *host) findInnerPorts() error {
-	users, err := h.findProgramUsers()
+// collectInternalPorts adds the internal ports and their permitted users to
+// h.Firewall. Dovecot, Postfix and HAProxy bind their ports as root, so those
+// entries leave Owner zero.
+func (h *host) collectInternalPorts() error {
+	users, err := h.lookupServiceUIDs()
 	if err != nil {
 		return err
 	}
 	member, haproxy := []int{users.member}, []int{users.haproxy}
 
-	pair := sshlink.Port{Number: cmp.Or(h.setup.DoveadmPort, usualDoveadmPort)}
-	inner := []innerPort{
+	pair := sshlink.Port{Number: cmp.Or(h.setup.DoveadmPort, defaultDoveadmPort)}
+	ports := []internalPort{
 		{Number: h.setup.LMTPPort, Clients: member, carriesMail: true},
 		{Number: pair.Number},       // Dovecot's doveadm server
-		{Number: pair.LinkNumber()}, // the link between the two servers
+		{Number: pair.LinkNumber()}, // the SSH link between the servers
 		{Number: proxyCheckPort, Clients: haproxy},
 	}
 	if h.isBehindPostfix() {
-		number, _ := strconv.Atoi(h.SMTPPort) // the member has checked it
+		number, _ := strconv.Atoi(h.SMTPPort) // already validated by the member
 		senders := []int{users.postfix}
 		if h.saved.HasFilter {
 			senders = append(senders, h.saved.FilterUsers...)
 		}
-		inner = append(inner,
-			innerPort{Number: number, Owner: users.member, Clients: senders, carriesMail: true},
-			innerPort{Number: postfix.NoticePort, Clients: member}) // Postfix takes the member's bounces there
+		ports = append(ports,
+			internalPort{Number: number, Owner: users.member, Clients: senders, carriesMail: true},
+			internalPort{Number: postfix.BouncePort, Clients: member}) // Postfix's listener for the member's DSNs
 	}
 	for _, p := range h.Ports {
-		inner = append(inner, innerPort{Number: p.Moved(), Clients: haproxy})
+		ports = append(ports, internalPort{Number: p.Moved(), Clients: haproxy})
 		if p.Direct() != 0 {
-			inner = append(inner, innerPort{Number: p.Direct(), Clients: member})
+			ports = append(ports, internalPort{Number: p.Direct(), Clients: member})
 		}
 	}
 
-	for i, p := range inner {
-		if inner[i].KeptAt, err = h.setup.ListOwnNetworks(h.ctx, p.Number); err != nil {
+	for i, p := range ports {
+		if ports[i].KeptAt, err = h.setup.SiteListenNetworks(h.ctx, p.Number); err != nil {
 			return err
 		}
-		if at := strings.Join(inner[i].KeptAt, " and "); at != "" {
+		if at := strings.Join(ports[i].KeptAt, " and "); at != "" {
 			h.printf("Note: port %d remains open on %s because your own Dovecot configuration listens there.\n", p.Number, at)
 		}
 	}
-	h.Firewall.MemberUID, h.Firewall.Inner = users.member, inner
+	h.Firewall.MemberUID, h.Firewall.Inner = users.member, ports
 	return nil
 }
 
-// tryRules writes and loads the rules. If they cut a path of the mail that has worked, it restores the old ones.
-func (h *host) tryRules() error {
-	old, _ := system.ReadFile(hostconfig.FirewallFile) // there is none at the first run
+// applyRules writes and loads the firewall rules. If they fail to load or block
+// a mail path that worked before, it restores the previous rules.
+func (h *host) applyRules() error {
+	old, _ := system.ReadFile(hostconfig.FirewallFile) // doesn't exist on the first run
 	if err := h.writeTemplate(hostconfig.FirewallFile, "nft", "--check", "-f"); err != nil || h.IsDryRun {
 		return err
 	}
 
-	// The rules drop a SYN-ACK that does not come from the port's owner. A SYN cookie belongs to no user, so tcp_syncookies=2
-	// (always send cookies) cuts every path.
+	// Test the paths before and after, because some systems break the rules'
+	// assumptions. For example, we drop SYN-ACKs that don't come from the
+	// port's owner. SYN cookies have no owner, so tcp_syncookies=2 (always use
+	// cookies) blocks every path.
 	working := slices.DeleteFunc(h.listMailPaths(), func(p mailPath) bool { return !p.works(h.ctx) })
 	err := h.runProgram("nft", "-f", hostconfig.FirewallFile)
 	for _, p := range working {
@@ -237,13 +252,14 @@ func (h *host) listMailPaths() (paths []mailPath) {
 	return paths
 }
 
-// works connects in another process, because all threads of this one have the same user.
+// works reports whether p.uid can connect to the port. It uses a subprocess,
+// because all threads in this process share the same uid.
 func (p mailPath) works(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, pathTimeout)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 
 	cmd := exec.CommandContext(ctx, "bash", "-c", `exec 3<>"/dev/tcp/$0/$1"`, p.addr, strconv.Itoa(p.port))
-	cmd.Env, cmd.Dir = []string{}, "/" // the user can attach to the process, so it gets neither root's variables nor the terminal
+	cmd.Env, cmd.Dir = []string{}, "/" // the user can attach a debugger, so hide root's environment and terminal
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Credential: &syscall.Credential{Uid: uint32(p.uid), Gid: uint32(p.uid)}}
 	return system.Run(cmd) == nil
 }

@@ -16,17 +16,18 @@ import (
 	"mailraft/mailhost/hosttest"
 )
 
-// These tests run whole commands on a fake host. The packages dovecot and postfix have the golden files for those programs.
+// These tests run complete commands against a fake host. The golden files for
+// Dovecot and Postfix are in packages dovecot and postfix.
 
 const spareAddr = "192.0.2.14"
 
-// testServer is a fake host with the package of mailraft.
+// testServer is a fake host with the mailraft package installed.
 type testServer struct {
 	*hosttest.Host
 	member  *hosttest.Member
 	options Options
 	screen  strings.Builder
-	invited invitation // as the second server
+	invited invitation // for joining as the second server
 }
 
 func newTestServer(h *hosttest.Host) *testServer {
@@ -47,7 +48,7 @@ func newTestServer(h *hosttest.Host) *testServer {
 	return s
 }
 
-// newJoinedServer returns the server of copy b after the installation.
+// newJoinedServer returns the server for copy b after it has joined the pair.
 func newJoinedServer(t *testing.T, active string) *testServer {
 	s := newTestServer(hosttest.New(t, hosttest.BaseSite))
 	s.Must(Join(t.Context(), s.options))
@@ -56,7 +57,7 @@ func newJoinedServer(t *testing.T, active string) *testServer {
 	return s
 }
 
-// describeRun returns the output and the changes since its last call.
+// describeRun returns the output and changes since it was last called.
 func (s *testServer) describeRun() string {
 	defer s.screen.Reset()
 	return "== screen\n" + s.screen.String() + s.DescribeChanges()
@@ -64,7 +65,8 @@ func (s *testServer) describeRun() string {
 
 func (s *testServer) describeSettings() string { return s.DescribeFiles("/etc") + s.DescribePostfix() }
 
-// expectNoChange runs a command that must leave the host and the boundary alone, and returns its error.
+// expectNoChange runs a command, checks that it didn't modify the host or the
+// cluster, and returns its error.
 func (s *testServer) expectNoChange(t *testing.T, command func() error) error {
 	t.Helper()
 	before := s.describeSettings()
@@ -114,11 +116,11 @@ func TestGoldenLaterCommands(t *testing.T) {
 	for _, name := range []string{hostconfig.FirewallFile, hostconfig.HAProxyFile, "/etc/dovecot/mailraft/mailraft.conf"} {
 		s.WriteFile(name, "# of an older version\n")
 	}
-	record("renew", Renew(ctx, doveadm.Server{}, &s.screen))
+	record("renew", Reconfigure(ctx, doveadm.Server{}, &s.screen))
 
 	s.options.Allow = []string{"198.51.100.0/24"}
-	record("protect --allow", Protect(ctx, s.options))
-	record("take-over", TakeOver(ctx, s.options))
+	record("protect --allow", ConfigureFirewall(ctx, s.options))
+	record("take-over", TakeOverQueue(ctx, s.options))
 
 	s.member.Status.Members[1].State = api.MemberDown
 	record("replace", Replace(ctx, s.options, spareAddr))
@@ -139,7 +141,7 @@ func TestGoldenDisconnect(t *testing.T) {
 	hosttest.Compare(t, "disconnect", s.describeRun()+s.DescribeFiles("/etc"))
 }
 
-func TestGoldenRefusals(t *testing.T) {
+func TestGoldenRejections(t *testing.T) {
 	ctx, s := t.Context(), newTestServer(hosttest.New(t, hosttest.BaseSite))
 	var all string
 	refuse := func(title string, command func() error) {
@@ -153,14 +155,14 @@ func TestGoldenRefusals(t *testing.T) {
 	refuse("init with a name", func() error { return Init(ctx, s.options, "mbx2") })
 	refuse("init with the own address", func() error { return Init(ctx, s.options, hosttest.Addr) })
 
-	s.Answers["doveadm -f flow mailbox status -A messages INBOX"] = "anna@example.org INBOX messages=3\n"
-	s.Answers["doveadm -f flow fetch -A uid mailbox Expunged"] = "anna@example.org uid=1\n"
+	s.Outputs["doveadm -f flow mailbox status -A messages INBOX"] = "anna@example.org INBOX messages=3\n"
+	s.Outputs["doveadm -f flow fetch -A uid mailbox Expunged"] = "anna@example.org uid=1\n"
 	refuse("join on the server with the mail", join)
 	s.invited.Servers[0].Addr = spareAddr
 	refuse("join on another host", join)
 
 	s.MissingPrograms, s.BusyPorts = []string{"haproxy", "nft", "sievec"}, []string{"24", "8025"}
-	s.Answers["postfix status"] = "exit status 1\n"
+	s.Outputs["postfix status"] = "exit status 1\n"
 	refuse("init on an unprepared host", func() error { return Init(ctx, s.options, hosttest.PeerAddr) })
 
 	s = newJoinedServer(t, "a")
@@ -180,7 +182,7 @@ func TestSplitAtDeliveryKeepsOtherSettingsOfTheNextHops(t *testing.T) {
 	s := newTestServer(hosttest.New(t, "iRedMail-prepared"))
 	s.Must(Join(t.Context(), s.options))
 	s.member.AddDatabase("b")
-	s.member.NextHops = []api.NextHop{{Address: "lmtp://192.0.2.12:24", RecipientsMax: 10, MessagesMax: 7}}
+	s.member.NextHops = []api.NextHop{{Address: "lmtp://192.0.2.12:24", MaxRecipients: 10, MaxMessages: 7}}
 	expectOrder := func(want string) {
 		t.Helper()
 		if changes := strings.Join(s.Changes, "\n"); !strings.Contains(changes, want) {

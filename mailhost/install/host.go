@@ -23,69 +23,78 @@ import (
 	"mailraft/member/config"
 )
 
-// Many sites own two servers, each with Postfix, Dovecot and a member. The commands "mailraft host" connect these programs on
-// one server, and disconnect them. They show each change, and can be repeated. This file has their common code.
+// This file contains the code shared by the "mailraft host" commands. They
+// target a site with two servers that each run Postfix, Dovecot and a member,
+// and connect or disconnect those programs on the local server.
 
 const (
 	firewallService = "mailraft-firewall"
 	haproxyService  = "mailraft-haproxy"
 	handoverService = "mailraft-handover"
 
-	usualDoveadmPort = 12345
-	proxyCheckPort   = 8124 // files/haproxy.cfg opens it
+	defaultDoveadmPort = 12345
+	proxyCheckPort     = 8124 // opened by files/haproxy.cfg
 )
 
 //go:embed files
 var hostTemplates embed.FS
 
-// Options are what the commands of a host need from the command line.
+// Options holds the command-line options and I/O for the "mailraft host" commands.
 type Options struct {
-	// Allow lists further addresses and networks that may use the port for monitoring. If it is empty, the last list stays.
+	// Allow lists additional addresses and networks that may use the monitoring
+	// port. If it's empty, the saved list is kept.
 	Allow []string
-	// Consents name the dangers that the administrator accepts. An error names the value that it needs.
-	Consents []string
-	IsDryRun bool // Disconnect has no dry run
-	// Accept has the names of the differences that Compare accepts. With AcceptsAll, it accepts all that it finds.
-	Accept     []string
-	AcceptsAll bool
-	// TriedUser lets Compare try this account on both servers, instead of comparing their settings.
-	TriedUser string
+	// Confirmations holds the values of --confirm, each of which accepts a
+	// specific risk. When one is required, the error message says which.
+	Confirmations []string
+	IsDryRun      bool // not supported by Disconnect
+	// Accept names the differences that Compare should accept. If AcceptAll is
+	// set, it accepts all of them.
+	Accept    []string
+	AcceptAll bool
+	// TryUser makes Compare test this account on both servers instead of
+	// comparing their settings.
+	TryUser string
 
-	Screen io.Writer   // for the summary; it may replace control characters
-	Out    io.Writer   // for each step, and for the lines of files, which keep their tabs
-	Member *api.Client // of the member on this host
-	// ReadToken asks the administrator for the token of Join.
+	Screen io.Writer   // summaries and warnings; may sanitize control characters
+	Out    io.Writer   // individual steps and diffs; must preserve tabs
+	Member *api.Client // client for the local member
+	// ReadToken prompts for the token that Join needs.
 	ReadToken func() (string, error)
-	// ReadPassword asks the administrator for the password of TriedUser.
+	// ReadPassword prompts for TryUser's password.
 	ReadPassword func() (string, error)
-	// Confirm asks the administrator a yes-or-no question. No answer means no.
+	// Confirm asks the admin a yes-or-no question. The default is no.
 	Confirm func(question string) bool
-	// CreateMember creates the member of this host, and starts it. It is idempotent.
+	// CreateMember creates and starts the local member. It must be idempotent.
 	CreateMember func(MemberOptions) error
 }
 
-// MemberOptions describe a new member. Empty fields keep the values of its configuration file, or those of the system.
+// MemberOptions describes a new member. Empty fields default to the values in
+// its configuration file, or to the system's.
 type MemberOptions struct {
 	Address, Hostname, SMTPListen string
 
-	Peer, Token string   // a member of the boundary to join; without one, the new member creates a boundary
-	Parameters  []string // of that new boundary, as NAME=VALUE
+	Peer, Token string   // member to join and its token; if Peer is empty, create a cluster
+	Parameters  []string // NAME=VALUE parameters for a new cluster
 }
 
-// Protect closes the ports that only members may use.
-func Protect(ctx context.Context, o Options) error {
+// ConfigureFirewall implements "mailraft host firewall". It restricts the
+// internal ports to the hosts and local services that need them.
+func ConfigureFirewall(ctx context.Context, o Options) error {
 	return runOnHost(ctx, o, func(h *host) error {
-		if err := reportPreflight(h.portsError, h.checkFirewall()); err != nil {
+		if err := reportPreflight(h.portsErr, h.checkFirewall()); err != nil {
 			return err
 		}
-		if err := h.protect(); err != nil || !h.IsDryRun {
+		if err := h.configureFirewall(); err != nil || !h.IsDryRun {
 			return err
 		}
 		return h.endDryRun()
 	})
 }
 
-// Connect does what Protect does, and leads mail and mail programs to the active Dovecot.
+// Connect implements "mailraft host connect". It sets up the firewall as
+// [ConfigureFirewall] does, and routes deliveries and mail clients to the
+// active Dovecot. This restarts Dovecot, Postfix and the local member.
 func Connect(ctx context.Context, o Options) error {
 	if !o.IsDryRun {
 		if err := dovecot.ExcludeOldSettings(ctx, doveadm.Server{}); err != nil {
@@ -95,10 +104,13 @@ func Connect(ctx context.Context, o Options) error {
 	return runOnHost(ctx, o, (*host).connect)
 }
 
-// Disconnect takes mailraft off this host. It must run on the passive server first. It deletes no mail.
-// With the name of this host's member as a consent, it needs no running member, and does not wait.
+// Disconnect takes mailraft out of service on this host without deleting any
+// mail. It must be run on the passive server first.
+//
+// If o.Confirmations contains the local member's name, Disconnect doesn't need
+// a running member and doesn't wait for mail to be delivered or replicated.
 func Disconnect(ctx context.Context, o Options) error {
-	if len(o.Consents) == 0 {
+	if len(o.Confirmations) == 0 {
 		return runOnHost(ctx, o, (*host).disconnect)
 	}
 
@@ -106,11 +118,12 @@ func Disconnect(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	_ = h.readStatus() // the consent is for the day on which no member answers
+	_ = h.readStatus() // --confirm is for when no member is responding
 	return runSteps(h.readDovecot, h.disconnect)
 }
 
-// host is this server during one command. The templates read the exported fields.
+// host is the state of the local server for the duration of one command. It's
+// also the data for the templates in files/, which use its exported fields.
 type host struct {
 	Options
 	ctx    context.Context
@@ -119,20 +132,21 @@ type host struct {
 	setup  *dovecot.Setup
 	saved  hostconfig.Host
 
-	isDriver    bool     // this server runs the synchronization
-	portsError  error    // why Dovecot's ports for mail programs cannot be moved
-	formerAddrs []string // of a server that this command replaces
+	isDriver    bool     // this server runs mailbox replication
+	portsErr    error    // why Dovecot's client ports can't be moved, or nil
+	formerAddrs []string // addresses of the server being replaced
 
 	SMTPPort, HTTPPort string
 	Ports              []dovecot.UserPort
 	Firewall           firewall
 
-	hostconfig.Place // findDatabase sets it
+	hostconfig.Placement // set by locateDatabase
 
 	MovedBy int
 }
 
-// runOnHost reads the settings of this server and the status of its boundary, and calls run.
+// runOnHost loads this server's configuration and the cluster's status, and
+// then calls run. It requires a running member.
 func runOnHost(ctx context.Context, o Options, run func(*host) error) error {
 	h, err := newHost(ctx, o)
 	if err != nil {
@@ -153,18 +167,19 @@ func runOnHost(ctx context.Context, o Options, run func(*host) error) error {
 	return runSteps(h.readDovecot, func() error { return run(h) })
 }
 
-// newHost reads the files of mailraft on this host.
+// newHost returns a host with mailraft's own configuration loaded. It doesn't
+// contact the member or Dovecot.
 func newHost(ctx context.Context, o Options) (h *host, err error) {
 	if system.Geteuid() != 0 || !program.HasUnit(firewallService) {
 		return nil, errors.New("this command requires root, systemd and the mailraft package")
 	}
 
-	h = &host{Options: o, ctx: ctx, MovedBy: dovecot.MovedBy}
+	h = &host{Options: o, ctx: ctx, MovedBy: dovecot.MovedPortOffset}
 	if h.saved, err = hostconfig.ReadHost(); err != nil {
 		return nil, err
 	}
-	driven, err := hostconfig.ReadSync(doveadm.Server{})
-	h.isDriver = driven != nil
+	syncConfig, err := hostconfig.ReadSync(doveadm.Server{})
+	h.isDriver = syncConfig != nil
 	return h, errors.Join(err, h.readMember())
 }
 
@@ -190,49 +205,56 @@ func (h *host) readDovecot() (err error) {
 	if h.setup, err = dovecot.NewSetup(h.ctx, doveadm.Server{}); err != nil {
 		return err
 	}
-	h.Ports, h.portsError = h.setup.ListUserPorts(h.ctx)
+	h.Ports, h.portsErr = h.setup.ListUserPorts(h.ctx)
 	return nil
 }
 
-// endDryRun ends a command that has only checked, or has only shown its changes.
+// endDryRun reports a successful dry run. It always returns nil.
 func (h *host) endDryRun() error {
 	h.println("dry run: all checks passed; no changes made")
 	return nil
 }
 
-// isBehindPostfix reports whether another program receives the mail from the Internet.
+// isBehindPostfix reports whether another MTA receives mail from the Internet,
+// which we assume unless the member listens on port 25.
 func (h *host) isBehindPostfix() bool { return h.SMTPPort != "25" }
 
-func (h *host) findDatabase() { h.Place = hostconfig.FindPlace(h.ctx, h.status, h.member.Values.Name) }
+func (h *host) locateDatabase() {
+	h.Placement = hostconfig.FindPlacement(h.ctx, h.status, h.member.Values.Name)
+}
 
-// render returns the text that a file in /etc/mailraft should have.
+// render returns the generated contents of path, a file in /etc/mailraft.
 func (h *host) render(path string) string {
 	var text strings.Builder
 	isIPv6 := func(addr string) bool { return strings.Contains(addr, ":") }
 	bracket := func(addr string) string { return strings.TrimSuffix(net.JoinHostPort(addr, ""), ":") }
-	functions := template.FuncMap{"isIPv6": isIPv6, "bracket": bracket, "family": hostconfig.NameFamily}
+	functions := template.FuncMap{"isIPv6": isIPv6, "bracket": bracket, "family": hostconfig.NftFamily}
 	all := template.Must(template.New("").Funcs(functions).ParseFS(hostTemplates, "files/*"))
 	if err := all.ExecuteTemplate(&text, strings.TrimPrefix(path, "/etc/mailraft/"), h); err != nil {
-		panic(err) // the embedded template is wrong
+		panic(err) // bug in an embedded template
 	}
 
-	// A running HAProxy tells its description, and so which text it has read.
+	// Embed a checksum as HAProxy's description. A running HAProxy reports it,
+	// which tells us what configuration it has loaded.
 	if path == hostconfig.HAProxyFile {
 		fmt.Fprintf(&text, "\nglobal\n    description %x\n", sha256.Sum256([]byte(text.String())))
 	}
 	return text.String()
 }
 
-// writeTemplate shows the changes of a file, and writes it if a program accepts it. That program gets the text as a file.
+// writeTemplate renders path, prints the diff and, unless this is a dry run,
+// installs the file. It first validates the new contents by running checker
+// with a temporary file as its last argument.
 func (h *host) writeTemplate(path string, checker ...string) error {
 	text := h.render(path)
-	old, _ := system.ReadFile(path) // it may not exist yet
+	old, _ := system.ReadFile(path) // may not exist yet
 	printDiff(h.Out, path, string(old), text)
 	if h.IsDryRun {
 		return nil
 	}
 
-	// A file that its program refuses must not replace a working one, because the next boot would use it.
+	// Validate before renaming. If an invalid file replaced a working one, it
+	// would be used at the next boot.
 	path = system.Path(path)
 	defer os.Remove(path + ".new")
 	if err := files.WriteFile(path+".new", []byte(text)); err != nil {
@@ -244,15 +266,16 @@ func (h *host) writeTemplate(path string, checker ...string) error {
 	return os.Rename(path+".new", path)
 }
 
+// save writes h.saved to hostconfig.HostFile, unless this is a dry run.
 func (h *host) save() error {
 	if h.IsDryRun {
 		return nil
 	}
-	text, _ := json.Marshal(h.saved) // strings cannot fail
+	text, _ := json.Marshal(h.saved) // can't fail for these types
 	return files.WriteFile(system.Path(hostconfig.HostFile), text)
 }
 
-// runSystemctl shows a command of systemd, and runs it.
+// runSystemctl prints a systemctl command and, unless this is a dry run, runs it.
 func (h *host) runSystemctl(args ...string) error {
 	fmt.Fprintln(h.Out, "systemctl", strings.Join(args, " "))
 	if h.IsDryRun {
@@ -261,16 +284,16 @@ func (h *host) runSystemctl(args ...string) error {
 	return h.runProgram(append([]string{"systemctl"}, args...)...)
 }
 
-// runProgram runs another program whose output is not needed.
-func (h *host) runProgram(words ...string) error {
-	_, err := program.Run(h.ctx, "", words...)
+// runProgram runs a command and discards its output. It does so even in a dry run.
+func (h *host) runProgram(args ...string) error {
+	_, err := program.Run(h.ctx, "", args...)
 	return err
 }
 
 func (h *host) printf(format string, args ...any) { fmt.Fprintf(h.Screen, format, args...) }
 func (h *host) println(args ...any)               { fmt.Fprintln(h.Screen, args...) }
 
-// runSteps runs steps until one fails.
+// runSteps runs steps in order, stopping at the first error.
 func runSteps(steps ...func() error) error {
 	for _, step := range steps {
 		if err := step(); err != nil {

@@ -23,29 +23,34 @@ import (
 	"mailraft/member/config"
 )
 
-// The usual site has two equal servers and a witness, and its administrator should not have to choose ports or names. This
-// file installs such a site in three steps:
+// This file installs the standard topology of two equal servers and a witness,
+// without making the admin choose any ports or names. There are three steps:
 //
-//  1. Init creates the boundary on the first server, and prints a token for each other host. It changes no other program.
-//  2. Join adds the witness, and then the second server, which it also connects.
-//  3. Connect pairs and connects the first server. Only this step interrupts the site's users.
+//  1. Init creates the cluster on the first server and prints a token for each
+//     of the other hosts. It doesn't change any other program.
+//  2. Join adds the witness and then the second server, which it also connects.
+//  3. Connect pairs and connects the first server. This is the only step that
+//     interrupts users.
 //
-// Each step can be repeated after a failure, because hostconfig.HostFile keeps the work that is still to do.
+// Any step can be rerun after a failure, because the outstanding work is saved
+// in hostconfig.HostFile.
 
-// The names and ports of such a site.
+// Names and ports for the standard topology.
 const (
-	usualDatabase         = "DB1"
+	defaultDatabase       = "DB1"
 	firstCopy, secondCopy = "a", "b"
 
-	usualSMTPPort    = 2525
-	usualClusterPort = "8025"
+	defaultSMTPPort    = 2525
+	defaultClusterPort = "8025"
 )
 
-// SyncIdentityDir is the usual directory for the certificate of the synchronization.
+// SyncIdentityDir is the default directory for the replication service's client
+// certificate.
 const SyncIdentityDir = "/var/lib/mailraft-dovecot"
 
-// Init creates a boundary on the server that has the mail, and prints the tokens for the two other hosts. second is the
-// address of the second server.
+// Init creates a cluster and prints the tokens that the witness and the second
+// server need to [Join] it. It must be run on the server that has the existing
+// mail. second is the second server's IP address.
 func Init(ctx context.Context, o Options, second string) error {
 	h, err := newHost(ctx, o)
 	if err != nil {
@@ -56,10 +61,10 @@ func Init(ctx context.Context, o Options, second string) error {
 			`or "mailraft host replace" to replace the other server`)
 	}
 	if earlier := h.saved.Pairing; earlier != nil && !earlier.AddsDatabase {
-		return errors.New(`this server has already started joining a cluster; rerun "mailraft host join", or ` + beginAgain)
+		return errors.New(`this server has already started joining a cluster; rerun "mailraft host join", or ` + startOverHint)
 	}
 
-	own, err := findOwnAddress(second)
+	own, err := localAddrFor(second)
 	if err != nil {
 		return err
 	}
@@ -67,18 +72,21 @@ func Init(ctx context.Context, o Options, second string) error {
 		return err
 	}
 
-	// A repeated command keeps the secret, because the second server may have it already.
-	todo := h.newPairing()
-	if earlier := h.saved.Pairing; earlier != nil && !h.setup.HasOwnSecret {
-		todo.Secret = earlier.Secret
+	// Keep the secret from an earlier run, because the second server may
+	// already have it.
+	pairing := h.newPairing()
+	if earlier := h.saved.Pairing; earlier != nil && !h.setup.HasSiteSecret {
+		pairing.Secret = earlier.Secret
 	}
-	todo.IsDriver, todo.AddsDatabase = true, true
-	h.saved.Pairing, h.saved.Database = todo, usualDatabase
+	pairing.IsDriver, pairing.AddsDatabase = true, true
+	h.saved.Pairing, h.saved.Database = pairing, defaultDatabase
 	h.saved.Servers = hostconfig.Servers{{Copy: firstCopy, Addr: own}, {Copy: secondCopy, Addr: second}}
 	h.chooseSMTPPort()
 
-	parameters, unread := h.chooseParameters()
-	if err := reportPreflight(h.checkServer(), unread, checkNetwork(todo.Consents, own, second), h.checkMemberPorts()); err != nil {
+	parameters, readErr := h.initialParameters()
+	if err := reportPreflight(
+		h.checkServer(), readErr, checkNetwork(pairing.Confirmations, own, second), h.checkMemberPorts(),
+	); err != nil {
 		return err
 	}
 	if h.IsDryRun {
@@ -94,55 +102,59 @@ func Init(ctx context.Context, o Options, second string) error {
 	return runSteps(h.readMember, h.readStatus, h.revokeTokens, h.inviteHosts)
 }
 
-// chooseParameters returns the parameters of a new boundary. No later command sets them again, because
-// that would override the administrator's choice.
-func (h *host) chooseParameters() ([]string, error) {
-	// A member dies together with its Dovecot, so no failover should wait for it.
+// initialParameters returns the parameters for a new cluster. Later commands
+// never set them again, since that would override the admin's changes.
+func (h *host) initialParameters() ([]string, error) {
+	// A member goes down together with its Dovecot, so a failover shouldn't
+	// wait long for it.
 	parameters := []string{"unresponsive-primary-timeout=10s"}
 	if !h.isBehindPostfix() {
 		return parameters, nil
 	}
 
-	lifetime, err := postfix.ReadLifetime(h.ctx)
+	lifetime, err := postfix.ReadQueueLifetime(h.ctx)
 	return append(parameters, "message-expiration-timeout="+mail.FormatDuration(lifetime)), err
 }
 
-// newPairing returns the pairing with the present choices for this Dovecot, and with a new secret unless the site has set one.
+// newPairing returns a pairing based on Dovecot's current options. It generates
+// a new secret unless the site has set its own.
 func (h *host) newPairing() *hostconfig.Pairing {
-	todo := &hostconfig.Pairing{
+	pairing := &hostconfig.Pairing{
 		Secret:          rand.Text(),
-		Consents:        slices.Clone(h.Consents),
+		Confirmations:   slices.Clone(h.Confirmations),
 		IsDriver:        h.isDriver,
 		LMTPPort:        h.setup.LMTPPort,
-		DoveadmPort:     cmp.Or(h.setup.DoveadmPort, usualDoveadmPort),
+		DoveadmPort:     cmp.Or(h.setup.DoveadmPort, defaultDoveadmPort),
 		KeepDeletedDays: h.setup.KeepDeletedDays,
 	}
-	if h.setup.HasOwnSecret {
-		todo.Secret = h.setup.Secret
+	if h.setup.HasSiteSecret {
+		pairing.Secret = h.setup.Secret
 	}
-	return todo
+	return pairing
 }
 
-// chooseSMTPPort chooses the member's port for mail, unless an earlier command has done so. Some sites give 2525 to Postfix.
+// chooseSMTPPort picks a free SMTP port for the member, unless the member
+// already exists. It starts at 2525, which some sites already use for Postfix.
 func (h *host) chooseSMTPPort() {
 	if h.member.Values.Name != "" {
 		return
 	}
 
-	port := usualSMTPPort
-	for port < usualSMTPPort+10 && !isPortFree(strconv.Itoa(port)) {
+	port := defaultSMTPPort
+	for port < defaultSMTPPort+10 && !isPortFree(strconv.Itoa(port)) {
 		port++
 	}
 	h.SMTPPort = strconv.Itoa(port)
 }
 
-// inviteHosts prints the tokens for the witness and the second server, and the remaining steps.
+// inviteHosts prints the tokens for the witness and the second server, along
+// with the remaining steps.
 func (h *host) inviteHosts() error {
-	forWitness, err := h.createToken(api.TokenOrder{Witness: true, Lifetime: invitationLifetime})
+	forWitness, err := h.createToken(api.TokenRequest{Witness: true, Lifetime: invitationLifetime})
 	if err != nil {
 		return err
 	}
-	forServer, err := h.createToken(api.TokenOrder{Lifetime: invitationLifetime})
+	forServer, err := h.createToken(api.TokenRequest{Lifetime: invitationLifetime})
 	if err != nil {
 		return err
 	}
@@ -165,7 +177,9 @@ func (h *host) inviteHosts() error {
 	return nil
 }
 
-// Join makes this host the witness or the second server, whichever its token is for.
+// Join adds this host to the cluster as either the witness or the second
+// server, depending on the token from o.ReadToken. A server is also connected,
+// as by [Connect].
 func Join(ctx context.Context, o Options) error {
 	h, err := newHost(ctx, o)
 	if err != nil {
@@ -180,19 +194,19 @@ func Join(ctx context.Context, o Options) error {
 	if err != nil {
 		return UsageError{err}
 	}
-	invited.Pairing.Consents = append(invited.Pairing.Consents, h.Consents...)
+	invited.Pairing.Confirmations = append(invited.Pairing.Confirmations, h.Confirmations...)
 
 	inviter, _, _ := net.SplitHostPort(invited.Member)
-	own, err := findOwnAddress(inviter)
+	own, err := localAddrFor(inviter)
 	if err != nil {
 		return err
 	}
-	if !h.hasCopiedMember(invited, own) { // a copied member may never finish starting
+	if !h.hasCopiedMember(invited, own) { // a cloned member may never finish starting
 		if err := h.awaitRestart(); err != nil {
 			return err
 		}
 	}
-	failures := errors.Join(checkNetwork(invited.Pairing.Consents, own), h.checkReachable(invited.Member), h.checkMember(invited, own))
+	failures := errors.Join(checkNetwork(invited.Pairing.Confirmations, own), h.checkReachable(invited.Member), h.checkMember(invited, own))
 
 	if boundary.IsWitnessToken(invited.Token) {
 		return h.joinAsWitness(invited, own, failures)
@@ -227,25 +241,28 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 	if err := h.readDovecot(); err != nil {
 		return err
 	}
-	failures = errors.Join(failures, h.checkCurrent(invited), h.checkOrder(invited))
+	failures = errors.Join(failures, h.checkTokenCurrent(invited), h.checkInitServer(invited))
 
 	h.saved.Pairing, h.saved.Database, h.saved.Servers = &invited.Pairing, invited.Database, invited.Servers
 	h.SMTPPort = invited.SMTPPort
 
-	// A replacement may have got the settings of the survivor, in which Postfix leads to mailraft already.
-	// If this command is repeated, the own record stays, because the way back needs it.
+	// A replacement may have been given the survivor's Postfix configuration,
+	// which already points to mailraft, so take the original settings from the
+	// invitation. On a rerun, keep the ones we saved, since Disconnect needs
+	// them.
 	if len(h.saved.Postfix) == 0 {
 		h.saved.Postfix, h.saved.AddsOriginalTo = invited.Postfix, invited.AddsOriginalTo
 	}
 
-	// Once this server has its own member, its mail is its own too. The queue
-	// is listed before checkServer, which may advise starting Postfix.
+	// Skip the checks for cloned mail once this server has its own member,
+	// because its mail is then its own. Check the queue before checkServer, so
+	// that the admin reads about it before any advice to start Postfix.
 	hasCopiedMember := h.hasCopiedMember(invited, own)
 	if hasCopiedMember || h.member.Values.Name == "" {
 		failures = errors.Join(failures, h.checkQueue(), h.checkCopiedMailboxes(invited, own))
 	}
 	failures = errors.Join(failures, h.checkServer())
-	if !hasCopiedMember { // retiring that member frees its ports
+	if !hasCopiedMember { // otherwise, retiring the cloned member will free the ports
 		failures = errors.Join(failures, h.checkMemberPorts())
 	}
 	if err := reportPreflight(failures); err != nil {
@@ -255,7 +272,8 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 		return h.endDryRun()
 	}
 
-	// If this server was taken for lost, the boundary has removed the certificate of its synchronization.
+	// Discard any old replication certificate. If this server was declared
+	// lost, the cluster has revoked it.
 	if err := errors.Join(system.RemoveAll(SyncIdentityDir), h.save()); err != nil {
 		return err
 	}
@@ -270,11 +288,12 @@ func (h *host) joinAsServer(invited invitation, own string, failures error) erro
 }
 
 func (h *host) createMember(o MemberOptions) error {
-	if name, isFromPostfix := h.findFQDN(); isFromPostfix {
+	if name, isFromPostfix := h.detectFQDN(); isFromPostfix {
 		o.Hostname = name
 	}
 
-	// A clone inherits this file, which would make "host is-active" answer for the original.
+	// A clone inherits this file, which would make "host is-active" report the
+	// original's state.
 	if h.member.Values.Name == "" {
 		if err := system.RemoveAll(hostconfig.ActiveURLFile); err != nil {
 			return err
@@ -285,9 +304,9 @@ func (h *host) createMember(o MemberOptions) error {
 	return h.CreateMember(o)
 }
 
-// findFQDN returns this host's fully qualified name, falling back on Postfix's
-// myhostname. It may be empty on a witness, which doesn't need one.
-func (h *host) findFQDN() (name string, isFromPostfix bool) {
+// detectFQDN returns this host's fully qualified name, falling back to
+// Postfix's myhostname. It may be empty on a witness, which doesn't need one.
+func (h *host) detectFQDN() (name string, isFromPostfix bool) {
 	if name, _ = program.Run(h.ctx, "", "hostname", "--fqdn"); strings.Contains(name, ".") {
 		return strings.TrimSpace(name), false
 	}
@@ -295,32 +314,34 @@ func (h *host) findFQDN() (name string, isFromPostfix bool) {
 	return strings.TrimSpace(name), true
 }
 
-// pairDovecot gives Dovecot our settings and the secret, and saves whether this server is the driver.
+// pairDovecot applies our settings and the secret to Dovecot, and saves whether
+// this server is the driver.
 func (h *host) pairDovecot() error {
-	o := h.describeSetup()
+	o := h.setupOptions()
 	return runSteps(h.readDovecot,
 		func() error { return o.apply(h.ctx, h.setup) },
 		func() error { return hostconfig.WriteSync(o.Dovecot, o.Sync) },
 		h.readDovecot)
 }
 
-// describeSetup returns the options with which Dovecot gets the saved pairing, or else keeps its present one.
-func (h *host) describeSetup() SetupOptions {
-	o := SetupOptions{Out: h.Out, Consents: h.Consents, IsDryRun: h.IsDryRun, Edit: func(*dovecot.Options) {}}
-	todo := h.saved.Pairing
-	if todo == nil {
+// setupOptions returns the options that apply the saved pairing to Dovecot. If
+// there is no pairing, they leave its current options unchanged.
+func (h *host) setupOptions() SetupOptions {
+	o := SetupOptions{Out: h.Out, Confirmations: h.Confirmations, IsDryRun: h.IsDryRun, Edit: func(*dovecot.Options) {}}
+	pairing := h.saved.Pairing
+	if pairing == nil {
 		return o
 	}
 
 	own, other := h.saved.Servers.Self(), h.saved.Servers.Peer()
-	o.Secret, o.Consents = todo.Secret, slices.Concat(todo.Consents, h.Consents)
+	o.Secret, o.Confirmations = pairing.Secret, slices.Concat(pairing.Confirmations, h.Confirmations)
 	o.Edit = func(d *dovecot.Options) {
-		d.LMTPPort, d.DoveadmPort, d.KeepDeletedDays = todo.LMTPPort, todo.DoveadmPort, todo.KeepDeletedDays
-		if d.Listen != "" { // it may be that of the other server, if the settings were copied
+		d.LMTPPort, d.DoveadmPort, d.KeepDeletedDays = pairing.LMTPPort, pairing.DoveadmPort, pairing.KeepDeletedDays
+		if d.Listen != "" { // copied settings may have the other server's address
 			d.Listen = own.Addr
 		}
 	}
-	if !todo.IsDriver {
+	if !pairing.IsDriver {
 		return o
 	}
 
@@ -330,9 +351,9 @@ func (h *host) describeSetup() SetupOptions {
 			members = append(members, m.Address)
 		}
 	}
-	o.ReadToken = h.inviteSync
+	o.ReadToken = h.createSyncToken
 	o.Sync = &hostconfig.Sync{
-		Peer:        net.JoinHostPort(other.Addr, strconv.Itoa(todo.DoveadmPort)),
+		Peer:        net.JoinHostPort(other.Addr, strconv.Itoa(pairing.DoveadmPort)),
 		Database:    h.saved.Database,
 		Copy:        own.Copy,
 		PeerCopy:    other.Copy,
@@ -342,35 +363,38 @@ func (h *host) describeSetup() SetupOptions {
 	return o
 }
 
-// findOwnAddress returns the address from which this host reaches another one. It sends nothing.
-func findOwnAddress(other string) (string, error) {
+// localAddrFor returns the source address that this host would use to reach
+// other, which must be another host's IP address in canonical form. It doesn't
+// send any packets.
+func localAddrFor(other string) (string, error) {
 	addr, err := netip.ParseAddr(other)
-	isCanonical := err == nil && addr.String() == other // addresses are later compared as text
+	isCanonical := err == nil && addr.String() == other // addresses are later compared as strings
 	if !isCanonical || !addr.IsGlobalUnicast() {
 		return "", UsageError{fmt.Errorf("invalid address %q; expected another host's IP, such as 192.0.2.12 or 2001:db8::12", other)}
 	}
 
-	route, err := system.DialWith(new(net.Dialer), context.Background(), "udp", net.JoinHostPort(other, usualClusterPort))
+	conn, err := system.DialWith(new(net.Dialer), context.Background(), "udp", net.JoinHostPort(other, defaultClusterPort))
 	if err != nil {
 		return "", fmt.Errorf("no route to %s: %w", other, err)
 	}
-	defer route.Close()
+	defer conn.Close()
 
-	own := route.LocalAddr().(*net.UDPAddr).IP.String()
+	own := conn.LocalAddr().(*net.UDPAddr).IP.String()
 	if own == other {
 		return "", UsageError{fmt.Errorf("%s is this host's own address; run this command on the other host", other)}
 	}
 	return own, nil
 }
 
-// runsMember reports whether the member of this host runs, or is starting.
-func (h *host) runsMember() bool {
+// isMemberRunning reports whether the local member is running or starting.
+func (h *host) isMemberRunning() bool {
 	pid, _ := program.Run(h.ctx, "", "systemctl", "show", "--value", "--property=MainPID", config.ServiceName)
 	return strings.TrimSpace(pid) != "0"
 }
 
-// awaitRestart waits while systemd starts or stops the member of this host. systemd goes on with that after a command was
-// interrupted, and the repeated command must not take the member for a stopped one.
+// awaitRestart waits for systemd to finish starting or stopping the local
+// member. A job can outlive an interrupted command, and the rerun must not
+// mistake the member for a stopped one.
 func (h *host) awaitRestart() error {
 	hasNoJob := func() (bool, error) {
 		job, err := program.Run(h.ctx, "", "systemctl", "show", "--value", "--property=Job", config.ServiceName)

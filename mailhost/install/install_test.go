@@ -28,14 +28,14 @@ func TestEachFailedPreflightCheckIsListedOnce(t *testing.T) {
 	}
 }
 
-func TestOnlyPublicAddressesNeedConsent(t *testing.T) {
+func TestOnlyPublicAddressesNeedConfirmation(t *testing.T) {
 	for addr, isPublic := range map[string]bool{
 		"10.1.2.3": false, "172.31.0.1": false, "100.100.0.1": false, "fd00::1": false, "172.32.0.1": true, "2a00::1": true,
 	} {
 		if err := checkNetwork(nil, "10.0.0.1", addr); (err != nil) != isPublic {
 			t.Errorf("%s without consent: %v", addr, err)
 		}
-		if err := checkNetwork([]string{consentNetwork}, addr); err != nil {
+		if err := checkNetwork([]string{confirmPlainText}, addr); err != nil {
 			t.Errorf("%s with consent: %v", addr, err)
 		}
 	}
@@ -76,7 +76,7 @@ func TestRepeatedJoinWaitsUntilItsMemberKnowsTheBoundary(t *testing.T) {
 	}
 }
 
-func TestRepeatedReplacementWaitsUntilItsMemberMissesTheLostOne(t *testing.T) {
+func TestRepeatedReplacementWaitsUntilTheLostMemberIsDown(t *testing.T) {
 	statusWith := func(state api.MemberState) api.Status {
 		return api.Status{Members: []api.MemberInfo{{Name: "mbx1", State: state}}}
 	}
@@ -85,12 +85,13 @@ func TestRepeatedReplacementWaitsUntilItsMemberMissesTheLostOne(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if lost, err := h.observeOtherServer(); err != nil || lost.IsRunning() {
+	if lost, err := h.awaitOtherServer(); err != nil || lost.IsRunning() {
 		t.Errorf("the lost member is %s, %v; want it down", lost.State, err)
 	}
 }
 
-// newStartingHost returns a host whose member first answers with one status, and from then on with another.
+// newStartingHost returns a host whose member responds with first to the
+// initial request and with later to all others.
 func newStartingHost(t *testing.T, first, later api.Status) *host {
 	var hasAnswered atomic.Bool
 	member := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -109,7 +110,7 @@ func newStartingHost(t *testing.T, first, later api.Status) *host {
 	return &host{Options: Options{Screen: io.Discard, Member: client}, ctx: t.Context(), member: &config.Draft{}}
 }
 
-func TestPartOfATokenIsRefused(t *testing.T) {
+func TestTruncatedTokenIsRejected(t *testing.T) {
 	token := invitation{Servers: make(hostconfig.Servers, 2)}.String()
 	for end := range len(token) {
 		if _, err := parseInvitation(token[:end]); err == nil {

@@ -13,41 +13,45 @@ import (
 	"mailraft/mailhost/postfix"
 )
 
-// A further host needs a token of the boundary, and a second server also the secret of the pair and the address of the first.
-// The boundary must know neither, because its witness has the key of the CA, and could then take over both servers. So the
-// administrator carries them from host to host, in one text. This file defines that text.
+// To join, a host needs a cluster token. The second server also needs the
+// pair's secret and the first server's address. Those two can't be passed
+// through the cluster, because the witness has the CA key and could use them to
+// take over both servers. Instead, everything is packed into an invitation,
+// which the admin copies from one host to the other as a single token.
 
 const invitationPrefix = "mailraft-host1."
 
-// invitationLifetime leaves time to pass the preflight checks on a new server.
+// invitationLifetime is long enough to fix failed preflight checks on a new server.
 var invitationLifetime = mail.DurationOf(24 * time.Hour)
 
-// invitation is the content of a token of "host init" or "host replace". A witness never gets the secret.
+// invitation is the content of a token printed by "host init" or "host
+// replace". A witness's invitation never includes the secret.
 type invitation struct {
-	Token  string `json:"token,omitempty"` // of the boundary; empty if the invited server is a member already
+	Token  string `json:"token,omitempty"` // cluster token; empty if the host is already a member
 	Member string `json:"member"`          // HOST:PORT of the inviting member
 
-	// These let the invited host notice a mistake before it changes anything.
-	Boundary      string   `json:"boundary,omitempty"` // its ID
-	Names         []string `json:"names,omitempty"`    // of the members that stay
-	Hostname      string   `json:"hostname,omitempty"` // the inviting server's fully qualified name
-	Messages      int      `json:"messages,omitempty"` // in the inboxes of the first server
+	// These fields let the invited host catch mistakes before it changes anything.
+	Boundary      string   `json:"boundary,omitempty"` // cluster ID
+	Names         []string `json:"names,omitempty"`    // member names already in use
+	Hostname      string   `json:"hostname,omitempty"` // the inviting server's FQDN
+	Messages      int      `json:"messages,omitempty"` // inbox messages on the first server
 	IsReplacement bool     `json:"is_replacement,omitempty"`
 
 	Pairing  hostconfig.Pairing `json:"pairing,omitzero"`
 	SMTPPort string             `json:"smtp_port,omitempty"`
 	Database string             `json:"database,omitempty"`
-	Servers  hostconfig.Servers `json:"servers,omitempty"` // the new one comes first
-	Postfix  postfix.Settings   `json:"postfix,omitempty"` // as in hostconfig.Host, for the way back
+	Servers  hostconfig.Servers `json:"servers,omitempty"` // the invited server comes first
+	Postfix  postfix.Settings   `json:"postfix,omitempty"` // original settings, for Disconnect
 
-	AddsOriginalTo bool `json:"original_to,omitempty"` // as in hostconfig.Host
+	AddsOriginalTo bool `json:"original_to,omitempty"` // see hostconfig.Host
 }
 
-// invite returns the part of an invitation that each host gets.
+// invite returns an invitation with only the fields that every host needs,
+// including the witness.
 func (h *host) invite(token, member string) invitation {
 	i := invitation{Token: token, Member: member, Boundary: h.status.Boundary.ID}
 	i.Servers = hostconfig.Servers{h.saved.Servers.Peer(), h.saved.Servers.Self()}
-	i.Pairing.Consents = h.saved.Pairing.Consents
+	i.Pairing.Confirmations = h.saved.Pairing.Confirmations
 
 	for _, m := range h.status.Members {
 		if m.State != api.MemberRetired && hostOf(m.Address) != i.Servers.Self().Addr {
@@ -57,7 +61,8 @@ func (h *host) invite(token, member string) invitation {
 	return i
 }
 
-// inviteServer returns the invitation for the other server of the saved pairing.
+// inviteServer returns the invitation for the other server in the saved
+// pairing. It includes the secret.
 func (h *host) inviteServer(token, member string) invitation {
 	i := h.invite(token, member)
 	i.SMTPPort, i.Database, i.Postfix = h.SMTPPort, h.saved.Database, h.saved.Postfix
@@ -70,9 +75,9 @@ func (h *host) inviteServer(token, member string) invitation {
 	return i
 }
 
-// String returns the token that the administrator carries.
+// String encodes the invitation as a token. parseInvitation decodes it.
 func (i invitation) String() string {
-	text, _ := json.Marshal(i) // numbers and strings cannot fail
+	text, _ := json.Marshal(i) // can't fail for these types
 	return invitationPrefix + base64.RawURLEncoding.EncodeToString(text)
 }
 

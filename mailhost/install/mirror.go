@@ -14,24 +14,26 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// The two servers keep copies of the mail that waits in each other's Postfix. Package queuemirror does that work. This file has
-// its commands.
+// Each server mirrors the mail that is waiting in the other's Postfix queue.
+// This file implements the related commands. The mirroring itself is in package
+// queuemirror.
 
 const (
-	fenceService = "mailraft-fence"
+	reconcileService = "mailraft-fence"
 
-	consentSendStale = "send-stale"
-	consentDiscard   = "discard-copies"
+	confirmSendStale = "send-stale"
+	confirmDiscard   = "discard-copies"
 )
 
-// openMirror returns the mirror for a command.
+// openMirror returns the queue mirror, set up to log errors to the screen.
 func (h *host) openMirror() *queuemirror.Mirror {
 	log := hclog.New(&hclog.LoggerOptions{Output: h.Screen, Level: hclog.Error, DisableTime: true})
 	return h.saved.NewMirror(log)
 }
 
-// onMirror calls run for a command that needs neither a member nor Dovecot.
-func onMirror(ctx context.Context, o Options, run func(*host) error) (err error) {
+// runOnMirror is like runOnHost, but for queue mirror commands, which need
+// neither a member nor Dovecot.
+func runOnMirror(ctx context.Context, o Options, run func(*host) error) (err error) {
 	if system.Geteuid() != 0 {
 		return errors.New("this command must be run as root")
 	}
@@ -45,10 +47,12 @@ func onMirror(ctx context.Context, o Options, run func(*host) error) (err error)
 	return run(h)
 }
 
-// TakeOver sends the mail that has waited in the Postfix of the other server, unless that server still sends copies.
-func TakeOver(ctx context.Context, o Options) error {
-	return onMirror(ctx, o, func(h *host) error {
-		messages, err := h.takeOverCopies()
+// TakeOverQueue implements "mailraft host takeover-queue". It moves the mail
+// mirrored from the other server into the local Postfix queue, unless that
+// server is still updating the mirror.
+func TakeOverQueue(ctx context.Context, o Options) error {
+	return runOnMirror(ctx, o, func(h *host) error {
+		messages, err := h.takeOverMessages()
 		if messages == 0 && err == nil {
 			h.println("Nothing to take over: the other server is still running, or no mail was queued in its Postfix.")
 		}
@@ -56,14 +60,17 @@ func TakeOver(ctx context.Context, o Options) error {
 	})
 }
 
-// takeOverSpool is TakeOver for a command that gives up the other server. It can be repeated.
-func (h *host) takeOverSpool() error {
-	_, err := h.takeOverCopies()
+// takeOverQueue is the equivalent of TakeOverQueue for use while replacing the
+// other server. It's safe to rerun.
+func (h *host) takeOverQueue() error {
+	_, err := h.takeOverMessages()
 	return err
 }
 
-// takeOverCopies sends the current copies, and sends or deletes the stale ones with consent. It returns the number of both.
-func (h *host) takeOverCopies() (messages int, err error) {
+// takeOverMessages hands the mirrored messages to Postfix. Stale ones are sent
+// or deleted only with the matching --confirm value, and otherwise cause an
+// error. It returns the total number sent or deleted.
+func (h *host) takeOverMessages() (messages int, err error) {
 	if !h.saved.HasMirror() || h.IsDryRun {
 		return 0, nil
 	}
@@ -71,9 +78,9 @@ func (h *host) takeOverCopies() (messages int, err error) {
 	choice := queuemirror.SendCurrent
 	var deleted int
 	switch {
-	case slices.Contains(h.Consents, consentSendStale):
+	case slices.Contains(h.Confirmations, confirmSendStale):
 		choice = queuemirror.SendAll
-	case slices.Contains(h.Consents, consentDiscard):
+	case slices.Contains(h.Confirmations, confirmDiscard):
 		if deleted, err = h.openMirror().TakeOver(h.ctx, queuemirror.Discard); err != nil {
 			return 0, err
 		}
@@ -90,34 +97,37 @@ func (h *host) takeOverCopies() (messages int, err error) {
 	}
 	if isStale {
 		err = fmt.Errorf("%w; to send it anyway, add --confirm %s; to delete it, add --confirm %s",
-			err, consentSendStale, consentDiscard)
+			err, confirmSendStale, confirmDiscard)
 	}
 	return deleted + messages, err
 }
 
-// SetMirror turns the copying of Postfix's mail on or off, in both directions.
+// SetMirror turns Postfix queue mirroring on or off in both directions.
 func SetMirror(ctx context.Context, o Options, isOn bool) error {
-	return onMirror(ctx, o, func(h *host) error {
+	return runOnMirror(ctx, o, func(h *host) error {
 		set := func() error {
 			h.saved.IsMirrorOff = !isOn
 			return h.save()
 		}
 		if isOn {
-			return h.pauseService(set)
+			return h.withServiceStopped(set)
 		}
-		return h.pauseService(h.retireMirror, set)
+		return h.withServiceStopped(h.retireMirror, set)
 	})
 }
 
-// enableFence lets the fence run at the next boot, if this server needs it.
-func (h *host) enableFence() error {
+// setReconcileUnit enables the unit that reconciles the Postfix queue at
+// boot if this server has a queue mirror, and disables it otherwise.
+func (h *host) setReconcileUnit() error {
 	if h.saved.HasMirror() {
-		return h.runSystemctl("enable", fenceService)
+		return h.runSystemctl("enable", reconcileService)
 	}
-	return h.runSystemctl("disable", fenceService)
+	return h.runSystemctl("disable", reconcileService)
 }
 
-// retireMirror deletes the copies on both servers, unless they may be the last ones. The service must be stopped.
+// retireMirror deletes the mirrored messages on both servers. It returns an
+// error if that could lose the last copy of a message. mailraft-host must be
+// stopped.
 func (h *host) retireMirror() error {
 	if !h.saved.HasMirror() {
 		return nil
@@ -130,12 +140,13 @@ func (h *host) retireMirror() error {
 	return err
 }
 
-// removeMirror takes our unit and our files away from Postfix. Mail that was moved aside stays.
+// removeMirror disables the reconcile unit and removes our files from Postfix's
+// queue directory. Mail that was moved aside is kept.
 func (h *host) removeMirror() error {
-	if dir, err := h.openMirror().FindQueue(h.ctx); err == nil {
+	if dir, err := h.openMirror().QueueDir(h.ctx); err == nil {
 		if left := queuemirror.RemoveOwnFiles(dir); left != "" {
 			h.printf("%s contains mail that the other server has taken over; you can delete it\n", left)
 		}
 	}
-	return h.runSystemctl("disable", "--now", fenceService)
+	return h.runSystemctl("disable", "--now", reconcileService)
 }

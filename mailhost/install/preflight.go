@@ -17,21 +17,24 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// An administrator should learn all that is in the way in one run, and before anything is changed. This file has the preflight
-// checks with which the commands begin. The error of each check names its remedy.
+// This file contains the preflight checks that commands run before changing
+// anything. Failures are collected so that the admin sees them all in one run,
+// and each error explains how to fix the problem.
 
-// These are values of --confirm.
+// Values for --confirm.
 const (
-	consentNetwork  = "plain-text" // between hosts with public addresses
-	consentMoreMail = "more-mail"  // the second server has more mail than the first one
-	consentOwnQueue = "own-queue"  // the mail in a new server's Postfix queue wasn't cloned
+	confirmPlainText = "plain-text" // allow unencrypted traffic between public addresses
+	confirmMoreMail  = "more-mail"  // the second server has more mail than the first
+	confirmOwnQueue  = "own-queue"  // the mail in a new server's Postfix queue wasn't cloned
 )
 
-const beginAgain = `see "Cancel an unfinished installation" in docs/install/uninstall.md`
+const startOverHint = `see "Cancel an unfinished installation" in docs/install/uninstall.md`
 
-// reportPreflight returns one error that lists the given ones, and those that they join. It returns nil if there are none.
-func reportPreflight(found ...error) error {
-	texts := describeFailures(nil, errors.Join(found...))
+// reportPreflight combines errs into a ConfigError with a numbered list of
+// failures, flattening joined errors and dropping duplicates. It returns nil if
+// all of errs are nil.
+func reportPreflight(errs ...error) error {
+	texts := describeFailures(nil, errors.Join(errs...))
 	if len(texts) == 0 {
 		return nil
 	}
@@ -43,13 +46,14 @@ func reportPreflight(found ...error) error {
 	return ConfigError{errors.New(list)}
 }
 
-// describeFailures appends the text of each error that err joins, unless texts has it.
+// describeFailures flattens err and appends each message that isn't already in texts.
 func describeFailures(texts []string, err error) []string {
 	if config, isConfig := err.(ConfigError); isConfig {
 		return describeFailures(texts, config.error)
 	}
 
-	// An error of fmt.Errorf can also wrap several others, but it has words of its own.
+	// Split only the results of errors.Join. fmt.Errorf can also wrap multiple
+	// errors, but splitting those would lose the surrounding text.
 	if joined, isJoined := err.(interface{ Unwrap() []error }); isJoined && errors.Join(joined.Unwrap()...).Error() == err.Error() {
 		for _, part := range joined.Unwrap() {
 			texts = describeFailures(texts, part)
@@ -63,43 +67,49 @@ func describeFailures(texts []string, err error) []string {
 	return append(texts, err.Error())
 }
 
-// checkServer returns all that keeps Postfix, Dovecot and the firewall of this server from being connected. It needs no member.
+// checkServer returns every problem that would prevent connecting this server's
+// Postfix, Dovecot and firewall. It doesn't need a running member.
 func (h *host) checkServer() error {
 	var noProxy, noPostfix error
 	if _, err := system.LookPath("haproxy"); err != nil {
 		noProxy = errors.New("HAProxy is not installed; on Debian, run: apt install haproxy")
 	}
-	mustAskPostfix := h.isBehindPostfix() && len(h.saved.Postfix) == 0 // no earlier run has saved its way to Dovecot
-	if mustAskPostfix && !postfix.IsRunning(h.ctx) {
+	needsPostfix := h.isBehindPostfix() && len(h.saved.Postfix) == 0 // no earlier run has saved its transports
+	if needsPostfix && !postfix.IsRunning(h.ctx) {
 		noPostfix = errors.New("the Postfix service is not running; run: systemctl start postfix")
 	}
 
-	return errors.Join(noProxy, noPostfix, h.checkFirewall(), h.portsError, h.checkDovecot(), h.checkTransports())
+	return errors.Join(noProxy, noPostfix, h.checkFirewall(), h.portsErr, h.checkDovecot(), h.checkTransports())
 }
 
-// checkDovecot runs the preflight checks for the saved pairing. In a dry run, it also shows the changes of Dovecot's files.
+// checkDovecot checks that Dovecot can be configured, using the saved pairing
+// if there is one. In a dry run, it also prints the file changes for that
+// pairing.
 func (h *host) checkDovecot() error {
 	if h.saved.Pairing == nil {
 		_, err := h.setup.Plan(h.ctx)
 		return err
 	}
 
-	plan, err := h.describeSetup().plan(h.ctx, h.setup)
+	plan, err := h.setupOptions().plan(h.ctx, h.setup)
 	if err == nil && h.IsDryRun {
 		printFileChanges(h.Out, h.setup, plan)
 	}
 	return err
 }
 
-// checkMember returns an error unless this host is a member of the inviting boundary, or can become one at its address.
+// checkMember returns an error unless this host is already a member of the
+// inviting cluster or can become one. own is this host's address.
 func (h *host) checkMember(invited invitation, own string) error {
 	if h.hasCopiedMember(invited, own) {
 		return errors.Join(h.checkHostname(invited), h.copiedMemberError())
 	}
 	isMember := h.readStatus() == nil
 
-	// A member that an interrupted command has just started learns its boundary only from the leader. Until then, it must not
-	// pass for one of another installation, because the remedy for that deletes its data.
+	// A member that was just started by an interrupted run doesn't know its
+	// cluster ID until it hears from the leader. Wait for that. Otherwise we'd
+	// report it as belonging to another cluster, and the fix for that deletes
+	// its data.
 	knowsBoundary := func() bool { return h.status.Boundary.ID != "" }
 	if isMember && !knowsBoundary() {
 		if err := h.awaitStatus("the other members have contacted this host", knowsBoundary); err != nil {
@@ -109,7 +119,7 @@ func (h *host) checkMember(invited invitation, own string) error {
 
 	switch {
 	case isMember && h.status.Boundary.ID != invited.Boundary:
-		return errors.New("this host and the token belong to different clusters; check both, or " + beginAgain)
+		return errors.New("this host and the token belong to different clusters; check both, or " + startOverHint)
 	case isMember:
 		return nil
 	case h.member.Values.Name == "":
@@ -118,11 +128,13 @@ func (h *host) checkMember(invited invitation, own string) error {
 	return nil
 }
 
-// checkCurrent returns an error if the inviting server has changed its secret since it has printed the token.
-func (h *host) checkCurrent(invited invitation) error {
-	// Both servers have the link. A first server opens it only in "host connect", so a closed port proves nothing.
-	end := sshlink.Config{Port: sshlink.Port{Number: invited.Pairing.DoveadmPort}, Secret: invited.Pairing.Secret}
-	c, err := end.Dial(h.ctx, invited.Servers.Peer().Addr)
+// checkTokenCurrent returns an error if the inviting server's secret has
+// changed since it printed the token.
+func (h *host) checkTokenCurrent(invited invitation) error {
+	// Try the secret on the SSH link, which both servers listen on. A first
+	// server doesn't open it until "host connect", so ignore connection errors.
+	link := sshlink.Config{Port: sshlink.Port{Number: invited.Pairing.DoveadmPort}, Secret: invited.Pairing.Secret}
+	c, err := link.Dial(h.ctx, invited.Servers.Peer().Addr)
 	if err == nil {
 		c.Close()
 	}
@@ -133,45 +145,49 @@ func (h *host) checkCurrent(invited invitation) error {
 	return nil
 }
 
-// checkOrder returns an error if the administrator seems to have run Init on the empty server, which would become the active one.
-func (h *host) checkOrder(invited invitation) error {
+// checkInitServer returns an error if this server has more mail than the one
+// that ran Init. The admin has then probably run Init on the empty server,
+// which would become the active one.
+func (h *host) checkInitServer(invited invitation) error {
 	switch {
 	case invited.IsReplacement:
-		return nil // the survivor has served the users
-	case h.runsMember():
-		return nil // an earlier run has checked this
-	case slices.Contains(h.Consents, consentMoreMail):
+		return nil // the survivor is already serving users
+	case h.isMemberRunning():
+		return nil // checked by an earlier run
+	case slices.Contains(h.Confirmations, confirmMoreMail):
 		return nil
 	}
 
 	if own := h.countMessages(); own > invited.Messages {
 		return fmt.Errorf(`users would be moved to %s, which has fewer inbox messages (%d) than this server (%d); "mailraft host init" `+
 			"must be run on the server that has the mail; %s; if the mail here is just a replica or isn't needed, add --confirm %s",
-			invited.Servers.Peer().Addr, invited.Messages, own, beginAgain,
-			strings.Join(append(slices.Clone(h.Consents), consentMoreMail), ","))
+			invited.Servers.Peer().Addr, invited.Messages, own, startOverHint,
+			strings.Join(append(slices.Clone(h.Confirmations), confirmMoreMail), ","))
 	}
 	return nil
 }
 
-// countMessages returns the number of messages in all inboxes that Dovecot can read.
+// countMessages returns the total number of messages in all inboxes that
+// Dovecot can read.
 func (h *host) countMessages() (sum int) {
 	out, _ := doveadm.Server{}.Doveadm(h.ctx, "-f", "flow", "mailbox", "status", "-A", "messages", "INBOX")
 	for _, field := range strings.Fields(string(out)) {
 		if text, isCount := strings.CutPrefix(field, "messages="); isCount {
-			n, _ := strconv.Atoi(text) // doveadm prints a number
+			n, _ := strconv.Atoi(text) // always a number
 			sum += n
 		}
 	}
 	return sum
 }
 
-// checkMemberPorts returns an error for each port that another program has taken from a new member or from HAProxy.
+// checkMemberPorts returns an error for each port that a new member or HAProxy
+// needs but that is already in use. It does nothing if the member is running.
 func (h *host) checkMemberPorts() (err error) {
-	if h.runsMember() {
+	if h.isMemberRunning() {
 		return nil
 	}
 
-	for _, port := range []string{h.SMTPPort, usualClusterPort, h.HTTPPort, strconv.Itoa(proxyCheckPort)} {
+	for _, port := range []string{h.SMTPPort, defaultClusterPort, h.HTTPPort, strconv.Itoa(proxyCheckPort)} {
 		if !isPortFree(port) {
 			err = errors.Join(err, fmt.Errorf(`required port %s is in use; move the service shown by "ss -ltnp sport = :%[1]s"`, port))
 		}
@@ -181,7 +197,7 @@ func (h *host) checkMemberPorts() (err error) {
 
 func isPortFree(port string) bool { return system.CheckPortFree(":"+port) == nil }
 
-// checkReachable returns an error unless a port of another host accepts a connection.
+// checkReachable returns an error unless addr accepts a TCP connection.
 func (h *host) checkReachable(addr string) error {
 	c, err := system.Dial(h.ctx, addr, 5*time.Second)
 	if err != nil {
@@ -190,11 +206,13 @@ func (h *host) checkReachable(addr string) error {
 	return c.Close()
 }
 
-// unroutedNetworks are not private by RFC 1918 or RFC 4193, but the Internet does not carry them either (RFC 6890).
+// unroutedNetworks aren't private according to RFC 1918 or RFC 4193, but aren't
+// routed on the Internet either (RFC 6890).
 var unroutedNetworks = []string{"100.64.0.0/10", "192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24", "2001:db8::/32"}
 
-// checkNetwork returns an error if one of the addresses is public, unless the administrator has consented.
-func checkNetwork(consents []string, addrs ...string) error {
+// checkNetwork returns an error if any of addrs is public, unless the admin has
+// confirmed that plain text is acceptable.
+func checkNetwork(confirmed []string, addrs ...string) error {
 	isPublic := func(text string) bool {
 		addr, err := netip.ParseAddr(text)
 		if err != nil {
@@ -205,10 +223,10 @@ func checkNetwork(consents []string, addrs ...string) error {
 	}
 
 	i := slices.IndexFunc(addrs, isPublic)
-	if i < 0 || slices.Contains(consents, consentNetwork) {
+	if i < 0 || slices.Contains(confirmed, confirmPlainText) {
 		return nil
 	}
 	return fmt.Errorf("%s is a public address, and mail and webmail passwords are sent between the hosts in plain text; "+
 		"set up a tunnel (see docs/install/second-server.md) and use its addresses, or add --confirm %s",
-		addrs[i], strings.Join(append(slices.Clone(consents), consentNetwork), ","))
+		addrs[i], strings.Join(append(slices.Clone(confirmed), confirmPlainText), ","))
 }

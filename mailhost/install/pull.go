@@ -27,7 +27,7 @@ func (h *host) pullConfig(paths []string) error {
 	if err != nil {
 		return err
 	}
-	peer := h.DescribePeer()
+	peer := h.DriftPeer()
 	differences, err := server.CompareFiles(h.ctx, peer)
 	if err != nil {
 		return fmt.Errorf("cannot compare files: %w", err)
@@ -47,7 +47,7 @@ func (h *host) pullConfig(paths []string) error {
 	}
 
 	summary := english.Plural(len(chosen), "file", "") + " from " + peer.Addr
-	if !slices.Contains(h.Consents, peer.Addr) && !h.Confirm("Copy "+summary+"?") {
+	if !slices.Contains(h.Confirmations, peer.Addr) && !h.Confirm("Copy "+summary+"?") {
 		return errors.New("nothing was copied; to confirm, answer yes or add --confirm " + peer.Addr)
 	}
 	backup, err := server.PullFiles(h.ctx, peer, chosen, system.Path(hostconfig.BackupDir))
@@ -56,18 +56,19 @@ func (h *host) pullConfig(paths []string) error {
 	}
 
 	h.printf("Copied %s. Any replaced files are in %s.\n", summary, backup)
-	_ = h.runProgram("systemctl", "reload", hostconfig.Service) // only clears the warning sooner
+	_ = h.runProgram("systemctl", "reload", hostconfig.Service) // just clears the warning sooner
 	return nil
 }
 
-// printSettingsToEdit lists the differences other than files. A failure isn't
-// fatal, because its cause may be the very file that we're about to copy.
+// printSettingsToEdit lists the differences that copying files won't fix. An
+// error isn't fatal, because its cause may be the very file that we're about to
+// copy.
 func (h *host) printSettingsToEdit(server *drift.Server) {
-	differences, isMixed, err := server.ListDifferences(h.ctx, h.DescribePeer())
+	differences, mixedVersions, err := server.ListDifferences(h.ctx, h.DriftPeer())
 	if err != nil {
 		h.printf("WARNING: cannot compare settings: %v\n\n", err)
 	}
-	if isMixed {
+	if mixedVersions {
 		h.printf("Dovecot settings are not compared, because the servers run different versions.\n\n")
 	}
 

@@ -18,10 +18,14 @@ import (
 	"mailraft/mailhost/replication/scheduler"
 )
 
-// When a server is lost for good, the survivor does all that concerns the old one, and prepares itself for the new one. The
-// new server then joins as the second server of an installation does. This file has the part of the survivor.
+// This file implements the surviving server's side of replacing a server that
+// is permanently lost. The survivor cuts off the old server and prepares for
+// the new one, which then joins just like the second server in a new
+// installation.
 
-// Replace gives up the other server of the pair, and prints the token with which a new server at an address takes its place.
+// Replace decommissions the pair's other server, and prints the token that a
+// new server at the IP address addr needs to [Join] in its place. It must be
+// run on the surviving server, which must be active.
 func Replace(ctx context.Context, o Options, addr string) error {
 	return runOnHost(ctx, o, func(h *host) error { return h.replace(addr) })
 }
@@ -31,16 +35,16 @@ func (h *host) replace(addr string) error {
 		return errors.New(`this server is not connected; ` +
 			`run this command on the surviving server and "mailraft host join" on the new server`)
 	}
-	own, err := findOwnAddress(addr)
+	own, err := localAddrFor(addr)
 	if err != nil {
 		return err
 	}
 
-	lost, err := h.observeOtherServer()
+	lost, err := h.awaitOtherServer()
 	if err != nil {
 		return err
 	}
-	h.findSavedPair()
+	h.useSavedPair()
 	if err := reportPreflight(h.checkLost(lost, addr), h.checkNewAddress(own, addr), h.checkServer()); err != nil {
 		return err
 	}
@@ -48,20 +52,22 @@ func (h *host) replace(addr string) error {
 		return h.endDryRun()
 	}
 
-	if err := h.takeOverSpool(); err != nil {
+	if err := h.takeOverQueue(); err != nil {
 		return err
 	}
 
-	// The boundary comes first, because the restart of this member will interrupt the quorum.
-	token, err := h.giveUp(lost)
+	// Do this before configureServer, which restarts our member and so
+	// interrupts the quorum.
+	token, err := h.decommission(lost)
 	if err != nil {
 		return err
 	}
 
-	// The pairing has a new secret, so that the disk of the lost server no longer gives access to this one.
+	// Rotate the secret, so that the lost server's disk no longer grants access
+	// to this one.
 	h.saved.Pairing = h.newPairing()
 	if h.setup.SkipsPublic {
-		h.saved.Pairing.Consents = append(h.saved.Pairing.Consents, consentPublic)
+		h.saved.Pairing.Confirmations = append(h.saved.Pairing.Confirmations, confirmPublic)
 	}
 
 	var invited invitation
@@ -70,7 +76,7 @@ func (h *host) replace(addr string) error {
 		invited = h.inviteServer(token, h.member.Values.Cluster.Listen)
 		return err
 	}
-	if err := h.changeServer(adopt); err != nil {
+	if err := h.configureServer(adopt); err != nil {
 		return err
 	}
 
@@ -83,11 +89,13 @@ On the new server, run "mailraft host join" and paste this token. It grants root
 	return nil
 }
 
-// observeOtherServer returns the member on the other server, once the status shows that it is down, or that it is heard.
-// An interrupted command may have restarted our member, which then takes a dead one for running during its first seconds.
-func (h *host) observeOtherServer() (api.MemberInfo, error) {
+// awaitOtherServer returns the other server's member once we have either heard
+// from it or know that it's down. An interrupted run may have just restarted
+// our member, which considers a dead peer to be running for the first few
+// seconds.
+func (h *host) awaitOtherServer() (api.MemberInfo, error) {
 	isKnown := func() bool {
-		other, err := h.findOtherServer()
+		other, err := h.otherServer()
 		return err != nil || !other.IsRunning() || other.Reach == api.ReachHeard
 	}
 	if !isKnown() {
@@ -95,11 +103,12 @@ func (h *host) observeOtherServer() (api.MemberInfo, error) {
 			return api.MemberInfo{}, err
 		}
 	}
-	return h.findOtherServer()
+	return h.otherServer()
 }
 
-// findOtherServer returns the member on the other server.
-func (h *host) findOtherServer() (api.MemberInfo, error) {
+// otherServer returns the other server's member. It returns an error unless
+// there is exactly one.
+func (h *host) otherServer() (api.MemberInfo, error) {
 	others := slices.DeleteFunc(slices.Clone(h.status.Members), func(m api.MemberInfo) bool {
 		isServer := !m.Witness && m.State != api.MemberRetired
 		return !isServer || m.Name == h.member.Values.Name
@@ -111,39 +120,44 @@ func (h *host) findOtherServer() (api.MemberInfo, error) {
 	return others[0], nil
 }
 
-// checkLost returns an error if users or mail still need the other server.
+// checkLost returns an error if the other server is still running or active, or
+// has the only copy of some mail.
 func (h *host) checkLost(lost api.MemberInfo, addr string) error {
-	own, other := h.Servers.Self(), h.Database.FindCopy(h.Servers.Peer().Copy)
+	own, other := h.Servers.Self(), h.Database.LookupCopy(h.Servers.Peer().Copy)
 
-	// The administrator repeats the command if the new server has joined, but has failed later.
+	// A running member is fine if it's the replacement itself. The admin reruns
+	// this command when the new server has joined but a later step failed.
 	isUnseeded := other.Replication != nil && other.Replication.Unseeded
 	hasJoined := hostOf(lost.Address) == addr && isUnseeded
 
-	var isRunning, isActive error
+	var runningErr, activeErr error
 	if lost.IsRunning() && !hasJoined {
-		isRunning = fmt.Errorf("%s is still running; move its users to this server and shut it down before replacing it", lost.Name)
+		runningErr = fmt.Errorf("%s is still running; move its users to this server and shut it down before replacing it", lost.Name)
 	}
 	if h.Database.Active != own.Copy {
-		isActive = fmt.Errorf("the other server is still active; check \"mailraft status\" for the reason, then run: %s",
+		activeErr = fmt.Errorf("the other server is still active; check \"mailraft status\" for the reason, then run: %s",
 			mail.ShellCommand("mailraft database activate", h.Database.Name, "--copy", own.Copy))
 	}
-	return errors.Join(isRunning, isActive, checkUnreplicated(other.Unreplicated, h.Consents))
+	return errors.Join(runningErr, activeErr, checkUnreplicated(other.Unreplicated, h.Confirmations))
 }
 
-// consentLastCopy gives up the mailboxes that only the replaced server has.
-const consentLastCopy = "last-copy"
+// confirmLastCopy is the --confirm value that abandons mailboxes found only on
+// the replaced server.
+const confirmLastCopy = "last-copy"
 
-// checkUnreplicated returns an error if the replaced server has the last copy of some mailboxes.
-func checkUnreplicated(u *api.Unreplicated, consents []string) error {
-	if u == nil || slices.Contains(consents, consentLastCopy) {
+// checkUnreplicated returns an error if the replaced server has the only copy
+// of some mailboxes, unless the admin has agreed to abandon them.
+func checkUnreplicated(u *api.Unreplicated, confirmed []string) error {
+	if u == nil || slices.Contains(confirmed, confirmLastCopy) {
 		return nil
 	}
 	return fmt.Errorf("%s; reactivate that server and enable these accounts until they have been replicated; "+
 		"to abandon their mail instead, add --confirm %s",
-		api.DescribeUnreplicated(u), strings.Join(append(slices.Clone(consents), consentLastCopy), ","))
+		api.DescribeUnreplicated(u), strings.Join(append(slices.Clone(confirmed), confirmLastCopy), ","))
 }
 
-// checkNewAddress runs the preflight checks for an address of the new server, which this host reaches from own.
+// checkNewAddress runs the preflight checks for the new server's address. own
+// is the local address used to reach it.
 func (h *host) checkNewAddress(own, addr string) error {
 	isWitness := func(m api.MemberInfo) bool { return m.Witness && hostOf(m.Address) == addr }
 	switch {
@@ -155,11 +169,14 @@ func (h *host) checkNewAddress(own, addr string) error {
 	case addr == h.Servers.Peer().Addr:
 		return nil
 	}
-	return checkNetwork(h.Consents, addr)
+	return checkNetwork(h.Confirmations, addr)
 }
 
-// giveUp sends the mail that has waited on a lost server, and returns the token with which a new member takes its place.
-func (h *host) giveUp(lost api.MemberInfo) (string, error) {
+// decommission revokes unused member tokens and the lost server's replication
+// certificate, and returns a token for the member that will replace it. If the
+// member is running, the replacement has already joined, and decommission
+// returns "".
+func (h *host) decommission(lost api.MemberInfo) (string, error) {
 	if lost.IsRunning() {
 		return "", nil
 	}
@@ -168,11 +185,11 @@ func (h *host) giveUp(lost api.MemberInfo) (string, error) {
 		return "", err
 	}
 
-	order := api.TokenOrder{Replace: lost.Name, Lifetime: invitationLifetime}
-	if slices.Contains(h.Consents, lost.Name) {
-		order.Consent = lost.Name
+	req := api.TokenRequest{Replace: lost.Name, Lifetime: invitationLifetime}
+	if slices.Contains(h.Confirmations, lost.Name) {
+		req.Consent = lost.Name
 	}
-	token, err := h.createToken(order)
+	token, err := h.createToken(req)
 	if err != nil {
 		return "", err
 	}
@@ -183,8 +200,9 @@ func (h *host) giveUp(lost api.MemberInfo) (string, error) {
 	return token.Token, h.removeSyncClient(lost.Name)
 }
 
-// adoptAddress makes the other copy an empty one at a new address, in the boundary and for the rest of this command.
-// The service must be stopped, because it could report on the lost server once more.
+// adoptAddress moves the other database copy to addr and marks it as empty,
+// both in the cluster and in h. mailraft-host must be stopped, or it could send
+// another report about the lost server.
 func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
 	if err := scheduler.ForgetSeeding(dovecot.Layout{StateDir: system.Path(h.setup.StateDir)}); err != nil {
 		return err
@@ -195,9 +213,9 @@ func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
 	h.saved.Servers = h.Servers
 
 	other := h.Servers.Peer()
-	old := h.Database.FindCopy(other.Copy)
+	old := h.Database.LookupCopy(other.Copy)
 	moved := old.Copy
-	moved.Name, moved.Addr = other.Copy, h.formatLMTP(other)
+	moved.Name, moved.Addr = other.Copy, h.lmtpURL(other)
 	if imap, err := url.Parse(old.IMAP); err == nil && imap.Host != "" {
 		moved.IMAP = imap.Scheme + "://" + net.JoinHostPort(addr, imap.Port())
 	}
@@ -213,26 +231,31 @@ func (h *host) adoptAddress(lost api.MemberInfo, addr string) error {
 		}
 	}
 
-	// The old member stays in the boundary until the new one joins, but its address must lose all access now.
+	// The old member remains in the cluster until the new one joins, but its
+	// address must lose access now. Override it in our copy of the status, from
+	// which the firewall rules are generated.
 	i := slices.IndexFunc(h.status.Members, func(m api.MemberInfo) bool { return m.ID == lost.ID })
-	h.status.Members[i].Address = net.JoinHostPort(addr, usualClusterPort)
+	h.status.Members[i].Address = net.JoinHostPort(addr, defaultClusterPort)
 
-	// If the lost server has handed its users over, they must not return to a new server that the administrator has not tried.
+	// If the lost server handed its users over, cancel the failback. They must
+	// not be moved to a new server that the admin hasn't tested.
 	if h.Database.Designated != "" {
-		route, order := "/v1/databases/"+url.PathEscape(h.Database.Name)+"/activate", &api.ActivateOrder{Copy: h.Servers.Self().Copy}
-		if err := h.changeBoundary("keep users on this server", route, order); err != nil {
+		route, req := "/v1/databases/"+url.PathEscape(h.Database.Name)+"/activate", &api.ActivateRequest{Copy: h.Servers.Self().Copy}
+		if err := h.changeBoundary("keep users on this server", route, req); err != nil {
 			return err
 		}
 	}
 
-	// A planned switch may have suspended the old copy. The new one needs no suspension, once it counts as empty.
+	// A switchover may have suspended activation of the old copy. That's no
+	// longer needed once the new copy is marked as empty.
 	if err := h.reportEmpty(other); err != nil || old.Suspended == nil {
 		return err
 	}
 	return h.changeDatabase(ops.ResumeActivation, api.Copy{Name: other.Copy})
 }
 
-// isReplacing reports whether the command replaces the other server. Users and senders then have only this one.
+// isReplacing reports whether this command is replacing the other server, in
+// which case this is the only server available to users and senders.
 func (h *host) isReplacing() bool { return len(h.formerAddrs) > 0 }
 
 func hostOf(addr string) string {

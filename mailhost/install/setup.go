@@ -27,43 +27,49 @@ import (
 	"mailraft/member/boundary"
 )
 
-// An administrator should not have to edit Dovecot's settings by hand, or to know in which order the two servers of a pair
-// get their secret, their ports and their service. This file has the steps of "mailraft dovecot setup".
+// This file implements "mailraft dovecot setup". It saves the admin from
+// editing Dovecot's configuration manually, and from working out the order in
+// which to set up a pair's secret, ports and service.
 
-// syncClientPrefix and the name of its host are the name of the synchronization in the boundary.
+// syncClientPrefix, followed by the hostname, is the replication service's
+// client name in the cluster.
 const syncClientPrefix = "dovecot@"
 
-// secretMin is the least length of a pair's secret. Each client of the link can test guesses offline, against its public key.
-const secretMin = 16
+// minSecretLen is the minimum length of a pair's secret. Anyone who can connect
+// to the SSH link can test guesses offline against its public key.
+const minSecretLen = 16
 
 var errStoppedPostfix = errors.New("redirects and vacation replies would never be sent: Dovecot uses Postfix's sendmail, but Postfix " +
 	"is not running; start Postfix or set submission_host in Dovecot; " +
 	"to run Postfix without network listeners: " + postfix.FreePortsCommand)
 
-// These are the values of --confirm.
+// Values for --confirm.
 const (
-	consentExpunged = "Expunged" // Dovecot may delete old mail in that folder, although users have it already
-	consentPublic   = "public"   // a pair does not copy public folders
+	confirmExpunged = "Expunged" // let Dovecot expire mail in an existing folder of that name
+	confirmPublic   = "public"   // accept that public folders aren't replicated
 )
 
-// SetupOptions are what SetUpDovecot needs from the command line.
+// SetupOptions holds the command-line options and I/O for [SetUpDovecot].
 type SetupOptions struct {
-	Dovecot  doveadm.Server
-	Sync     *hostconfig.Sync // makes this server the driver of a pair; nil keeps its role
-	Consents []string         // consentExpunged, consentPublic, or both
-	Secret   string           // of the pair; if it is empty, the setup keeps the present one, creates one, or asks for it
-	IsDryRun bool
-	Out      io.Writer
+	Dovecot       doveadm.Server
+	Sync          *hostconfig.Sync // makes this server the pair's driver; nil keeps its role
+	Confirmations []string         // confirmExpunged, confirmPublic, or both
+	Secret        string           // the pair's secret; if empty, it's kept, generated or prompted for
+	IsDryRun      bool
+	Out           io.Writer
 
-	// Edit applies the administrator's choices to the options of the last setup.
+	// Edit applies the admin's choices on top of the options from the previous setup.
 	Edit func(*dovecot.Options)
-	// ReadSecret asks the administrator for a line that must not be shown.
+	// ReadSecret prompts for a line of input without echoing it.
 	ReadSecret func(prompt string) (string, error)
-	// ReadToken returns a token of the role mailbox for Sync.
+	// ReadToken returns a token with the mailbox role. It's called only if Sync
+	// is set and the replication service has no certificate yet.
 	ReadToken func() (string, error)
 }
 
-// SetUpDovecot prepares a Dovecot for failovers, without touching Postfix, HAProxy or a member. In a pair, it starts the service.
+// SetUpDovecot configures Dovecot for failover without touching Postfix,
+// HAProxy or the member. In a pair, it also starts mailraft-host, or prints the
+// command to run if it can't use the systemd unit.
 func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 	if !o.IsDryRun {
 		if err := dovecot.ExcludeOldSettings(ctx, o.Dovecot); err != nil {
@@ -80,14 +86,14 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 		return err
 	}
 
-	isPaired, isUsual := setup.DoveadmPort != 0, o.Dovecot.Config == ""
-	switch hasUnit := isUsual && program.HasUnit(hostconfig.Service); {
+	isPaired, isDefault := setup.DoveadmPort != 0, o.Dovecot.Config == ""
+	switch hasUnit := isDefault && program.HasUnit(hostconfig.Service); {
 	case isPaired && hasUnit:
 		err = errors.Join(controlService(ctx, "enable"), controlService(ctx, "restart"))
 		fmt.Fprintf(o.Out, "The %s service connects the two servers. To follow its log: journalctl -fu %[1]s\n", hostconfig.Service)
 	case isPaired:
 		command := "mailraft host serve"
-		if !isUsual {
+		if !isDefault {
 			command = mail.ShellCommand(command, "--dovecot-config", setup.Config)
 		}
 		fmt.Fprintf(o.Out, "Keep this command running as root:\n\n  %s\n\n", command)
@@ -95,9 +101,9 @@ func SetUpDovecot(ctx context.Context, o SetupOptions) error {
 		err = errors.Join(hostconfig.WriteSync(o.Dovecot, nil), controlService(ctx, "disable"), controlService(ctx, "stop"))
 	}
 
-	driven, unread := hostconfig.ReadSync(o.Dovecot)
-	printPorts(o.Out, setup, driven != nil)
-	return errors.Join(err, unread)
+	syncConfig, readErr := hostconfig.ReadSync(o.Dovecot)
+	printPorts(o.Out, setup, syncConfig != nil)
+	return errors.Join(err, readErr)
 }
 
 func controlService(ctx context.Context, verb string) error {
@@ -105,8 +111,9 @@ func controlService(ctx context.Context, verb string) error {
 	return err
 }
 
-// apply adds our settings to a Dovecot, reloads it, and rehearses a delivery. The driver also gets its certificate. If the reload
-// or the rehearsal fails, apply restores the settings.
+// apply adds our settings to Dovecot, reloads it and runs the self-test. On the
+// driver, it also obtains the replication service's certificate. If the reload
+// or the self-test fails, the settings are rolled back.
 func (o SetupOptions) apply(ctx context.Context, setup *dovecot.Setup) error {
 	plan, err := o.plan(ctx, setup)
 	if err != nil {
@@ -120,7 +127,7 @@ func (o SetupOptions) apply(ctx context.Context, setup *dovecot.Setup) error {
 		return nil
 	}
 
-	if o.Sync != nil { // before a port is open, because the boundary would take an empty server for a healthy one
+	if o.Sync != nil { // before opening any ports, or an empty server would look healthy
 		if err := o.enrollSync(ctx); err != nil {
 			return err
 		}
@@ -131,7 +138,7 @@ func (o SetupOptions) apply(ctx context.Context, setup *dovecot.Setup) error {
 
 	err = reloadDovecot(ctx, o.Out, setup)
 	if err == nil {
-		err = rehearse(ctx, o.Out, setup)
+		err = runSelfTest(ctx, o.Out, setup)
 	}
 	if err == nil && o.Sync != nil {
 		err = hostconfig.WriteSync(o.Dovecot, o.Sync)
@@ -142,13 +149,14 @@ func (o SetupOptions) apply(ctx context.Context, setup *dovecot.Setup) error {
 	return nil
 }
 
-// plan applies the options to a setup, and returns the changes of Dovecot's files, or all failed checks. It changes nothing.
+// plan applies o to setup and returns the changes to Dovecot's files, or an
+// error listing all failed checks. It doesn't write anything.
 func (o SetupOptions) plan(ctx context.Context, setup *dovecot.Setup) (*dovecot.Plan, error) {
 	o.Edit(&setup.Options)
-	setup.SkipsPublic = setup.SkipsPublic || slices.Contains(o.Consents, consentPublic)
+	setup.SkipsPublic = setup.SkipsPublic || slices.Contains(o.Confirmations, confirmPublic)
 	if o.Sync != nil {
 		_, port, _ := net.SplitHostPort(o.Sync.Peer)
-		peerPort, _ := strconv.Atoi(port) // chooseSecret refuses a wrong address
+		peerPort, _ := strconv.Atoi(port) // chooseSecret rejects an invalid address
 		setup.DoveadmPort = cmp.Or(setup.DoveadmPort, peerPort)
 	}
 	if setup.KeepDeletedDays < 1 {
@@ -166,64 +174,69 @@ func (o SetupOptions) plan(ctx context.Context, setup *dovecot.Setup) (*dovecot.
 	return plan, nil
 }
 
-// checkSecret returns an error if the site's own doveadm_password cannot be the secret of the pair.
+// checkSecret returns an error if the site's existing doveadm_password can't be
+// used as the pair's secret.
 func (o SetupOptions) checkSecret(setup *dovecot.Setup) error {
 	switch {
 	case setup.DoveadmPort == 0:
 	case o.Secret != "" && o.Secret != setup.Secret:
 		return errors.New("doveadm_password differs from the other server's; set the same password on both servers")
-	case len(setup.Secret) < secretMin:
+	case len(setup.Secret) < minSecretLen:
 		return fmt.Errorf("doveadm_password is shorter than %d characters, but grants root access to both servers in a pair; "+
-			`remove it, or generate one with "openssl rand -hex 16" and set it on both servers`, secretMin)
+			`remove it, or generate one with "openssl rand -hex 16" and set it on both servers`, minSecretLen)
 	}
 	return nil
 }
 
-// checkSendmail returns an error if the mail of Dovecot's rules would never leave.
+// checkSendmail returns an error if mail sent by Sieve, such as redirects and
+// vacation replies, would never leave the server.
 func (o SetupOptions) checkSendmail(ctx context.Context, setup *dovecot.Setup) error {
 	if !postfix.SwallowsMail(ctx, setup.Sendmail(ctx)) {
 		return nil
 	}
-	if o.Dovecot.Config != "" { // it may have its own Postfix
+	if o.Dovecot.Config != "" { // a non-default instance may have its own Postfix
 		fmt.Fprintln(o.Out, "Warning:", errStoppedPostfix)
 		return nil
 	}
 	return errStoppedPostfix
 }
 
-// checkFolders returns an error for each kind of folder that needs a consent. plan is nil if other checks have failed.
+// checkFolders returns an error for each kind of folder that requires
+// --confirm. plan is nil if earlier checks failed.
 func (o SetupOptions) checkFolders(ctx context.Context, setup *dovecot.Setup, plan *dovecot.Plan) (failures error) {
 	if err := setup.CheckPublicFolders(); err != nil {
-		failures = fmt.Errorf("%w; to continue anyway, add --confirm %s", err, o.extendConsent(consentPublic))
-		o.Consents = append(slices.Clone(o.Consents), consentPublic) // so that the last failure names all consents
+		failures = fmt.Errorf("%w; to continue anyway, add --confirm %s", err, o.confirmWith(confirmPublic))
+		o.Confirmations = append(slices.Clone(o.Confirmations), confirmPublic) // so that the next error suggests both values
 	}
 
-	if plan == nil || slices.Contains(o.Consents, consentExpunged) {
+	if plan == nil || slices.Contains(o.Confirmations, confirmExpunged) {
 		return failures
 	}
 	if err := plan.CheckExpungedUnused(ctx); err != nil {
-		err = fmt.Errorf("%w; rename the folder, or add --confirm %s if it only holds deleted mail", err, o.extendConsent(consentExpunged))
+		err = fmt.Errorf("%w; rename the folder, or add --confirm %s if it only holds deleted mail", err, o.confirmWith(confirmExpunged))
 		return errors.Join(failures, err)
 	}
 	return failures
 }
 
-// extendConsent returns the value of --confirm that adds a consent to the given ones.
-func (o SetupOptions) extendConsent(consent string) string {
-	return strings.Join(append(slices.Clone(o.Consents), consent), ",")
+// confirmWith returns the current value of --confirm with value appended.
+func (o SetupOptions) confirmWith(value string) string {
+	return strings.Join(append(slices.Clone(o.Confirmations), value), ",")
 }
 
-// chooseSecret sets the password with which the two servers log in to each other's doveadm port. The server that is set
-// up first, without --peer, creates the secret. With --peer, the user is asked for it, unless the peer accepts the present one.
+// chooseSecret sets the password that the two servers use to log in to each
+// other's doveadm port. The server that is set up first, without --peer,
+// generates it. With --peer, we prompt for it unless the peer accepts the
+// current one.
 func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) error {
 	if o.Secret != "" {
-		if !setup.HasOwnSecret {
+		if !setup.HasSiteSecret {
 			setup.Secret = o.Secret
 		}
 		return nil
 	}
 
-	// This server comes first, or the command must not ask.
+	// Don't prompt on the first server or in a dry run.
 	if o.Sync == nil || o.IsDryRun {
 		needsSecret := setup.DoveadmPort != 0 || o.Sync != nil
 		if needsSecret && setup.Secret == "" {
@@ -232,13 +245,13 @@ func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) er
 		return nil
 	}
 
-	// Ask only if the peer does not accept the present secret.
+	// Prompt only if the peer doesn't accept the current secret.
 	peer := o.Sync.Peer
 	err := sshlink.ErrSecret
 	if setup.Secret != "" {
 		err = logInToPeer(ctx, peer, setup.Secret)
 	}
-	if errors.Is(err, sshlink.ErrSecret) && !setup.HasOwnSecret {
+	if errors.Is(err, sshlink.ErrSecret) && !setup.HasSiteSecret {
 		if setup.Secret, err = o.ReadSecret("Secret for " + peer + ": "); err != nil {
 			return fmt.Errorf("cannot read secret: %w", err)
 		}
@@ -247,7 +260,7 @@ func (o SetupOptions) chooseSecret(ctx context.Context, setup *dovecot.Setup) er
 	}
 
 	switch {
-	case errors.Is(err, sshlink.ErrSecret) && setup.HasOwnSecret:
+	case errors.Is(err, sshlink.ErrSecret) && setup.HasSiteSecret:
 		return fmt.Errorf("%s rejected this server's doveadm_password; set the same password on both servers", peer)
 	case err != nil:
 		return fmt.Errorf("cannot log in to %s: %w; to open the port and print the secret, run this on that server: "+
@@ -269,8 +282,9 @@ func reloadDovecot(ctx context.Context, w io.Writer, setup *dovecot.Setup) error
 	return nil
 }
 
-// rehearse returns an error if a failover would not work with the new settings. If nothing can be tried, it only says so.
-func rehearse(ctx context.Context, w io.Writer, setup *dovecot.Setup) error {
+// runSelfTest returns an error if failover wouldn't work with the new settings.
+// If the self-test has to be skipped, it only prints a note.
+func runSelfTest(ctx context.Context, w io.Writer, setup *dovecot.Setup) error {
 	err := selftest.Run(ctx, setup.Server())
 	switch {
 	case errors.Is(err, selftest.ErrSkipped):
@@ -283,7 +297,8 @@ func rehearse(ctx context.Context, w io.Writer, setup *dovecot.Setup) error {
 	return nil
 }
 
-// printPorts says which hosts may reach the new ports. The secret comes last, so that a script can take it.
+// printPorts tells the admin which hosts should be allowed to reach the new
+// ports. The secret is printed last so that scripts can extract it.
 func printPorts(w io.Writer, setup *dovecot.Setup, isDriver bool) {
 	fmt.Fprintf(w, "Restrict port %d to cluster members: LMTP has no authentication.\n", setup.LMTPPort)
 	if setup.DoveadmPort == 0 {
@@ -293,14 +308,15 @@ func printPorts(w io.Writer, setup *dovecot.Setup, isDriver bool) {
 		"Replication traffic is encrypted, but LMTP is not.\n",
 		setup.DoveadmPort, setup.DoveadmPort+1)
 
-	if setup.HasOwnSecret {
+	if setup.HasSiteSecret {
 		fmt.Fprintln(w, "The secret is your existing doveadm_password.")
 	} else if !isDriver {
 		fmt.Fprintf(w, "Paste this secret when \"mailraft dovecot setup --peer\" asks for it on the other server:\n\n%s\n", setup.Secret)
 	}
 }
 
-// enrollSync gets a certificate unless the service has one. The service renews it.
+// enrollSync obtains a client certificate for the replication service, unless
+// it already has one. The service handles renewals itself.
 func (o SetupOptions) enrollSync(ctx context.Context) error {
 	dir := system.Path(o.Sync.IdentityDir)
 	if _, err := boundary.DialAPI(dir); err == nil {
@@ -325,7 +341,9 @@ func (o SetupOptions) enrollSync(ctx context.Context) error {
 	return nil
 }
 
-// logInToPeer tries a secret at the server with a doveadm port. It allows a few seconds for a service that was just started there.
+// logInToPeer checks secret against peer, the other server's doveadm address.
+// It retries refused connections for a few seconds, in case the service there
+// has only just started.
 func logInToPeer(ctx context.Context, peer, secret string) error {
 	const attempts = 5
 	for attempt := 1; ; attempt++ {

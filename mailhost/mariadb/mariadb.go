@@ -1,5 +1,9 @@
-// Package mariadb reads the state of the replication of the MariaDB on this host. Many sites keep their users and passwords
-// there. It changes nothing, and needs no password, because Debian lets root log in by the socket.
+// Package mariadb reports the replication status of the local MariaDB server,
+// where many sites keep their users and passwords. Its entry point is
+// [ListSources].
+//
+// The package is read-only. It doesn't need a password, because Debian lets
+// root log in over the Unix socket.
 package mariadb
 
 import (
@@ -13,39 +17,45 @@ import (
 
 const queryTimeout = 15 * time.Second
 
-// ErrDenied means that root cannot log in by the socket. MariaDB logs each such attempt.
+// ErrDenied means that root can't log in over the Unix socket. Avoid retrying
+// often, because MariaDB logs every attempt.
 var ErrDenied = errors.New("MariaDB denied root login via its socket")
 
-// Source is a server whose changes this MariaDB should fetch. It lacks the texts of errors, because they can quote a password.
+// Source is a server that the local MariaDB replicates from. It omits MariaDB's
+// error messages, which may quote a password.
 type Source struct {
 	Host      string
-	IsWorking bool   // changes are fetched and applied
-	Failure   string // the number of the error that has stopped the replication; empty if it runs, retries, or was stopped by hand
+	IsWorking bool   // both the I/O and SQL threads are running
+	Failure   string // error number that stopped replication; empty if running, retrying or stopped manually
 }
 
-// ListSources returns no sources if MariaDB replicates nothing, and an error if none runs on this host.
+// ListSources returns the configured replication sources, if any. It returns an
+// error if MariaDB isn't running on this host, and ErrDenied if root can't log
+// in.
 func ListSources(ctx context.Context) ([]Source, error) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 
-	// A connection would let mariadb.socket start a MariaDB that the administrator has stopped.
+	// Check with systemd first. Otherwise, socket activation could start a
+	// MariaDB that the admin has stopped.
 	if state, _ := program.Run(ctx, "", "systemctl", "show", "--property=ActiveState", "--value", "mariadb"); state != "active\n" {
 		return nil, errors.New("MariaDB is not running on this host")
 	}
 
-	// A service has no HOME, without which the client would miss a password in /root/.my.cnf.
+	// systemd services don't have HOME set, and the client needs it to find a
+	// password in /root/.my.cnf.
 	table, err := program.Run(ctx, "", "env", "HOME=/root",
 		"mariadb", "--protocol=socket", "--batch", "--column-names", "-e", "show all slaves status")
 	switch {
 	case err == nil:
 		return parseSources(table), nil
-	case strings.Contains(err.Error(), "(28000)"): // the SQLSTATE of each refused login
+	case strings.Contains(err.Error(), "(28000)"): // SQLSTATE for access denied
 		return nil, ErrDenied
 	}
 	return nil, err
 }
 
-// parseSources reads a table with tabs, whose first line names the columns.
+// parseSources parses tab-separated output whose first line holds the column names.
 func parseSources(table string) (sources []Source) {
 	heading, rows, _ := strings.Cut(table, "\n")
 	names := strings.Split(heading, "\t")
@@ -56,7 +66,7 @@ func parseSources(table string) (sources []Source) {
 			row[names[i]] = value
 		}
 
-		// One thread fetches the changes, and another one applies them.
+		// The I/O thread fetches changes, and the SQL thread applies them.
 		s := Source{Host: row["Master_Host"], IsWorking: row["Slave_IO_Running"] == "Yes" && row["Slave_SQL_Running"] == "Yes"}
 		for _, thread := range []string{"IO", "SQL"} {
 			if number := row["Last_"+thread+"_Errno"]; row["Slave_"+thread+"_Running"] == "No" && number != "0" {

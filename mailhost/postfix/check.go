@@ -14,43 +14,46 @@ import (
 	"mailraft/internal/program"
 )
 
-// This file lets a service see whether Postfix still works for the members. It changes nothing, and runs only programs that
-// write no line to the log of a healthy Postfix.
+// This file has the health checks that the watchdog runs against Postfix. They
+// are read-only and run often, so they only use commands that leave nothing in
+// the log of a healthy Postfix.
 
-// Listener is a port on which Postfix receives mail.
+// A Listener is a port on which Postfix accepts mail.
 type Listener struct {
-	Host          string // an address at which this host reaches the port
+	Host          string // address for connecting to it from this host
 	Port          int
-	HasTLS        bool          // TLS begins at once (RFC 8314)
-	IsBehindProxy bool          // it expects a PROXY header
-	Delay         time.Duration // for which postscreen may hold back the greeting
+	HasTLS        bool          // uses implicit TLS (RFC 8314)
+	IsBehindProxy bool          // expects a PROXY protocol header
+	GreetDelay    time.Duration // how long postscreen may delay the greeting; 0 for smtpd
 }
 
-// The columns of master.cf.
+// Column indexes of a master.cf entry.
 const (
 	nameColumn    = 0
 	typeColumn    = 1
 	commandColumn = 7
 )
 
-// usualGreetWait is the default of postscreen_greet_wait.
-const usualGreetWait = 6 * time.Second
+// defaultGreetWait is Postfix's default for postscreen_greet_wait.
+const defaultGreetWait = 6 * time.Second
 
-// ListPublicListeners returns the listeners that other hosts can reach. Those for filters on loopback are left out.
+// ListPublicListeners returns the smtpd and postscreen listeners that other
+// hosts can reach. It omits loopback-only listeners, such as those used by
+// content filters.
 func ListPublicListeners(ctx context.Context) (listeners []Listener, err error) {
 	all, err := readSettings(ctx, "-x")
-	overrides, failure := readSettings(ctx, "-Px")
-	services, unread := program.Run(ctx, "", "postconf", "-M")
-	if err := cmp.Or(err, failure, unread); err != nil {
+	overrides, overridesErr := readSettings(ctx, "-Px")
+	services, servicesErr := program.Run(ctx, "", "postconf", "-M")
+	if err := cmp.Or(err, overridesErr, servicesErr); err != nil {
 		return nil, err
 	}
 
 	for line := range strings.Lines(services) {
-		words := strings.Fields(line)
-		if len(words) <= commandColumn || words[typeColumn] != "inet" {
+		fields := strings.Fields(line)
+		if len(fields) <= commandColumn || fields[typeColumn] != "inet" {
 			continue
 		}
-		name, command := words[nameColumn], words[commandColumn]
+		name, command := fields[nameColumn], fields[commandColumn]
 		if command != "smtpd" && command != "postscreen" {
 			continue
 		}
@@ -66,22 +69,23 @@ func ListPublicListeners(ctx context.Context) (listeners []Listener, err error) 
 			l.HasTLS = strings.EqualFold(get("smtpd_tls_wrappermode"), "yes")
 		} else {
 			wait, _ := time.ParseDuration(strings.TrimSuffix(get("postscreen_greet_wait"), "s") + "s")
-			l.Delay = max(wait, usualGreetWait)
+			l.GreetDelay = max(wait, defaultGreetWait)
 		}
 
-		if l.Host, l.Port = all.findPublicAddress(ctx, name); l.Host != "" {
+		if l.Host, l.Port = all.resolvePublicAddress(ctx, name); l.Host != "" {
 			listeners = append(listeners, l)
 		}
 	}
 	return listeners, nil
 }
 
-// findPublicAddress returns where this host reaches a service of master.cf, such as "smtp" or "192.0.2.1:587". The host is
-// empty if other hosts cannot reach the service.
-func (all Settings) findPublicAddress(ctx context.Context, service string) (host string, port int) {
+// resolvePublicAddress returns the address for connecting from this host to a
+// master.cf service, such as "smtp" or "192.0.2.1:587". The host is empty if
+// the service isn't reachable from other hosts.
+func (all Settings) resolvePublicAddress(ctx context.Context, service string) (host string, port int) {
 	hosts := splitList(all["inet_interfaces"])
-	if own, rest, err := net.SplitHostPort(service); err == nil {
-		hosts, service = []string{own}, rest
+	if boundHost, rest, err := net.SplitHostPort(service); err == nil {
+		hosts, service = []string{boundHost}, rest
 	}
 	port, err := net.DefaultResolver.LookupPort(ctx, "tcp", service)
 	if err != nil {
@@ -100,7 +104,7 @@ func (all Settings) findPublicAddress(ctx context.Context, service string) (host
 			continue
 		}
 
-		addrs, _ := net.DefaultResolver.LookupIP(ctx, "ip", name) // without an address, Postfix does not listen there either
+		addrs, _ := net.DefaultResolver.LookupIP(ctx, "ip", name) // Postfix can't listen on an unresolvable name either
 		for _, addr := range addrs {
 			if !addr.IsLoopback() {
 				return addr.String(), port
@@ -112,40 +116,45 @@ func (all Settings) findPublicAddress(ctx context.Context, service string) (host
 
 func splitList(value string) []string { return strings.Fields(strings.ReplaceAll(value, ",", " ")) }
 
-// CheckConnected returns an error if Postfix no longer passes the mail of these users to the members. connected has the
-// parameters that Connect has set. Settings and tables that cannot be read are no error, because Postfix then keeps the mail.
+// CheckConnected returns an error if Postfix no longer routes mail for users
+// through the members. connected names the parameters that [Routes.Connect]
+// set, and lmtpPorts are Dovecot's local LMTP ports.
+//
+// Unreadable settings and tables aren't reported, because they make Postfix
+// defer mail rather than bypass the members.
 func CheckConnected(ctx context.Context, connected Settings, users, lmtpPorts []string) error {
 	all, err := readSettings(ctx, "-x")
-	entry, failure := program.Run(ctx, "", "postconf", "-M", "mailraft/unix")
-	if err != nil || failure != nil {
+	entry, entryErr := program.Run(ctx, "", "postconf", "-M", "mailraft/unix")
+	if err != nil || entryErr != nil {
 		return nil
 	}
 
-	for _, name := range append(slices.Clone(transports), transportParameter) {
+	for _, name := range append(slices.Clone(transportParameters), ourTransportParameter) {
 		if _, isConnected := connected[name]; isConnected && !strings.HasPrefix(all[name], Transport(nil)) {
 			return fmt.Errorf("%s is %q", name, all[name])
 		}
 	}
-	if words := strings.Fields(entry); len(words) <= commandColumn || words[commandColumn] != "smtp" {
+	if fields := strings.Fields(entry); len(fields) <= commandColumn || fields[commandColumn] != "smtp" {
 		return errors.New("the mailraft service is missing from master.cf")
 	}
-	if !hasService(ctx, NoticeService) && ctx.Err() == nil {
-		return fmt.Errorf("bounce listener %s is missing from master.cf", noticeAddress)
+	if !hasService(ctx, BounceService) && ctx.Err() == nil {
+		return fmt.Errorf("bounce listener %s is missing from master.cf", bounceAddress)
 	}
 
-	ways, err := FindWays(ctx, users, lmtpPorts)
+	routes, err := DetectRoutes(ctx, users, lmtpPorts)
 	if ctx.Err() != nil {
 		return nil
 	}
-	return cmp.Or(err, ways.findBypass())
+	return cmp.Or(err, routes.checkBypass())
 }
 
-// CheckFallback returns an error if Postfix falls back to the member at ownAddr,
-// this server's IP address. That happens when main.cf is copied from the other
-// server. Unreadable settings are left for other checks to report.
+// CheckFallback returns an error if Postfix's fallback member is at ownAddr,
+// this server's IP address, instead of on the other server. That happens when
+// main.cf is copied between the servers. Unreadable settings are left for other
+// checks to report.
 func CheckFallback(ctx context.Context, ownAddr string) error {
 	all, _ := readSettings(ctx, "-x")
-	for _, name := range append(slices.Clone(transports), transportParameter) {
+	for _, name := range append(slices.Clone(transportParameters), ourTransportParameter) {
 		first, fallback, _ := strings.Cut(all[name], ",")
 		if strings.HasPrefix(first, Transport(nil)) && strings.Contains(fallback, "["+ownAddr+"]") {
 			return fmt.Errorf("%s falls back to %s, probably because main.cf was copied from the other server", name, ownAddr)
@@ -154,37 +163,40 @@ func CheckFallback(ctx context.Context, ownAddr string) error {
 	return nil
 }
 
-// findBypass returns an error if a way leads to Dovecot without passing the members.
-func (w Ways) findBypass() error {
-	for _, name := range transports {
-		if _, isFound := w.Settings[name]; isFound {
+// checkBypass returns an error if any route delivers to Dovecot without going
+// through the members.
+func (r Routes) checkBypass() error {
+	for _, name := range transportParameters {
+		if _, isFound := r.Settings[name]; isFound {
 			return fmt.Errorf("%s delivers directly to Dovecot", name)
 		}
 	}
 
-	plan := w.planTranslations()
-	for _, list := range tableLists {
-		isTranslated := plan[list] == w.own[list] && plan[translationsList] == w.own[translationsList]
-		if len(w.rows[list]) > 0 && !isTranslated {
-			return fmt.Errorf("%s delivers directly to Dovecot via %s", list, strings.Join(w.rows[list], " and "))
+	plan := r.planTranslations()
+	for _, list := range tableParameters {
+		isTranslated := plan[list] == r.explicit[list] && plan[translationsParameter] == r.explicit[translationsParameter]
+		if len(r.inTables[list]) > 0 && !isTranslated {
+			return fmt.Errorf("%s delivers directly to Dovecot via %s", list, strings.Join(r.inTables[list], " and "))
 		}
 	}
 
-	if w.Filter != "" && AskFilter(w.Filter) == LMTPBackend {
-		return fmt.Errorf("the filter at %s delivers to Dovecot, so mail is stuck in the Postfix queue", w.Filter)
+	if r.Filter != "" && ProbeFilter(r.Filter) == LMTPBackend {
+		return fmt.Errorf("the filter at %s delivers to Dovecot, so mail is stuck in the Postfix queue", r.Filter)
 	}
 	return nil
 }
 
-// Queue describes the mail in Postfix.
+// Queue summarizes the Postfix queue.
 type Queue struct {
 	Messages int
-	Overdue  int    // messages for mailboxes that are too old, and not on hold
-	Reason   string // why one of the overdue messages was deferred; empty if none was tried
+	Overdue  int    // see ReadQueue
+	Reason   string // why one of the overdue messages was deferred; empty if none has been tried
 }
 
-// ReadQueue describes the queue. A message is overdue if it has arrived before a time, and waits for one of Dovecot's users.
-func ReadQueue(ctx context.Context, users []string, before time.Time) (q Queue, err error) {
+// ReadQueue returns a summary of the Postfix queue. A message is overdue if it
+// arrived before cutoff, isn't on hold, and has a pending recipient among
+// Dovecot's users.
+func ReadQueue(ctx context.Context, users []string, cutoff time.Time) (q Queue, err error) {
 	all, err := readSettings(ctx, "-x")
 	if err != nil {
 		return q, err
@@ -193,10 +205,10 @@ func ReadQueue(ctx context.Context, users []string, before time.Time) (q Queue, 
 	if err != nil {
 		return q, err
 	}
-	return all.parseQueue(listing, users, before), nil
+	return all.parseQueue(listing, users, cutoff), nil
 }
 
-// queueEntry is a line of "postqueue -j".
+// A queueEntry is one line of "postqueue -j" output.
 type queueEntry struct {
 	ID         string `json:"queue_id"`
 	Queue      string `json:"queue_name"`
@@ -207,8 +219,8 @@ type queueEntry struct {
 	} `json:"recipients"`
 }
 
-func (all Settings) parseQueue(listing string, users []string, before time.Time) (q Queue) {
-	isMailbox := all.matchMailboxes(users)
+func (all Settings) parseQueue(listing string, users []string, cutoff time.Time) (q Queue) {
+	isMailbox := all.mailboxMatcher(users)
 	for line := range strings.Lines(listing) {
 		q.Messages++
 
@@ -216,7 +228,7 @@ func (all Settings) parseQueue(listing string, users []string, before time.Time)
 		if json.Unmarshal([]byte(line), &m) != nil {
 			continue
 		}
-		if isOverdue := m.Queue != "hold" && m.Arrival < before.Unix(); !isOverdue {
+		if isOverdue := m.Queue != "hold" && m.Arrival < cutoff.Unix(); !isOverdue {
 			continue
 		}
 
@@ -231,8 +243,11 @@ func (all Settings) parseQueue(listing string, users []string, before time.Time)
 	return q
 }
 
-// matchMailboxes returns a function that reports whether an address belongs to one of Dovecot's users.
-func (all Settings) matchMailboxes(users []string) func(address string) bool {
+// mailboxMatcher returns a function that reports whether an address belongs to
+// one of users, ignoring case and address extensions. A username without a
+// domain matches in every domain listed in mydestination or
+// virtual_mailbox_domains.
+func (all Settings) mailboxMatcher(users []string) func(address string) bool {
 	mailboxes := map[string]bool{}
 	for _, name := range users {
 		name = strings.ToLower(name)
@@ -247,12 +262,13 @@ func (all Settings) matchMailboxes(users []string) func(address string) bool {
 
 	return func(address string) bool {
 		address = strings.ToLower(address)
-		return mailboxes[address] || mailboxes[all.dropExtension(address)]
+		return mailboxes[address] || mailboxes[all.stripExtension(address)]
 	}
 }
 
-// dropExtension turns an address such as anna+news@example.org into anna@example.org.
-func (all Settings) dropExtension(address string) string {
+// stripExtension removes the address extension, turning anna+news@example.org
+// into anna@example.org.
+func (all Settings) stripExtension(address string) string {
 	local, domain, _ := strings.Cut(address, "@")
 	if i := strings.IndexAny(local, all["recipient_delimiter"]); i > 0 {
 		local = local[:i]

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// addServices adds lines to the master.cf of useConfig.
+// addServices adds lines to the master.cf created by useConfig.
 func addServices(t *testing.T, lines string) {
 	path := filepath.Join(os.Getenv("MAIL_CONFIG"), "master.cf")
 	if err := os.WriteFile(path, []byte(masterFile+lines), 0o644); err != nil {
@@ -29,7 +29,7 @@ func TestOnlyPublicListenersAreListed(t *testing.T) {
 `
 	own := Listener{Host: "192.0.2.7", Port: 587, IsBehindProxy: true}
 	at := func(host string) []Listener {
-		return []Listener{{Host: host, Port: 25, Delay: usualGreetWait}, {Host: host, Port: 465, HasTLS: true}, own}
+		return []Listener{{Host: host, Port: 25, GreetDelay: defaultGreetWait}, {Host: host, Port: 465, HasTLS: true}, own}
 	}
 
 	for text, want := range map[string][]Listener{
@@ -77,7 +77,7 @@ func TestEachBypassIsFound(t *testing.T) {
 		connected + "transport_maps = inline:{example.org=dovecot}\n": "transport_maps delivers directly to Dovecot",
 	} {
 		useConfig(t, text)
-		addServices(t, service+"\n"+noticeAddress+noticeListener+"\n")
+		addServices(t, transportEntry+"\n"+bounceAddress+bounceListener+"\n")
 		if got := check(); !strings.Contains(got, want) {
 			t.Errorf("%s: got %q; want %q", text, got, want)
 		}
@@ -87,7 +87,7 @@ func TestEachBypassIsFound(t *testing.T) {
 	if got := check(); !strings.Contains(got, "mailraft service is missing from master.cf") {
 		t.Errorf("without our service: got %q", got)
 	}
-	addServices(t, service+"\n")
+	addServices(t, transportEntry+"\n")
 	if got := check(); !strings.Contains(got, "bounce listener") {
 		t.Errorf("without the listener for bounces: got %q", got)
 	}

@@ -12,40 +12,47 @@ import (
 	"mailraft/internal/program"
 )
 
-// Users must not notice that their mail takes a new way. This file finds what the old way did besides storing the mail: the
-// header fields that it added, which Sieve rules may test, and for how long it retried.
+// Rerouting mail through the members should be invisible to users. This file
+// preserves two side effects of the original route: how long it retried, and
+// the headers it added, which Sieve rules may depend on.
 //
-//   - Our service adds X-Original-To, because only Postfix knows the address before its aliases.
-//   - Dovecot's LMTP adds Delivered-To if a message has one recipient. Our service must not add a second one.
-//   - Dovecot's LMTP always adds Return-Path.
+//   - X-Original-To is added by our Postfix transport, because only Postfix
+//     knows the address before alias expansion.
+//   - Delivered-To is added by Dovecot's LMTP server if the transaction has a
+//     single recipient, so our transport must not add another.
+//   - Return-Path is always added by Dovecot's LMTP server.
 //
-// The first two fields need a transaction for each recipient, so only a site that had them gets such a limit. If possible,
-// the members split a message when they deliver it, because they then store it only once.
+// The first two require one transaction per recipient, so we only impose that
+// limit on sites that already had these headers. Where possible, the members
+// split the message at delivery time, which lets them store it just once.
 
 const (
-	limitSuffix    = "_destination_recipient_limit" // follows the name of a service
+	limitSuffix    = "_destination_recipient_limit" // appended to a transport name
 	recipientLimit = "mailraft" + limitSuffix
 
-	memberRecipients = "1000" // as many as a member accepts by default; Postfix would split a message after 50
+	memberMaxRecipients = "1000" // a member's default limit; Postfix's is only 50
 )
 
-// flagsAttribute matches the flags of pipe(8) and lmtp(8) in master.cf.
+// flagsAttribute matches the flags attribute of a pipe(8) or lmtp(8) entry in
+// master.cf.
 var flagsAttribute = regexp.MustCompile(`\sflags=(\S*)`)
 
-// builtInFlags stands for the fields that local(8) and virtual(8) add without any flags.
+// builtInFlags are the flags equivalent to the headers that local(8) and
+// virtual(8) add by default: Delivered-To and X-Original-To.
 const builtInFlags = "DO"
 
-// keepFields records the header fields that a transport to Dovecot adds.
-func (s *search) keepFields(ctx context.Context, transport string) {
+// recordHeaders records which headers an existing transport to Dovecot adds,
+// and whether preserving them requires a recipient limit.
+func (s *detector) recordHeaders(ctx context.Context, transport string) {
 	name, _, _ := strings.Cut(transport, ":")
-	name = cmp.Or(name, "local") // without a mailbox_transport, the local agent runs mailbox_command
+	name = cmp.Or(name, "local") // without mailbox_transport, local(8) runs mailbox_command
 	entry, _ := program.Run(ctx, "", "postconf", "-M", name+"/unix")
-	words := strings.Fields(entry)
-	if len(words) <= commandColumn {
+	fields := strings.Fields(entry)
+	if len(fields) <= commandColumn {
 		return
 	}
 
-	command, flags := words[commandColumn], ""
+	command, flags := fields[commandColumn], ""
 	if command == "local" || command == "virtual" {
 		flags = builtInFlags
 	} else if match := flagsAttribute.FindStringSubmatch(entry); match != nil {
@@ -54,28 +61,35 @@ func (s *search) keepFields(ctx context.Context, transport string) {
 	s.AddsOriginalTo = s.AddsOriginalTo || strings.Contains(flags, "O")
 	s.AddsDeliveredTo = s.AddsDeliveredTo || strings.Contains(flags, "D")
 
-	getsFieldFromDovecot := command == "lmtp" && s.all[name+limitSuffix] == "1"
-	if strings.ContainsAny(flags, "DO") || getsFieldFromDovecot {
+	dovecotAddsHeader := command == "lmtp" && s.all[name+limitSuffix] == "1"
+	if strings.ContainsAny(flags, "DO") || dovecotAddsHeader {
 		s.Settings[recipientLimit] = ""
 	}
 }
 
-// SplitsAtDelivery reports whether the members must give Dovecot one recipient at a time. old is as for Plan.
-// Postfix must split the message itself for X-Original-To, because ORCPT cannot replace that field: any sender can choose it.
-// It also does so for a filter, which may decide for each recipient.
-func (w Ways) SplitsAtDelivery(old Settings) bool {
+// SplitsAtDelivery reports whether the members, rather than Postfix, must split
+// messages so that Dovecot gets one recipient per transaction. See
+// [Routes.Plan] for old.
+//
+// Postfix has to do the splitting if X-Original-To is needed. The members can't
+// derive that header from ORCPT, which any sender can set. Postfix also splits
+// messages for a filter, which may treat each recipient differently.
+func (r Routes) SplitsAtDelivery(old Settings) bool {
 	_, needsLimit := old[recipientLimit]
-	return needsLimit && !w.AddsOriginalTo && w.Filter == ""
+	return needsLimit && !r.AddsOriginalTo && r.Filter == ""
 }
 
 const day = 24 * time.Hour
 
-// timeUnits are those of postconf(5). The lifetime of the queue is in days if it has no unit.
+// timeUnits maps the time suffixes in postconf(5) to durations. The default
+// unit for maximal_queue_lifetime is days.
 var timeUnits = map[string]time.Duration{"s": time.Second, "m": time.Minute, "h": time.Hour, "d": day, "w": 7 * day, "": day}
 
-// ReadLifetime returns for how long the members must retry mail to do as Postfix does. That is at least an hour, so that
-// no mail is returned during a failover, and at most the 90 days that the members allow.
-func ReadLifetime(ctx context.Context) (time.Duration, error) {
+// ReadQueueLifetime returns how long the members should retry a message to
+// match Postfix's maximal_queue_lifetime. The result is at least an hour, so
+// that mail doesn't bounce during a failover, and at most 90 days, the longest
+// that the members allow.
+func ReadQueueLifetime(ctx context.Context) (time.Duration, error) {
 	all, err := readSettings(ctx, "-x")
 	if err != nil {
 		return 0, err

@@ -10,24 +10,28 @@ import (
 	"mailraft/internal/system"
 )
 
-// Some sites have a filter such as spampd between Postfix and Dovecot, which passes each command on. The filter stays in the
-// path: Postfix speaks SMTP to it, and the administrator lets it deliver to the member instead of Dovecot. While only one of
-// these two changes is made, Dovecot refuses the SMTP, and our service keeps the mail because of soft_bounce.
+// Some sites run a filtering proxy such as spampd between Postfix and Dovecot.
+// It relays each command as is, and we keep it in the path. That takes two
+// changes: we switch Postfix from LMTP to SMTP, and the admin points the filter
+// at the member instead of Dovecot. In between, Dovecot rejects the SMTP
+// commands, but soft_bounce on our transport keeps the mail queued.
 
-// filterTimeout is short, because the service of the host asks each minute.
+// filterTimeout is short because mailraft-host probes the filter every minute.
 const filterTimeout = 5 * time.Second
 
-// FindFilter returns the address of such a filter as HOST:PORT, or "". lmtpPorts are the ports of Dovecot's LMTP on this host.
-func FindFilter(ctx context.Context, lmtpPorts []string) string {
-	all, _ := readSettings(ctx, "-x") // FindWays reports a failure
-	return all.findFilter(ctx, lmtpPorts)
+// DetectFilter returns the host:port of the filtering proxy that
+// virtual_transport points to, or "" if there is none. lmtpPorts are Dovecot's
+// local LMTP ports.
+func DetectFilter(ctx context.Context, lmtpPorts []string) string {
+	all, _ := readSettings(ctx, "-x") // DetectRoutes reports this error
+	return all.detectFilter(ctx, lmtpPorts)
 }
 
-func (all Settings) findFilter(ctx context.Context, lmtpPorts []string) string {
+func (all Settings) detectFilter(ctx context.Context, lmtpPorts []string) string {
 	transport := all["virtual_transport"]
-	host, port := findLocalHop(transport)
-	isConnected := strings.HasPrefix(transport, Transport(nil)) && !strings.Contains(transport, ",") // the members are two
-	isOtherLMTP := all.findAgent(ctx, transport) == lmtpAgent && !leadsHere(transport, lmtpPorts)
+	host, port := localNextHop(transport)
+	isConnected := strings.HasPrefix(transport, Transport(nil)) && !strings.Contains(transport, ",") // a route to the members has two hops
+	isOtherLMTP := all.classifyTransport(ctx, transport) == lmtpAgent && !isLocalDovecot(transport, lmtpPorts)
 	isFilter := isConnected || isOtherLMTP
 	if host == "" || !isFilter {
 		return ""
@@ -38,34 +42,35 @@ func (all Settings) findFilter(ctx context.Context, lmtpPorts []string) string {
 // Backend is the kind of server to which a filter delivers.
 type Backend int
 
-// These are the results of AskFilter.
+// Results of [ProbeFilter].
 const (
-	NoBackend   Backend = iota // the filter or its server does not answer
+	NoBackend   Backend = iota // no usable reply from the filter or its backend
 	LMTPBackend                // Dovecot
-	SMTPBackend                // the member
+	SMTPBackend                // a mailraft member
 )
 
-// AskFilter finds out where the filter at an address delivers. It sends no message.
-func AskFilter(address string) Backend {
+// ProbeFilter determines where the filter at address delivers, based on its
+// reply to EHLO. It doesn't send any mail.
+func ProbeFilter(address string) Backend {
 	c, err := system.Dial(context.Background(), address, filterTimeout)
 	if err != nil {
 		return NoBackend
 	}
 	defer c.Close()
-	_ = c.SetDeadline(time.Now().Add(filterTimeout)) // an open connection accepts it
+	_ = c.SetDeadline(time.Now().Add(filterTimeout)) // can't fail on an open connection
 
 	session := textproto.NewConn(c)
 	if _, _, err := session.ReadResponse(2); err != nil {
 		return NoBackend
 	}
-	_ = session.PrintfLine("EHLO localhost") // the reply shows a failure
+	_ = session.PrintfLine("EHLO localhost") // a write error shows up as a missing reply
 	code, _, _ := session.ReadResponse(2)
 	_ = session.PrintfLine("QUIT")
 
 	switch code / 100 {
 	case 2:
 		return SMTPBackend
-	case 5: // RFC 2033, section 4.1
+	case 5: // LMTP servers reject EHLO (RFC 2033, section 4.1)
 		return LMTPBackend
 	}
 	return NoBackend

@@ -11,13 +11,13 @@ import (
 
 var recordedLMTPPorts = []string{"24"}
 
-func listRecordedUsers(h *hosttest.Host) []string { return strings.Fields(h.Answers["doveadm user *"]) }
+func listRecordedUsers(h *hosttest.Host) []string { return strings.Fields(h.Outputs["doveadm user *"]) }
 
 func TestGoldenPlans(t *testing.T) {
 	hosttest.CompareSites(t, "plans", func(t *testing.T, h *hosttest.Host) (string, error) {
 		ctx, users, before := t.Context(), listRecordedUsers(h), h.DescribePostfix()
-		ways, err := FindWays(ctx, users, recordedLMTPPorts)
-		if err := errors.Join(err, CheckNoticePort(ctx)); err != nil {
+		ways, err := DetectRoutes(ctx, users, recordedLMTPPorts)
+		if err := errors.Join(err, CheckBouncePort(ctx)); err != nil {
 			return "", err
 		}
 		if CheckConnected(ctx, ways.Settings, users, recordedLMTPPorts) == nil {
@@ -26,7 +26,7 @@ func TestGoldenPlans(t *testing.T) {
 
 		h.Must(ways.Connect(ctx, ways.Plan(ways.Settings, members)))
 		h.Must(CheckConnected(ctx, ways.Settings, users, recordedLMTPPorts))
-		lifetime, err := ReadLifetime(ctx)
+		lifetime, err := ReadQueueLifetime(ctx)
 		h.Must(err)
 
 		result := fmt.Sprintf("lifetime: %v\nfilter: %q\nsamples for LMTP: %q\n", lifetime, ways.Filter, ways.Samples)
@@ -36,7 +36,7 @@ func TestGoldenPlans(t *testing.T) {
 			}
 		}
 
-		h.Must(errors.Join(Disconnect(ctx, ways.Settings), CloseNoticePort(ctx)))
+		h.Must(errors.Join(Disconnect(ctx, ways.Settings), RemoveBounceListener(ctx)))
 		if left := hosttest.Diff(before, h.DescribePostfix()); left != "" {
 			t.Errorf("the way back leaves:\n%s", left)
 		}
@@ -44,7 +44,7 @@ func TestGoldenPlans(t *testing.T) {
 	})
 }
 
-func TestGoldenRefusals(t *testing.T) {
+func TestGoldenRejections(t *testing.T) {
 	var all string
 	for _, c := range []struct{ site, flag, setting string }{
 		{hosttest.BaseSite, "-e", "inet_protocols=ipv6"},
@@ -54,8 +54,8 @@ func TestGoldenRefusals(t *testing.T) {
 	} {
 		h := hosttest.New(t, c.site)
 		h.Postconf(c.flag, c.setting)
-		_, err := FindWays(t.Context(), listRecordedUsers(h), recordedLMTPPorts)
-		all += fmt.Sprintf("==== %s with %s\n%v\n", c.site, c.setting, errors.Join(err, CheckNoticePort(t.Context())))
+		_, err := DetectRoutes(t.Context(), listRecordedUsers(h), recordedLMTPPorts)
+		all += fmt.Sprintf("==== %s with %s\n%v\n", c.site, c.setting, errors.Join(err, CheckBouncePort(t.Context())))
 	}
 	hosttest.Compare(t, "refusals", all)
 }

@@ -1,6 +1,13 @@
-// Package postfix lets the Postfix of this host pass the mail for Dovecot to the members, and undoes that.
+// Package postfix reconfigures the local Postfix to send mailbox deliveries
+// through the mailraft members instead of straight to Dovecot. It only changes
+// final delivery, leaving the site's domains, aliases, filters and outgoing
+// mail alone.
 //
-// It changes only the settings that store mail in mailboxes. Postfix keeps its domains, aliases, filters and outgoing mail.
+// Start with [DetectRoutes], which works out how Postfix currently reaches
+// Dovecot. [Routes.Plan] computes the new main.cf [Settings], [Routes.Connect]
+// applies them, and [Disconnect] restores the originals. The package also has
+// health checks, such as [CheckConnected], and functions for inspecting and
+// flushing the queue.
 package postfix
 
 import (
@@ -18,10 +25,16 @@ import (
 	"mailraft/internal/system"
 )
 
-// service is the line for master.cf. Its options keep the site's rules for outgoing mail away from this hop. Because of
-// soft_bounce, Postfix keeps mail that a member refuses. It uses no TLS on loopback, where a filter could not read along.
-// The last two options keep it from taking a member for itself.
-const service = "mailraft unix - - n - - smtp -o syslog_name=postfix/mailraft -o soft_bounce=yes " +
+// transportEntry is the master.cf entry for our transport, an SMTP client that
+// delivers to the members. Most of its options stop the site's settings for
+// outgoing mail from applying to this hop. In addition:
+//
+//   - soft_bounce keeps mail queued if a member rejects it.
+//   - STARTTLS is ignored on loopback, because a filtering proxy couldn't read
+//     an encrypted session.
+//   - inet_interfaces and myhostname are overridden so that Postfix's loop
+//     detection doesn't mistake a member for Postfix itself.
+const transportEntry = "mailraft unix - - n - - smtp -o syslog_name=postfix/mailraft -o soft_bounce=yes " +
 	"-o smtp_connect_timeout=5s -o smtp_send_xforward_command=yes " +
 	"-o smtp_tls_security_level=may -o smtp_tls_wrappermode=no -o smtp_tls_policy_maps= -o smtp_sasl_auth_enable=no " +
 	"-o smtp_bind_address= -o smtp_bind_address6= -o smtp_fallback_relay= -o smtp_generic_maps= -o smtp_body_checks= " +
@@ -29,105 +42,120 @@ const service = "mailraft unix - - n - - smtp -o syslog_name=postfix/mailraft -o
 	"-o smtp_discard_ehlo_keyword_address_maps=inline:{{127.0.0.1=starttls,silent-discard}} " +
 	"-o inet_interfaces=localhost -o myhostname=postfix.localhost"
 
-// impatience lets Postfix soon try the other member if one hangs. A filter must not get this option. It greets only when one of
-// its few processes is free, so each burst of mail would be deferred for minutes.
-const impatience = " -o smtp_helo_timeout=10s"
+// shortHeloTimeout makes Postfix move on to the other member quickly if the
+// first one hangs. It must not be used with a filter, which only sends its
+// greeting when one of its few workers is free. Every burst of mail would be
+// deferred for minutes.
+const shortHeloTimeout = " -o smtp_helo_timeout=10s"
 
-// transports are the parameters that can name the way to the mailboxes.
-var transports = []string{"virtual_transport", "mailbox_transport", "local_transport", "relay_transport", "fallback_transport"}
+// transportParameters are the main.cf parameters that can route mail to the mailboxes.
+var transportParameters = []string{"virtual_transport", "mailbox_transport", "local_transport", "relay_transport", "fallback_transport"}
 
-// dovecotProgram matches a command that stores mail in Dovecot.
+// dovecotProgram matches a command that runs Dovecot's local delivery agent.
 var dovecotProgram = regexp.MustCompile(`dovecot-lda|dovecot/deliver`)
 
-// verifyPrefix and the name of a transport or of its tables name the way on which reject_unverified_recipient asks for a user.
-// That way must go on leading to Dovecot, because the members accept each address, and its mail would bounce.
+// verifyPrefix is prepended to a transport or table parameter to override it
+// for address verification (reject_unverified_recipient). Verification probes
+// must keep going to Dovecot. The members accept any address, so Postfix would
+// otherwise accept mail for unknown users and bounce it later.
 const verifyPrefix = "address_verify_"
 
-// Settings has parameters of main.cf by their names. An empty value means that the file does not set the parameter.
+// Settings maps main.cf parameter names to values. An empty value means that
+// the parameter isn't set in the file.
 type Settings map[string]string
 
-// IsRunning reports whether this host has a Postfix that runs.
+// IsRunning reports whether Postfix is running on this host.
 func IsRunning(ctx context.Context) bool {
 	_, err := program.Run(ctx, "", "postfix", "status")
 	return err == nil
 }
 
-// FreePortsCommand frees the ports of Postfix, which still sends the mail of local programs.
+// FreePortsCommand is a shell command that disables Postfix's network
+// listeners. Postfix will still send mail submitted by local programs.
 const FreePortsCommand = "postconf -e master_service_disable=inet && systemctl restart postfix"
 
-// SwallowsMail reports whether a sendmail program belongs to a Postfix that is stopped. It then takes mail, and sends none.
+// SwallowsMail reports whether the sendmail program at the given path belongs
+// to a stopped Postfix, in which case it accepts mail but doesn't send it.
 func SwallowsMail(ctx context.Context, sendmail string) bool {
-	own, err := program.Run(ctx, "", "postconf", "-dh", "sendmail_path")
-	belongsToPostfix := err == nil && strings.TrimSpace(own) == sendmail
+	postfixSendmail, err := program.Run(ctx, "", "postconf", "-dh", "sendmail_path")
+	belongsToPostfix := err == nil && strings.TrimSpace(postfixSendmail) == sendmail
 	return belongsToPostfix && !IsRunning(ctx)
 }
 
-// Ways describes how Postfix stores mail in the mailboxes.
-type Ways struct {
-	Settings Settings // the parameters that must change, with the values that the way back restores
-	Filter   string   // the result of FindFilter
-	// Samples are addresses as Postfix will pass them on. Dovecot's LMTP must accept them, because it looks up users in
-	// another way than the present agent. There are none if Postfix uses LMTP already.
+// Routes describes the ways in which Postfix delivers to Dovecot's mailboxes.
+type Routes struct {
+	Settings Settings // parameters to change, with the values to restore on uninstall
+	Filter   string   // host:port of the filtering proxy, if any; see DetectFilter
+	// Samples are recipient addresses in the form that Postfix will pass on.
+	// The caller should check that Dovecot accepts them over LMTP, which looks
+	// up users differently from the current delivery agent. It's empty if
+	// Postfix already uses LMTP.
 	Samples    []string
-	Delimiters string // each of them can begin the detail of an address
+	Delimiters string // recipient_delimiter: characters that start an address extension
 
-	// These say whether a way adds the header fields X-Original-To and Delivered-To; see delivery.go.
+	// AddsOriginalTo and AddsDeliveredTo report whether any route adds the
+	// X-Original-To and Delivered-To headers. See delivery.go.
 	AddsOriginalTo, AddsDeliveredTo bool
 
-	own  Settings            // as main.cf has them
-	rows map[string][]string // the results of tables that lead to Dovecot, by the parameter that lists the tables
+	explicit Settings            // parameters set in main.cf, unexpanded
+	inTables map[string][]string // transports to Dovecot found in lookup tables, by table parameter
 }
 
-// agent is a kind of program that Postfix gives mail to.
+// An agent is a kind of Postfix delivery agent.
 type agent int
 
 const (
-	otherAgent   agent = iota // it stores nothing in the mailboxes
-	lmtpAgent                 // the LMTP client
-	directAgent               // dovecot-lda, or the agent virtual
-	wrappedAgent              // dovecot-lda behind another program, such as a spam filter
+	otherAgent   agent = iota // doesn't deliver to the mailboxes
+	lmtpAgent                 // lmtp(8)
+	directAgent               // dovecot-lda or virtual(8)
+	wrappedAgent              // dovecot-lda run by another program, such as a spam filter
 )
 
-// search is the state of FindWays.
-type search struct {
-	Ways
-	all              Settings // expanded, and with the defaults
+// A detector holds the state of one DetectRoutes call.
+type detector struct {
+	Routes
+	all              Settings // every parameter, expanded, including defaults
 	users, lmtpPorts []string
-	failures         []error
+	errs             []error
 }
 
-// FindWays returns the ways to the mailboxes of these users of Dovecot. Its error has each way that mailraft cannot replace,
-// such as one that does more than store the mail. lmtpPorts are the ports of Dovecot's LMTP on this host.
-func FindWays(ctx context.Context, users, lmtpPorts []string) (Ways, error) {
+// DetectRoutes returns the routes by which Postfix delivers to the given
+// Dovecot users. lmtpPorts are Dovecot's local LMTP ports.
+//
+// The error lists every route that mailraft can't replace, such as one that
+// does more than store mail. The remaining routes are still returned.
+func DetectRoutes(ctx context.Context, users, lmtpPorts []string) (Routes, error) {
 	all, err := readSettings(ctx, "-x")
-	own, failure := readSettings(ctx, "-n")
-	if err := cmp.Or(err, failure); err != nil {
-		return Ways{}, err
+	explicit, explicitErr := readSettings(ctx, "-n")
+	if err := cmp.Or(err, explicitErr); err != nil {
+		return Routes{}, err
 	}
-	s := &search{all: all, users: users, lmtpPorts: lmtpPorts}
-	s.Ways = Ways{Settings: Settings{}, Filter: all.findFilter(ctx, lmtpPorts), own: own, rows: map[string][]string{}}
+	s := &detector{all: all, users: users, lmtpPorts: lmtpPorts}
+	s.Routes = Routes{Settings: Settings{}, Filter: all.detectFilter(ctx, lmtpPorts), explicit: explicit, inTables: map[string][]string{}}
 
 	s.Delimiters = all["recipient_delimiter"]
 
 	usesLocal := strings.HasPrefix(all["local_transport"], "local") && all["mailbox_transport"] == ""
-	for _, name := range transports {
+	for _, name := range transportParameters {
 		if name == "mailbox_transport" && usesLocal {
-			s.searchLocalAgent()
+			s.inspectLocalAgent()
 		} else {
-			s.addParameter(name, all.findAgent(ctx, all[name]))
+			s.addParameter(name, all.classifyTransport(ctx, all[name]))
 		}
 		if _, isReplaced := s.Settings[name]; isReplaced {
-			s.keepFields(ctx, all[name])
+			s.recordHeaders(ctx, all[name])
 		}
 	}
-	for _, list := range tableLists {
-		s.searchTables(ctx, list)
+	for _, list := range tableParameters {
+		s.inspectTables(ctx, list)
 	}
-	return s.Ways, errors.Join(s.failures...)
+	return s.Routes, errors.Join(s.errs...)
 }
 
-// searchLocalAgent finds the way of system users. mailbox_transport can replace it, because it precedes mailbox_command.
-func (s *search) searchLocalAgent() {
+// inspectLocalAgent checks how local(8) delivers to system users. We can
+// override that by setting mailbox_transport, which takes precedence over
+// mailbox_command.
+func (s *detector) inspectLocalAgent() {
 	a := classifyCommand(s.all["mailbox_command"])
 	s.addParameter("mailbox_transport", a)
 
@@ -136,72 +164,80 @@ func (s *search) searchLocalAgent() {
 		return err == nil
 	})
 	if a == otherAgent && i >= 0 {
-		s.refuse("Postfix or procmail delivers directly to system users such as %s, even on the passive server; hide them from Dovecot, "+
+		s.reject("Postfix or procmail delivers directly to system users such as %s, even on the passive server; hide them from Dovecot, "+
 			"or replace that delivery method with: postconf -e mailbox_command=/usr/lib/dovecot/dovecot-lda && postfix reload", s.users[i])
-		s.addSamples(false) // so that this run also finds the failures that follow
+		s.addSample(false) // report any follow-on problems in the same run
 	}
 }
 
-// addParameter records a parameter if its agent stores mail in Dovecot.
-func (s *search) addParameter(name string, a agent) {
+// addParameter marks the named parameter for replacement if its agent delivers
+// to Dovecot, or records an error if it can't safely be replaced.
+func (s *detector) addParameter(name string, a agent) {
 	isVirtual := name == "virtual_transport"
-	usesFilter := a == lmtpAgent && net.JoinHostPort(findLocalHop(s.all[name])) == s.Filter
+	usesFilter := a == lmtpAgent && net.JoinHostPort(localNextHop(s.all[name])) == s.Filter
 
 	switch {
 	case a == wrappedAgent:
-		s.refuse("mail passes through another program on its way to dovecot-lda, and %s = mailraft would bypass it; "+
+		s.reject("mail passes through another program on its way to dovecot-lda, and %s = mailraft would bypass it; "+
 			"run that program as a milter or a content filter", name)
 	case a == directAgent:
-		s.Settings[name] = s.own[name]
-		s.addSamples(name != "mailbox_transport")
+		s.Settings[name] = s.explicit[name]
+		s.addSample(name != "mailbox_transport")
 	case usesFilter && isVirtual:
-		s.Settings[name] = s.own[name]
-	case usesFilter && s.own[name] != "$virtual_transport":
-		s.refuse("%s also points to the filter at %s; run: postconf -e '%[1]s = $virtual_transport'", name, s.Filter)
-	case a == lmtpAgent && leadsHere(s.all[name], s.lmtpPorts):
-		s.Settings[name] = s.own[name]
-		s.keepVerification(name)
+		s.Settings[name] = s.explicit[name]
+	case usesFilter && s.explicit[name] != "$virtual_transport":
+		s.reject("%s also points to the filter at %s; run: postconf -e '%[1]s = $virtual_transport'", name, s.Filter)
+	case a == lmtpAgent && isLocalDovecot(s.all[name], s.lmtpPorts):
+		s.Settings[name] = s.explicit[name]
+		s.preserveVerification(name)
 	}
 }
 
-// keepVerification records that probes must keep the present value of a parameter, unless the site has given them their own.
-// Postfix has no such parameter for the ways of its local agent.
-func (s *search) keepVerification(name string) {
+// preserveVerification arranges for address verification probes to keep using
+// the named parameter's current value, unless the site already routes them
+// separately. Parameters of local(8), such as mailbox_transport, have no
+// address_verify_ counterpart, so they're skipped.
+func (s *detector) preserveVerification(name string) {
 	_, exists := s.all[verifyPrefix+name]
-	if exists && s.own[verifyPrefix+name] == "" {
+	if exists && s.explicit[verifyPrefix+name] == "" {
 		s.Settings[verifyPrefix+name] = ""
 	}
 }
 
-func (s *search) refuse(format string, args ...any) {
-	s.failures = append(s.failures, fmt.Errorf(format, args...))
+// reject records a route that mailraft can't replace.
+func (s *detector) reject(format string, args ...any) {
+	s.errs = append(s.errs, fmt.Errorf(format, args...))
 }
 
-func (all Settings) findAgent(ctx context.Context, transport string) agent {
+// classifyTransport returns the kind of agent behind a "service:nexthop" value.
+func (all Settings) classifyTransport(ctx context.Context, transport string) agent {
 	name, _, _ := strings.Cut(transport, ":")
-	// An unknown service stores nothing. Without a name, postconf would sleep for a second before it fails.
+	// An unknown service is classified as otherAgent. Use a placeholder for an
+	// empty name, which would make postconf sleep for a second before failing.
 	entry, _ := program.Run(ctx, "", "postconf", "-M", cmp.Or(name, "none")+"/unix")
-	switch words := strings.Fields(entry); {
-	case len(words) <= commandColumn:
+	switch fields := strings.Fields(entry); {
+	case len(fields) <= commandColumn:
 		return otherAgent
-	case words[commandColumn] == "lmtp":
+	case fields[commandColumn] == "lmtp":
 		return lmtpAgent
-	case words[commandColumn] == "virtual" && all["virtual_mailbox_maps"] != "":
+	case fields[commandColumn] == "virtual" && all["virtual_mailbox_maps"] != "":
 		return directAgent
 	}
 	_, command, _ := strings.Cut(entry, "argv=")
 	return classifyCommand(command)
 }
 
-// leadsHere reports whether an LMTP transport names a Unix socket, or one of some ports of this host.
-func leadsHere(transport string, ports []string) bool {
+// isLocalDovecot reports whether an LMTP transport points to a Unix socket, or
+// to one of the given ports on this host.
+func isLocalDovecot(transport string, ports []string) bool {
 	_, hop, _ := strings.Cut(transport, ":")
-	_, port := findLocalHop(transport)
+	_, port := localNextHop(transport)
 	return strings.HasPrefix(hop, "unix:") || slices.Contains(ports, port)
 }
 
-// findLocalHop returns where an LMTP transport connects by TCP (see lmtp(8)). Both results are empty unless that is this host.
-func findLocalHop(transport string) (host, port string) {
+// localNextHop returns the TCP destination of an LMTP transport (see lmtp(8))
+// if it's on this host. Otherwise both results are empty.
+func localNextHop(transport string) (host, port string) {
 	_, hop, _ := strings.Cut(transport, ":")
 	if strings.HasPrefix(hop, "unix:") {
 		return "", ""
@@ -213,7 +249,7 @@ func findLocalHop(transport string) (host, port string) {
 	}
 
 	host = cmp.Or(host, "localhost")
-	probe, err := net.ListenPacket("udp", net.JoinHostPort(host, "0")) // only a local address can be bound
+	probe, err := net.ListenPacket("udp", net.JoinHostPort(host, "0")) // binding only succeeds for a local address
 	if err != nil {
 		return "", ""
 	}
@@ -232,8 +268,9 @@ func classifyCommand(command string) agent {
 	return otherAgent
 }
 
-// addSamples adds the address of one user. Only virtual users have a domain in their name.
-func (s *search) addSamples(isVirtual bool) {
+// addSample adds the address of the first virtual or system user to s.Samples.
+// A user is considered virtual if the username includes a domain.
+func (s *detector) addSample(isVirtual bool) {
 	i := slices.IndexFunc(s.users, func(name string) bool { return strings.Contains(name, "@") == isVirtual })
 	if i < 0 {
 		return
@@ -245,7 +282,8 @@ func (s *search) addSamples(isVirtual bool) {
 	}
 }
 
-// Transport returns the value of a parameter that tries some servers in the given order. A server is "HOST:PORT".
+// Transport returns a transport value that makes our SMTP client try servers in
+// order. Each server is given as host:port.
 func Transport(servers []string) string {
 	var hops []string
 	for _, server := range servers {
@@ -255,24 +293,26 @@ func Transport(servers []string) string {
 	return "mailraft:" + strings.Join(hops, ", ")
 }
 
-// Plan returns the parameters with which all ways lead to a transport. old has the Settings of this search and of earlier ones.
-func (w Ways) Plan(old Settings, transport string) Settings {
+// Plan returns the main.cf settings that redirect every route to transport. old
+// holds the parameters to change and their original values: r.Settings, merged
+// with those saved by earlier runs.
+func (r Routes) Plan(old Settings, transport string) Settings {
 	plan := Settings{}
 	for name := range old {
 		verified, isForProbes := strings.CutPrefix(name, verifyPrefix)
 		switch {
-		case name == translationsList:
-			maps.Copy(plan, w.planTranslations())
-		case name == recipientLimit && w.SplitsAtDelivery(old):
-			plan[name] = memberRecipients
+		case name == translationsParameter:
+			maps.Copy(plan, r.planTranslations())
+		case name == recipientLimit && r.SplitsAtDelivery(old):
+			plan[name] = memberMaxRecipients
 		case name == recipientLimit:
 			plan[name] = "1"
-		case isForProbes && slices.Contains(tableLists, verified):
-			plan[name] = removeTranslators(w.own[verified])
+		case isForProbes && slices.Contains(tableParameters, verified):
+			plan[name] = removeTranslators(r.explicit[verified])
 		case isForProbes:
 			plan[name] = old.resolve(verified)
-		case name == "virtual_transport" && w.Filter != "":
-			plan[name] = Transport([]string{w.Filter})
+		case name == "virtual_transport" && r.Filter != "":
+			plan[name] = Transport([]string{r.Filter})
 		default:
 			plan[name] = transport
 		}
@@ -280,8 +320,9 @@ func (w Ways) Plan(old Settings, transport string) Settings {
 	return plan
 }
 
-// resolve returns the value of a parameter. If that value only refers to another of these parameters, as in
-// "relay_transport = $virtual_transport", it returns the value of the other one.
+// resolve returns the value of the named parameter, following one level of
+// reference to another parameter in s, as in "relay_transport =
+// $virtual_transport".
 func (s Settings) resolve(name string) string {
 	reference, isReference := strings.CutPrefix(s[name], "$")
 	if value := s[strings.Trim(reference, "{}()")]; isReference && value != "" {
@@ -290,17 +331,18 @@ func (s Settings) resolve(name string) string {
 	return s[name]
 }
 
-// Connect adds our services to master.cf, and sets the parameters of a plan. The caller must restart Postfix.
-func (w Ways) Connect(ctx context.Context, plan Settings) error {
-	transport := service
-	if w.Filter == "" {
-		transport += impatience
+// Connect adds our transport and the bounce listener to master.cf, and applies
+// plan to main.cf. The caller must restart Postfix.
+func (r Routes) Connect(ctx context.Context, plan Settings) error {
+	transport := transportEntry
+	if r.Filter == "" {
+		transport += shortHeloTimeout
 	}
-	if w.AddsOriginalTo {
+	if r.AddsOriginalTo {
 		transport += " flags=O"
 	}
 
-	for _, entry := range []string{"mailraft/unix=" + transport, NoticeService + "=" + noticeAddress + noticeListener} {
+	for _, entry := range []string{"mailraft/unix=" + transport, BounceService + "=" + bounceAddress + bounceListener} {
 		if err := configure(ctx, "-M", entry); err != nil {
 			return err
 		}
@@ -308,16 +350,18 @@ func (w Ways) Connect(ctx context.Context, plan Settings) error {
 	return setParameters(ctx, plan)
 }
 
-// Disconnect gives the parameters their old values, and removes the transport. The caller must restart Postfix.
+// Disconnect restores the main.cf values in old, and removes our translator
+// tables and transport. It leaves the bounce listener in place; see
+// [RemoveBounceListener]. The caller must restart Postfix.
 func Disconnect(ctx context.Context, old Settings) error {
-	own, err := readSettings(ctx, "-n")
+	explicit, err := readSettings(ctx, "-n")
 	if err != nil {
 		return err
 	}
 
 	plan := maps.Clone(old)
-	for _, list := range tableLists {
-		if tables := removeTranslators(own[list]); tables != own[list] {
+	for _, list := range tableParameters {
+		if tables := removeTranslators(explicit[list]); tables != explicit[list] {
 			plan[list] = tables
 		}
 	}
@@ -327,7 +371,9 @@ func Disconnect(ctx context.Context, old Settings) error {
 	return configure(ctx, "-MX", "mailraft/unix")
 }
 
-// setParameters sets all values in one step, and then removes the empty ones, because they may refer to each other.
+// setParameters applies plan to main.cf, removing parameters with empty values.
+// Parameters may refer to each other, so it sets them all in a single edit
+// before removing any.
 func setParameters(ctx context.Context, plan Settings) error {
 	var set, removed []string
 	for _, name := range slices.Sorted(maps.Keys(plan)) {
@@ -344,6 +390,7 @@ func setParameters(ctx context.Context, plan Settings) error {
 	return configure(ctx, "-X", removed...)
 }
 
+// configure runs postconf with flag and settings. It does nothing if settings is empty.
 func configure(ctx context.Context, flag string, settings ...string) error {
 	if len(settings) == 0 {
 		return nil
@@ -352,7 +399,7 @@ func configure(ctx context.Context, flag string, settings ...string) error {
 	return err
 }
 
-// readSettings returns what postconf prints with a flag.
+// readSettings runs postconf with flag and parses its "name = value" output.
 func readSettings(ctx context.Context, flag string) (Settings, error) {
 	out, err := program.Run(ctx, "", "postconf", flag)
 	found := Settings{}

@@ -22,7 +22,7 @@ virtual unix - n n - - virtual
 dovecot unix - n n - - pipe user=vmail argv=/usr/lib/dovecot/deliver -d ${recipient}
 `
 
-// useConfig lets the programs of Postfix use a main.cf with this text.
+// useConfig points the Postfix tools at a temporary main.cf containing text.
 func useConfig(t *testing.T, text string) {
 	t.Helper()
 	if testing.Short() {
@@ -41,7 +41,7 @@ func useConfig(t *testing.T, text string) {
 	t.Setenv("MAIL_CONFIG", dir)
 }
 
-func TestEachWayToDovecotIsFound(t *testing.T) {
+func TestEachRouteToDovecotIsDetected(t *testing.T) {
 	const verifyParameter = "address_verify_virtual_transport"
 	for text, want := range map[string]Settings{
 		"": {},
@@ -57,7 +57,7 @@ func TestEachWayToDovecotIsFound(t *testing.T) {
 		"transport_maps = inline:{other.example=lmtp:x}":        {},
 	} {
 		useConfig(t, text+"\n")
-		if ways, err := FindWays(t.Context(), []string{"anna@example.org"}, []string{"24"}); err != nil || !maps.Equal(ways.Settings, want) {
+		if ways, err := DetectRoutes(t.Context(), []string{"anna@example.org"}, []string{"24"}); err != nil || !maps.Equal(ways.Settings, want) {
 			t.Errorf("%s: found %q, want %q: %v", text, ways.Settings, want, err)
 		}
 	}
@@ -67,10 +67,11 @@ const members = "mailraft:[127.0.0.1]:2525, [192.0.2.12]:2525"
 
 var testUsers = []string{"anna@example.org", "ben@example.com", "cy@example.net"}
 
-// connect connects Postfix after an earlier run has saved old, and adds to old.
+// connect routes Postfix's deliveries to transport. old holds the original
+// settings saved by earlier runs, and is updated with any new ones.
 func connect(t *testing.T, old Settings, transport string) {
 	t.Helper()
-	ways, err := FindWays(t.Context(), testUsers, nil)
+	ways, err := DetectRoutes(t.Context(), testUsers, nil)
 	maps.Copy(old, ways.Settings)
 	if err := errors.Join(err, ways.Connect(t.Context(), ways.Plan(old, transport))); err != nil {
 		t.Fatal(err)
@@ -80,7 +81,8 @@ func connect(t *testing.T, old Settings, transport string) {
 	}
 }
 
-// The second run is that on a replacement, which has the settings of the survivor.
+// The second run simulates a replacement server, which has the surviving
+// server's settings.
 func TestDisconnectRestoresValuesAndDefaultsAfterTwoRuns(t *testing.T) {
 	useConfig(t, "mailbox_transport = $virtual_transport\nvirtual_mailbox_maps = static:x\n"+
 		"transport_maps = inline:{ example.org=dovecot, a.example=smtp:x }, pipemap:{inline:{a=b}, inline:{b=c}}\n")
@@ -101,7 +103,7 @@ func TestDisconnectRestoresValuesAndDefaultsAfterTwoRuns(t *testing.T) {
 	}
 }
 
-func TestTablesLeadToTheMembersAndKeepTheirPrecedence(t *testing.T) {
+func TestTablesRouteToTheMembersAndKeepTheirPrecedence(t *testing.T) {
 	useConfig(t, "transport_maps = inline:{ example.org=dovecot, example.com=smtp:far }\n"+
 		"  inline:{ example.com=dovecot, example.net=lmtp:unix:private/x, future.example=dovecot }\n")
 	old := Settings{}
@@ -120,7 +122,7 @@ func TestTablesLeadToTheMembersAndKeepTheirPrecedence(t *testing.T) {
 	}
 }
 
-func TestProbesForRecipientsStillLeadToDovecot(t *testing.T) {
+func TestRecipientProbesStillGoToDovecot(t *testing.T) {
 	const lmtp = "lmtp:unix:private/x"
 	for name, value := range map[string]string{"relay_transport": lmtp, "transport_maps": "inline:{example.org=" + lmtp + "}"} {
 		useConfig(t, name+" = "+value+"\n")
@@ -144,27 +146,27 @@ func TestProbesDoNotFollowAReferenceToTheMembers(t *testing.T) {
 	}
 }
 
-func TestOnlyABusyFilterMayTakeLongToGreet(t *testing.T) {
+func TestHeloTimeoutIsShortUnlessThereIsAFilter(t *testing.T) {
 	for transport, isImpatient := range map[string]bool{"lmtp:unix:private/x": true, "lmtp:[127.0.0.1]:10025": false} {
 		useConfig(t, "virtual_transport = "+transport+"\n")
 		old := Settings{}
 		connect(t, old, members)
 		connect(t, old, members)
 
-		if entry, _ := program.Run(t.Context(), "", "postconf", "-M", "mailraft/unix"); strings.Contains(entry, impatience) != isImpatient {
+		if entry, _ := program.Run(t.Context(), "", "postconf", "-M", "mailraft/unix"); strings.Contains(entry, shortHeloTimeout) != isImpatient {
 			t.Errorf("with %s, the service is %s", transport, entry)
 		}
 	}
 }
 
-func TestEachWayThatMailraftCannotReplaceIsNamedAtOnce(t *testing.T) {
+func TestAllUnsupportedRoutesAreReportedTogether(t *testing.T) {
 	useConfig(t, `transport_maps = $both
 both = inline:{ a.example=smtp:x, example.org=lmtp:192.0.2.99 } inline:{ anna@example.org=dovecot }
 virtual_transport = lmtp:[127.0.0.1]:10025
 fallback_transport = lmtp:[127.0.0.1]:10025
 mailbox_command = /usr/bin/spamc -e /usr/lib/dovecot/dovecot-lda
 `)
-	_, err := FindWays(t.Context(), testUsers, nil)
+	_, err := DetectRoutes(t.Context(), testUsers, nil)
 	for _, cause := range []string{"example.org to lmtp:192.0.2.99", "several tables", "fallback_transport also", "way to dovecot-lda"} {
 		if !strings.Contains(fmt.Sprint(err), cause) {
 			t.Errorf("got %v, want an error with %q", err, cause)
@@ -172,23 +174,23 @@ mailbox_command = /usr/bin/spamc -e /usr/lib/dovecot/dovecot-lda
 	}
 }
 
-func TestSamplesHaveTheFormsThatOnlyTheOldAgentMayKnow(t *testing.T) {
+func TestSamplesAreAddressesThatLMTPMightNotAccept(t *testing.T) {
 	for text, want := range map[string][]string{
 		"virtual_transport = lmtp:x":                     nil,
 		"virtual_transport = dovecot":                    {"anna@example.org"},
 		"mailbox_command = /usr/lib/dovecot/dovecot-lda": {"no-account@mx.example.org"},
 	} {
 		useConfig(t, text+"\n")
-		if ways, err := FindWays(t.Context(), []string{"anna@example.org", "no-account"}, nil); err != nil || !slices.Equal(ways.Samples, want) {
+		if ways, err := DetectRoutes(t.Context(), []string{"anna@example.org", "no-account"}, nil); err != nil || !slices.Equal(ways.Samples, want) {
 			t.Errorf("%s: got %q, want %q: %v", text, ways.Samples, want, err)
 		}
 	}
 }
 
-func TestLifetimeIsOneThatTheMembersAllow(t *testing.T) {
+func TestQueueLifetimeIsClampedToTheAllowedRange(t *testing.T) {
 	for value, want := range map[string]time.Duration{"3": 3 * day, "4h": 4 * time.Hour, "2w": 14 * day, "0": time.Hour, "100d": 90 * day} {
 		useConfig(t, "maximal_queue_lifetime = "+value+"\n")
-		if got, err := ReadLifetime(t.Context()); got != want {
+		if got, err := ReadQueueLifetime(t.Context()); got != want {
 			t.Errorf("%s: got %s, want %s: %v", value, got, want, err)
 		}
 	}

@@ -8,20 +8,23 @@ import (
 	"mailraft/internal/program"
 )
 
-// A server can leave only with an empty queue. This file drains the queue, and finds the mail that does not leave it.
-
-// Drain lets Postfix try all its mail, again and again. The zero value is ready for use.
+// A Drain empties the Postfix queue by flushing it repeatedly, and keeps track
+// of messages that won't go away. A server's queue must be empty before it can
+// leave the cluster. The zero value is ready to use.
 type Drain struct {
-	tries map[string]int // by queue id, counted since a message was first seen deferred or on hold
+	tries map[string]int // flushes since first seen deferred or on hold, by queue ID
 }
 
-// stuckAfter is the number of calls of Flush that a deferred message gets for its delivery.
+// stuckAfter is how many flushes a message gets before it's considered stuck.
 const stuckAfter = 3
 
-// Flush returns the number of messages in the queue, and lets Postfix try them. stuck counts those that were deferred or on hold,
-// and have outlasted several calls. It works also if Postfix is stopped.
+// Flush tells Postfix to retry all queued mail. It returns the number of queued
+// messages, and how many of those are stuck: still queued several calls after
+// being seen deferred or on hold. The counts are valid even if Postfix is
+// stopped.
 func (d *Drain) Flush(ctx context.Context) (queued, stuck int, err error) {
-	// The listing comes first, because a message does not look deferred during its next attempt, which can take minutes.
+	// List before flushing. A message doesn't appear as deferred while it's
+	// being retried, which can take minutes.
 	listing, err := program.Run(ctx, "", "postqueue", "-j")
 	_, _ = program.Run(ctx, "", "postqueue", "-f") // fails if Postfix is stopped
 

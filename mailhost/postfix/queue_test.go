@@ -12,7 +12,7 @@ func TestMessageStaysStuckDuringALongAttempt(t *testing.T) {
 
 	var d Drain
 	for i, queue := range []string{"deferred", "active", "active", "active"} {
-		h.Answers["postqueue -j"] = `{"queue_name": "` + queue + `", "queue_id": "A"}` + "\n" + fresh
+		h.Outputs["postqueue -j"] = `{"queue_name": "` + queue + `", "queue_id": "A"}` + "\n" + fresh
 		queued, stuck, err := d.Flush(t.Context())
 		h.Must(err)
 

@@ -9,15 +9,17 @@ import (
 	"mailraft/internal/program"
 )
 
-// When no member answers, Postfix defers the mail for mailboxes, and marks our transport as dead, both for at least
-// minimal_backoff_time. "postqueue -f" would end that, but would also retry all outgoing mail. "postqueue -i" retries one
-// message, and revives only the destinations of that message.
-
-// RetryMailboxMail lets Postfix retry the deferred messages that wait for a member. peer is the address of the other server.
+// RetryMailboxMail makes Postfix retry the deferred messages that are waiting
+// for a member. peer is the other server's IP address.
+//
+// When neither member responds, Postfix defers the mail and marks our transport
+// as dead, both for at least minimal_backoff_time. "postqueue -f" would clear
+// that, but would also retry all outgoing mail. So we run "postqueue -i" on
+// each message, which only revives that message's destinations.
 func RetryMailboxMail(ctx context.Context, users []string, peer string) error {
 	all, err := readSettings(ctx, "-x")
-	listing, failure := program.Run(ctx, "", "postqueue", "-j")
-	if err := cmp.Or(err, failure); err != nil {
+	listing, listErr := program.Run(ctx, "", "postqueue", "-j")
+	if err := cmp.Or(err, listErr); err != nil {
 		return err
 	}
 
@@ -29,10 +31,13 @@ func RetryMailboxMail(ctx context.Context, users []string, peer string) error {
 	return nil
 }
 
-// listDeferredForMembers returns the queue ids for RetryMailboxMail.
+// listDeferredForMembers returns the queue IDs of the deferred messages that
+// are waiting for a member. listing is the output of "postqueue -j".
 func (all Settings) listDeferredForMembers(listing string, users []string, peer string) (ids []string) {
-	// Postfix lists no transports. An alias in /etc/aliases is no user, but its reason names the last hop of our transport.
-	isMailbox, lastHop := all.matchMailboxes(users), peer+"["+peer+"]"
+	// The listing doesn't show transports, so match on the recipient. That
+	// misses aliases from /etc/aliases, but their deferral reason mentions our
+	// transport's last hop.
+	isMailbox, lastHop := all.mailboxMatcher(users), peer+"["+peer+"]"
 
 	for line := range strings.Lines(listing) {
 		var m queueEntry

@@ -9,28 +9,34 @@ import (
 	"mailraft/internal/program"
 )
 
-// Some sites name the way to Dovecot in a row for each domain, which their panel also writes for future domains. We edit no row.
-// Instead, each table is preceded by a table that asks it, and that answers only if it can translate the result (see
-// DATABASE_README on pipemap). So a table that sends some mail elsewhere keeps its precedence.
+// Some sites route mail to Dovecot with a lookup table entry for each domain.
+// We don't edit those entries, since a control panel would keep adding new ones
+// in the old form. Instead, we put a "translator" in front of each table: a
+// pipemap (see DATABASE_README) that queries the table and maps any result that
+// points to Dovecot to our transport. Other results don't match and fall
+// through to the original table, so the tables' precedence is unchanged.
 
-// tableLists are the parameters whose tables name transports.
-var tableLists = []string{"transport_maps", "mailbox_transport_maps"}
+// tableParameters are the main.cf parameters that list transport lookup tables.
+var tableParameters = []string{"transport_maps", "mailbox_transport_maps"}
 
-// These are our own parameters in main.cf.
+// Custom parameters that we add to main.cf.
 const (
-	transportParameter = "mailraft_transport"    // leads to the members
-	translationsList   = "mailraft_translations" // has an entry for each result that leads to Dovecot
+	ourTransportParameter = "mailraft_transport"    // the transport to the members
+	translationsParameter = "mailraft_translations" // maps Dovecot transports to our transport
 )
 
+// formatTranslation returns the inline table entry that maps transport to ours.
 func formatTranslation(transport string) string {
-	return "{" + transport + "=$" + transportParameter + "}"
+	return "{" + transport + "=$" + ourTransportParameter + "}"
 }
 
+// formatTranslator returns the translator to put in front of table.
 func formatTranslator(table string) string {
-	return "pipemap:{" + table + ",inline:{$" + translationsList + "}}"
+	return "pipemap:{" + table + ",inline:{$" + translationsParameter + "}}"
 }
 
-// addTranslators returns a list of tables with one translator before each table of the site.
+// addTranslators returns list with exactly one translator before each of the
+// site's tables.
 func addTranslators(list string) string {
 	rest, done := removeTranslators(list), ""
 	for _, table := range splitTables(rest) {
@@ -40,10 +46,11 @@ func addTranslators(list string) string {
 	return done + rest
 }
 
-// removeTranslators returns a list of tables as the site has written it, including its changes since addTranslators.
+// removeTranslators undoes addTranslators, preserving any changes that the site
+// has since made to list.
 func removeTranslators(list string) string {
 	for _, table := range splitTables(list) {
-		if strings.Contains(table, translationsList) {
+		if strings.Contains(table, translationsParameter) {
 			before, after, _ := strings.Cut(list, table)
 			list = before + strings.TrimLeft(after, " ,")
 		}
@@ -51,7 +58,8 @@ func removeTranslators(list string) string {
 	return list
 }
 
-// splitTables returns the items of a list such as "hash:/etc/postfix/transport, inline:{a=b, c=d}".
+// splitTables splits a list such as "hash:/etc/postfix/transport, inline:{a=b,
+// c=d}" into tables, ignoring separators inside braces.
 func splitTables(list string) (tables []string) {
 	depth, start := 0, 0
 	for i, c := range list + " " {
@@ -70,8 +78,10 @@ func splitTables(list string) (tables []string) {
 	return tables
 }
 
-// searchTables finds the results of a list of tables that send the mail of a user, or of a user's domain, to Dovecot.
-func (s *search) searchTables(ctx context.Context, list string) {
+// inspectTables looks up every user and user domain in a list of tables, and
+// records the results that point to Dovecot. list is the name of one of
+// tableParameters.
+func (s *detector) inspectTables(ctx context.Context, list string) {
 	keys := slices.Clone(s.users)
 	for _, name := range s.users {
 		keys = append(keys, name[strings.LastIndex(name, "@")+1:])
@@ -80,52 +90,55 @@ func (s *search) searchTables(ctx context.Context, list string) {
 	input := strings.Join(slices.Compact(keys), "\n") + "\n"
 
 	tables := slices.DeleteFunc(splitTables(s.all[list]), func(table string) bool { return strings.Contains(table, Transport(nil)) })
-	isSeen := map[string]bool{} // by transport, because most rows name the same one
+	isSeen := map[string]bool{} // most entries share the same transport
 	for _, table := range tables {
-		rows, _ := program.Run(ctx, input, "postmap", "-q", "-", table) // fails if it finds nothing
+		rows, _ := program.Run(ctx, input, "postmap", "-q", "-", table) // fails if no key matches
 		for row := range strings.Lines(rows) {
 			key, transport, _ := strings.Cut(strings.TrimSpace(row), "\t")
 			if !isSeen[transport] {
 				isSeen[transport] = true
-				s.addRow(ctx, list, fmt.Sprintf("table %s routes mail for %s to %s", table, key, transport), transport)
+				s.addTableRoute(ctx, list, fmt.Sprintf("table %s routes mail for %s to %s", table, key, transport), transport)
 			}
 		}
 	}
 
-	if len(s.rows[list]) > 0 && len(tables) != len(splitTables(removeTranslators(s.own[list]))) {
-		s.refuse("%s contains a variable that expands to several tables; list each table explicitly", list)
+	if len(s.inTables[list]) > 0 && len(tables) != len(splitTables(removeTranslators(s.explicit[list]))) {
+		s.reject("%s contains a variable that expands to several tables; list each table explicitly", list)
 	}
 }
 
-// addRow records the result of a table. The description is for an error.
-func (s *search) addRow(ctx context.Context, list, description, transport string) {
-	switch a := s.all.findAgent(ctx, transport); {
+// addTableRoute records a transport found in one of list's tables, if it
+// delivers to Dovecot. description identifies the table entry in error
+// messages.
+func (s *detector) addTableRoute(ctx context.Context, list, description, transport string) {
+	switch a := s.all.classifyTransport(ctx, transport); {
 	case a == otherAgent:
 		return
-	case a == wrappedAgent, a == lmtpAgent && !leadsHere(transport, s.lmtpPorts):
-		s.refuse("%s, which does not deliver directly to the local Dovecot; "+
+	case a == wrappedAgent, a == lmtpAgent && !isLocalDovecot(transport, s.lmtpPorts):
+		s.reject("%s, which does not deliver directly to the local Dovecot; "+
 			"remove such entries and run filters as milters or content filters",
 			description)
 		return
 	case a == directAgent:
-		s.addSamples(list == "transport_maps")
+		s.addSample(list == "transport_maps")
 	case a == lmtpAgent:
-		s.keepVerification(list)
+		s.preserveVerification(list)
 	}
 
-	s.keepFields(ctx, transport)
-	s.rows[list] = append(s.rows[list], transport)
-	s.Settings[transportParameter], s.Settings[translationsList] = "", ""
+	s.recordHeaders(ctx, transport)
+	s.inTables[list] = append(s.inTables[list], transport)
+	s.Settings[ourTransportParameter], s.Settings[translationsParameter] = "", ""
 }
 
-// planTranslations returns the parameters that translate all results which were found, now or by an earlier search.
-func (w Ways) planTranslations() Settings {
-	plan := Settings{translationsList: w.own[translationsList]}
-	for _, list := range tableLists {
-		for _, transport := range w.rows[list] {
-			plan[list] = addTranslators(w.own[list])
-			if entry := formatTranslation(transport); !strings.Contains(plan[translationsList], entry) {
-				plan[translationsList] = strings.TrimSpace(plan[translationsList] + " " + entry)
+// planTranslations returns the settings that translate every table route to
+// Dovecot, including those found by earlier runs.
+func (r Routes) planTranslations() Settings {
+	plan := Settings{translationsParameter: r.explicit[translationsParameter]}
+	for _, list := range tableParameters {
+		for _, transport := range r.inTables[list] {
+			plan[list] = addTranslators(r.explicit[list])
+			if entry := formatTranslation(transport); !strings.Contains(plan[translationsParameter], entry) {
+				plan[translationsParameter] = strings.TrimSpace(plan[translationsParameter] + " " + entry)
 			}
 		}
 	}

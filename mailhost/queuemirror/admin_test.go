@@ -11,10 +11,10 @@ import (
 	"time"
 )
 
-// This file has what administrators and failing disks do to a spool and to its servers.
+// These tests cover what admins and failing disks can do to a spool and its servers.
 
-// This test runs in real time, because a ctime is only trusted when it is old.
-func TestMailThatLeavesWithItsDirectoryLosesItsCopy(t *testing.T) {
+// This test runs in real time because recent ctimes aren't trusted.
+func TestMovingADirectoryOutOfTheSpoolDropsItsCopies(t *testing.T) {
 	scripts := map[string]string{
 		"the queue is put away":      "mv postfix/deferred spam && mkdir -p postfix/deferred/A",
 		"a part of it is put away":   "mv postfix/deferred/A spam",
@@ -25,7 +25,7 @@ func TestMailThatLeavesWithItsDirectoryLosesItsCopy(t *testing.T) {
 			a, b := newPair(t)
 			file := a.accept("deferred", "deleted")
 			for len(b.listCopies()) == 0 {
-				time.Sleep(clockTick)
+				time.Sleep(ctimeGranularity)
 				a.work()
 			}
 
@@ -34,22 +34,22 @@ func TestMailThatLeavesWithItsDirectoryLosesItsCopy(t *testing.T) {
 			a.must(command.Run())
 			a.work()
 			a.must(os.RemoveAll(file))
-			for range 2 * listingsMax {
+			for range 2 * maxListings {
 				a.work()
 			}
-			if s := a.mirror.Status(); b.listCopies() != nil || s.Waiting != 0 {
+			if s := a.mirror.Status(); b.listCopies() != nil || s.Queued != 0 {
 				t.Errorf("the queue is empty, but the copies are %q, and the status is %+v", b.listCopies(), s)
 			}
 		})
 	}
 }
 
-// This test runs in real time, because a ctime is only trusted when it is old.
+// This test runs in real time because recent ctimes aren't trusted.
 func TestCopyFollowsItsMessageToANewDisk(t *testing.T) {
 	a, b := newPair(t)
 	file := a.accept("deferred", "done", "pending")
 	for len(b.listCopies()) == 0 {
-		time.Sleep(clockTick)
+		time.Sleep(ctimeGranularity)
 		a.work()
 	}
 
@@ -64,21 +64,21 @@ func TestCopyFollowsItsMessageToANewDisk(t *testing.T) {
 	b.expect(counts{"done": 1, "pending": 1})
 }
 
-func TestCopiesNeedConsentAfterTheSurvivorWasAwayForLong(t *testing.T) {
+func TestCopiesNeedConfirmationAfterLongSurvivorOutage(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		file := a.accept("deferred", "deleted")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		a.shutDown()
-		a.pass(time.Minute)
+		a.runFor(time.Minute)
 		b.shutDown()
 
 		a.boot()
 		a.must(os.Remove(file))
-		a.pass(24 * time.Hour)
+		a.runFor(24 * time.Hour)
 		a.shutDown()
 
 		b.boot()
-		b.pass(2 * lostAfter)
+		b.runFor(2 * defaultLostAfter)
 		b.expect(counts{})
 		if n := b.mirror.Status().Stranded; n != 1 {
 			t.Errorf("%d messages are stranded", n)
@@ -89,16 +89,16 @@ func TestCopiesNeedConsentAfterTheSurvivorWasAwayForLong(t *testing.T) {
 func TestDiscardKeepsCurrentCopies(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		a.accept("deferred", "stale")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		a.stopService()
-		a.pass(10 * time.Minute)
+		a.runFor(10 * time.Minute)
 		a.replaceDisk()
 		a.boot()
 
 		a.accept("deferred", "current")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		a.shutDown()
-		a.pass(10 * time.Minute)
+		a.runFor(10 * time.Minute)
 
 		b.takeOver(Discard)
 		b.takeOver(SendCurrent)
@@ -109,20 +109,20 @@ func TestDiscardKeepsCurrentCopies(t *testing.T) {
 func TestTakeoverWorksAfterEmptyDirectoriesWereRemoved(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		a.accept("deferred", "waiting")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		b.must(errors.Join(os.Remove(filepath.Join(b.dir, stageDir)), os.Remove(filepath.Join(b.dir, asideDir))))
 
 		a.shutDown()
 		b.takeOver(SendCurrent)
-		b.must(b.mirror.tend(t.Context()))
+		b.must(b.mirror.maintain(t.Context()))
 		b.expect(counts{"waiting": 1})
 	})
 }
 
-func TestDamagedDirectoryKeepsItsCopies(t *testing.T) {
+func TestUnreadableDirectoryKeepsItsCopies(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		file := a.accept("deferred", "waiting")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 
 		a.stopService()
 		a.beforeStep = func(_ *server, st step) error {
@@ -132,8 +132,8 @@ func TestDamagedDirectoryKeepsItsCopies(t *testing.T) {
 			return nil
 		}
 		a.startService()
-		a.pass(2 * troubleAfter)
-		if s := a.mirror.Status(); len(b.listCopies()) != 1 || !errors.Is(s.Trouble, errNoQueue) {
+		a.runFor(2 * problemThreshold)
+		if s := a.mirror.Status(); len(b.listCopies()) != 1 || !errors.Is(s.Problem, errNoQueue) {
 			t.Errorf("the copies are %q, and the status is %+v", b.listCopies(), s)
 		}
 	})
@@ -143,7 +143,7 @@ func TestServerThatMissedTheRetirementDeletesOnlyCopiesWithAnOriginal(t *testing
 	for _, isSpoolLost := range []bool{false, true} {
 		withPair(t, func(t *testing.T, a, b *server) {
 			a.accept(hold, "held")
-			a.pass(agePromised)
+			a.runFor(unmirroredThreshold)
 			b.shutDown()
 			a.must(a.mirror.Retire(t.Context()))
 			a.mirror.IsOff = true
@@ -166,7 +166,7 @@ func TestServerThatMissedTheRetirementDeletesOnlyCopiesWithAnOriginal(t *testing
 func TestTakeoverIsObeyedAfterTheMirrorWasTurnedOff(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		a.accept("deferred", "taken")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		a.shutDown()
 		b.takeOver(SendCurrent)
 		b.must(b.mirror.Retire(t.Context()))
@@ -176,7 +176,7 @@ func TestTakeoverIsObeyedAfterTheMirrorWasTurnedOff(t *testing.T) {
 		a.expect(counts{"taken": 1})
 
 		// The file that was moved aside also expires while the mirror is off.
-		then := time.Now().Add(-asideTime - time.Hour)
+		then := time.Now().Add(-asideTTL - time.Hour)
 		a.must(os.Chtimes(filepath.Dir(a.list(asideDir)[0]), then, then))
 		a.mirror.IsOff = true
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

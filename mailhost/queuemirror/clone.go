@@ -18,14 +18,15 @@ const (
 	// cloneWindow is how long after a spool was lost a second loss suggests a clone.
 	cloneWindow = time.Hour
 
-	blockedInfix = ".blocked-" // follows the spool ID in the name of a blocked set
-	lossPrefix   = ".lost-"    // precedes the spool ID in the name of a file in takenDir, whose mtime is the last loss
+	blockedInfix = ".blocked-" // follows the spool ID in a blocked set's name
+	lossPrefix   = ".lost-"    // prefix of a spool's marker file in takenDir; its mtime is the last loss
 )
 
 func (s set) isBlocked() bool { return strings.Contains(s.name, blockedInfix) }
 
-// takeOrBlock takes over the set of a lost spool, unless that spool was already
-// lost within cloneWindow. Each loss restarts the window.
+// takeOrBlock takes over the set of a lost spool. If that spool was already
+// lost within cloneWindow, it blocks the set instead. Each loss restarts the
+// window.
 func (st store) takeOrBlock(s set) error {
 	if s.messages == 0 {
 		return st.remove(s.dir())
@@ -48,9 +49,9 @@ func (st store) takeOrBlock(s set) error {
 	return errors.Join(st.rename(s.dir(), path.Join(copiesDir, spoolID+blockedInfix+rand.Text())), st.sync(copiesDir))
 }
 
-// deduplicateDetached removes identical copies from the sets that are waiting
-// for an admin. Otherwise each turn of a clone would store the whole queue
-// again, and a confirmed takeover would send it that many times.
+// deduplicateDetached removes duplicate copies from the sets that are waiting
+// for an admin. Otherwise we'd store the whole queue again each time a clone
+// connected, and a confirmed takeover would send it that many times.
 func (st store) deduplicateDetached() error {
 	sets, err := st.listSets()
 	sets = slices.DeleteFunc(sets, func(s set) bool { return !s.isDetached() })
@@ -58,7 +59,8 @@ func (st store) deduplicateDetached() error {
 		return err
 	}
 
-	// Blocked sets go first and keep their copies, so that the clone stays reported.
+	// Put blocked sets first so that they keep their copies. An empty one would
+	// no longer be reported as a sign of a clone.
 	slices.SortFunc(sets, func(a, b set) int { return strings.Count(b.name, blockedInfix) - strings.Count(a.name, blockedInfix) })
 
 	type key struct {
@@ -67,7 +69,7 @@ func (st store) deduplicateDetached() error {
 	}
 	kept := map[key]bool{}
 	for _, s := range sets {
-		// A copy must be durable and intact before it can stand in for another.
+		// Only remove a duplicate if the copy we're keeping is durable and intact.
 		names, err := st.listCopies(s.dir())
 		if err := errors.Join(err, st.sync(s.dir())); err != nil {
 			return err

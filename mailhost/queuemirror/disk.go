@@ -9,16 +9,19 @@ import (
 	"time"
 )
 
-// We run as root, and the user of Postfix can put links into its queues. So all access is through an os.Root, and files are
-// only created in directories of root. This file has these accesses. None of them is durable before its directory is synced.
-
-// disk is a directory that no path can leave.
+// A disk provides file operations confined to one directory tree. We run as
+// root, and the postfix user could plant symlinks in its queues, so all access
+// goes through an os.Root and we only create files in directories owned by
+// root.
+//
+// Creating, renaming or removing a file isn't durable until its directory has
+// been synced.
 type disk struct {
 	*os.Root
 	beforeStep func(step) error
 }
 
-// step is one access to a disk.
+// A step describes one file operation, for fault injection in tests.
 type step struct {
 	kind     stepKind
 	name, to string // absolute paths
@@ -34,14 +37,15 @@ const (
 	stepSync
 )
 
-// run calls take, which accesses the disk. Only tests set beforeStep, so that they can simulate a crash before any access.
-func (d disk) run(kind stepKind, name, to string, take func() error) error {
+// run performs the file operation op. It first calls beforeStep, which tests
+// set to simulate a crash at any point.
+func (d disk) run(kind stepKind, name, to string, op func() error) error {
 	if d.beforeStep != nil {
 		if err := d.beforeStep(step{kind: kind, name: path.Join(d.Name(), name), to: path.Join(d.Name(), to)}); err != nil {
 			return err
 		}
 	}
-	return take()
+	return op()
 }
 
 // list returns the names in a directory.
@@ -59,10 +63,11 @@ func (d disk) list(dir string) (names []string, err error) {
 	return names, err
 }
 
-// create writes a new file, and syncs its content.
+// create writes and syncs a new file, replacing any existing one. It doesn't
+// sync the directory.
 func (d disk) create(name string, content []byte, mode fs.FileMode, o owner) error {
 	return d.run(stepCreate, name, "", func() error {
-		if err := d.RemoveAll(name); err != nil { // a crash may have left it
+		if err := d.RemoveAll(name); err != nil { // may be left over from a crash
 			return err
 		}
 
@@ -75,7 +80,8 @@ func (d disk) create(name string, content []byte, mode fs.FileMode, o owner) err
 	})
 }
 
-// replace gives a private file new content, so that a crash leaves the old or the new one.
+// replace atomically replaces the named file with one that only we can access.
+// It doesn't sync the directory.
 func (d disk) replace(name string, content []byte) error {
 	temporary := path.Join(path.Dir(name), ".new")
 	if err := d.create(temporary, content, 0o600, owner{uid: os.Geteuid(), gid: os.Getegid()}); err != nil {
@@ -84,7 +90,7 @@ func (d disk) replace(name string, content []byte) error {
 	return d.rename(temporary, name)
 }
 
-// makeDirs creates the private directories that are missing, in the given order, and makes their names durable.
+// makeDirs durably creates any missing directories, in order, with mode 0700.
 func (d disk) makeDirs(dirs ...string) error {
 	for _, dir := range dirs {
 		if err := d.run(stepCreate, dir, "", func() error { return d.MkdirAll(dir, 0o700) }); err != nil {
@@ -101,12 +107,12 @@ func (d disk) rename(from, to string) error {
 	return d.run(stepRename, from, to, func() error { return d.Rename(from, to) })
 }
 
-// remove removes a file or a whole directory, which may be missing.
+// remove removes a file or directory tree. It succeeds if name doesn't exist.
 func (d disk) remove(name string) error {
 	return d.run(stepRemove, name, "", func() error { return d.RemoveAll(name) })
 }
 
-// sync makes the names in directories durable.
+// sync fsyncs each directory.
 func (d disk) sync(dirs ...string) error {
 	for _, dir := range dirs {
 		err := d.run(stepSync, dir, "", func() error {
@@ -123,25 +129,26 @@ func (d disk) sync(dirs ...string) error {
 	return nil
 }
 
-// isMissing reports whether a name is known not to exist. It is false if the disk fails.
+// isMissing reports whether name definitely doesn't exist. It returns false on
+// an I/O error.
 func (d disk) isMissing(name string) bool {
 	_, err := d.Lstat(name)
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// expire removes the entries of a directory that have not changed for some time.
-func (d disk) expire(dir string, age time.Duration) error {
+// expire removes the entries in dir that were last modified more than maxAge ago.
+func (d disk) expire(dir string, maxAge time.Duration) error {
 	names, err := d.list(dir)
 	for _, name := range names {
 		name = path.Join(dir, name)
-		if info, failure := d.Lstat(name); failure == nil && time.Since(info.ModTime()) > age {
+		if info, statErr := d.Lstat(name); statErr == nil && time.Since(info.ModTime()) > maxAge {
 			err = errors.Join(err, d.remove(name))
 		}
 	}
 	return err
 }
 
-// owner is the user and the group of a file.
+// An owner is a file's user and group.
 type owner struct{ uid, gid int }
 
 func ownerOf(info fs.FileInfo) owner {

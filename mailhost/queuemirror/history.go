@@ -12,35 +12,41 @@ import (
 	"mailraft/internal/files"
 )
 
-// This file distinguishes a spool from its snapshots, backups and clones.
+// This file distinguishes a spool from its snapshots, backups and clones. These
+// have the original's ID but are missing its newer mail. Their sender would
+// assume that the mail had been delivered, and drop the last remaining copies.
+// A simple counter can't detect this, because a clone's counter can overtake
+// the original's.
 //
-// The danger: such a spool has the id of the original, but lacks the newer mail. Its sender would take that mail for delivered,
-// and drop the last copies. A counter cannot prevent this, because a clone can count past the original.
-//
-// So each call that stores copies has a mark, which the spool records before the call, and the set records with the copies.
-// The mark includes the random token of the session, which only one running sender ever gets. Therefore a spool that has the mark
-// of a set has also had each message of that set. Any other spool is called "rolled back", and counts as lost.
+// Instead, each Put call carries a unique mark. The sender records the mark in
+// the spool's history before the call, and the receiver stores it with the set.
+// The mark includes the session's random token, which only one running sender
+// ever sees. A spool whose history includes a set's mark must therefore have
+// held every message in that set. Any other spool has been rolled back, and is
+// treated as lost.
 
-// sessionsMax is the number of sessions that a spool remembers. The earlier sessions are needed only if the other server is
-// restored from a snapshot, and has an old mark again.
-const sessionsMax = 50
+// maxSessions limits the length of a spool's history. Sessions before the
+// latest one only matter if the other server is restored from a snapshot and
+// presents an old mark.
+const maxSessions = 50
 
-// Mark names one call that stores copies. The zero value is the mark of a set that has never confirmed a copy.
+// A Mark identifies one Put call. A set that has never stored a copy has the zero Mark.
 type Mark struct {
 	Session string `cbor:"Session"`
-	Serial  uint64 `cbor:"Serial"` // counts the calls of the session
+	Serial  uint64 `cbor:"Serial"` // sequence number within the session
 }
 
-// History has the last mark of each session of a spool, with the oldest session first.
+// A History holds the last mark from each of a spool's sessions, oldest first.
 type History []Mark
 
-// Origin identifies a spool together with its past.
+// An Origin identifies a particular version of a spool by its ID and history.
 type Origin struct {
 	Spool   string
 	History History
 }
 
-// includes reports whether the spool has made the call with this mark.
+// includes reports whether the spool has recorded mark. Every history includes
+// the zero Mark.
 func (h History) includes(mark Mark) bool {
 	if mark == (Mark{}) {
 		return true
@@ -48,22 +54,23 @@ func (h History) includes(mark Mark) bool {
 	return slices.ContainsFunc(h, func(last Mark) bool { return last.Session == mark.Session && last.Serial >= mark.Serial })
 }
 
-// trimAround returns the sessions worth keeping, given a set's mark, with room for one more.
-//
-// Sessions after the mark have usually stored nothing, and a long series of them
-// must not push the mark out. We keep the last few anyway, because they may have
-// reached a clone of the other server. If we forgot them, the clone would consider
-// this spool rolled back and take over our mail.
+// trimAround returns the sessions worth keeping, given a set's mark, leaving
+// space for one more. Sessions after the mark usually stored nothing, and a
+// long run of them must not push the mark out. We keep the last few anyway,
+// because they may have reached a clone of the other server. If we forgot them,
+// the clone would consider this spool rolled back and take over our mail.
 func (h History) trimAround(mark Mark) History {
 	const maxLater = 5
 
-	// end is 0 if no session has the mark. Clip makes the caller's append copy the list.
+	// end is 0 if no session matches. Clip the result so that the caller's
+	// append copies it.
 	end := 1 + slices.IndexFunc(h, func(last Mark) bool { return last.Session == mark.Session })
 	kept := slices.Concat(h[:end], h[max(end, len(h)-maxLater):])
-	return slices.Clip(kept[max(0, len(kept)-sessionsMax+1):])
+	return slices.Clip(kept[max(0, len(kept)-maxSessions+1):])
 }
 
-// readOrigin returns the id and the history of the spool. A damaged history counts as empty.
+// readOrigin returns the spool's ID and history. A missing or corrupt history
+// is treated as empty.
 func (sp *spool) readOrigin() (Origin, error) {
 	encoded, err := sp.ReadFile(historyFile)
 	origin := Origin{Spool: sp.id}
@@ -77,39 +84,42 @@ func (sp *spool) readOrigin() (Origin, error) {
 	return origin, ignoreMissing(err)
 }
 
-// writeHistory replaces the history of the spool durably.
+// writeHistory durably replaces the spool's history.
 func (sp *spool) writeHistory(h History) error {
-	encoded, _ := cbor.Marshal(h) // these types cannot fail
+	encoded, _ := cbor.Marshal(h) // can't fail for this type
 	if err := sp.replace(historyFile, encoded); err != nil {
 		return err
 	}
 	return sp.sync(ownDir)
 }
 
-// damagedMark stands for a mark that cannot be decoded. No history includes it.
-var damagedMark = Mark{Session: "damaged"}
+// corruptMark stands in for a mark that can't be decoded. No history includes
+// it, so the spool is treated as rolled back.
+var corruptMark = Mark{Session: "damaged"}
 
-// readMark returns the mark of the set in a directory, or the zero mark if there is none.
+// readMark returns the mark of the set in dir, or the zero Mark if it has none.
 func (st store) readMark(dir string) (mark Mark, err error) {
-	encoded, err := st.ReadFile(path.Join(dir, setMark))
+	encoded, err := st.ReadFile(path.Join(dir, markFile))
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return Mark{}, nil
 	case err != nil:
 		return Mark{}, err
 	case cbor.Unmarshal(encoded, &mark) != nil:
-		return damagedMark, nil
+		return corruptMark, nil
 	}
 	return mark, nil
 }
 
-// writeMark replaces the mark of the set in a directory. The caller must sync that directory.
+// writeMark replaces the mark of the set in dir. The caller must sync dir.
 func (st store) writeMark(dir string, mark Mark) error {
-	encoded, _ := cbor.Marshal(mark) // these types cannot fail
-	return st.replace(path.Join(dir, setMark), encoded)
+	encoded, _ := cbor.Marshal(mark) // can't fail for this type
+	return st.replace(path.Join(dir, markFile), encoded)
 }
 
-// detachIfRolledBack renames the set of a spool that lacks the mark of that set, so that its sender cannot drop the copies.
+// detachIfRolledBack checks that the spool's history includes its set's mark.
+// If not, it renames the set to SPOOL.RANDOM so that the sender can't drop the
+// copies.
 func (st store) detachIfRolledBack(origin Origin) error {
 	dir := path.Join(copiesDir, origin.Spool)
 	mark, err := st.readMark(dir)

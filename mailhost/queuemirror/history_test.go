@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// saveImage copies the disk of a server, and returns a function that boots the server from that image.
+// saveImage snapshots a server's disk and returns a function that boots the
+// server from that image.
 func (s *server) saveImage() (restore func()) {
 	image := filepath.Join(makeFastDir(s.t), "image")
 	s.must(exec.Command("cp", "-a", s.home, image).Run())
@@ -21,23 +22,23 @@ func (s *server) saveImage() (restore func()) {
 	}
 }
 
-func TestCloneThatHasStoredMoreDoesNotPassForTheOriginal(t *testing.T) {
+func TestCloneWithLongerHistoryIsNotMistakenForTheOriginal(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		startOriginal := a.saveImage()
 		for range 3 {
 			a.accept("deferred", "sent")
-			a.pass(agePromised)
+			a.runFor(unmirroredThreshold)
 			a.flush()
 		}
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		startClone := a.saveImage()
 
 		startOriginal()
 		a.accept("deferred", "only in the original")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		startClone()
-		a.pass(10 * time.Second)
+		a.runFor(10 * time.Second)
 		b.expect(counts{"sent": 3, "only in the original": 1})
 	})
 }
@@ -45,15 +46,15 @@ func TestCloneThatHasStoredMoreDoesNotPassForTheOriginal(t *testing.T) {
 func TestSpoolThatIsRolledBackUnderTheServiceIsTakenOver(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		a.accept("deferred", "older")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		history := filepath.Join(a.dir, historyFile)
 		backup, err := os.ReadFile(history)
 		a.must(err)
 		newer := a.accept("deferred", "newer")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 
 		a.must(errors.Join(os.Remove(newer), os.WriteFile(history, backup, 0o600)))
-		a.pass(10 * time.Second)
+		a.runFor(10 * time.Second)
 		b.expect(counts{"older": 1, "newer": 1})
 	})
 }
@@ -61,17 +62,17 @@ func TestSpoolThatIsRolledBackUnderTheServiceIsTakenOver(t *testing.T) {
 func TestRestoredReceiverDropsTheCopiesOfSentMail(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		a.accept("deferred", "first")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		restore := b.saveImage()
 
 		a.stopService()
 		a.startService()
 		a.accept("deferred", "second")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		a.flush()
 
 		restore()
-		a.pass(20 * time.Second)
+		a.runFor(20 * time.Second)
 		b.expect(counts{"first": 1, "second": 1})
 		if copies := b.listCopies(); copies != nil {
 			t.Errorf("the copies %q are left", copies)
@@ -82,18 +83,18 @@ func TestRestoredReceiverDropsTheCopiesOfSentMail(t *testing.T) {
 func TestManyFailedCallsCauseNoTakeover(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		a.accept("deferred", "first")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 
 		b.beforeStep = func(_ *server, st step) error {
-			if filepath.Base(st.to) == setMark {
+			if filepath.Base(st.to) == markFile {
 				return syscall.ENOSPC
 			}
 			return nil
 		}
 		a.accept("deferred", "second")
-		a.pass(2 * sessionsMax * roundInterval)
+		a.runFor(2 * maxSessions * roundInterval)
 		b.beforeStep = nil
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		if len(b.listCopies()) != 2 || b.list(incoming) != nil {
 			t.Errorf("the copies are %q, and taken over are %q", b.listCopies(), b.list(incoming))
 		}
@@ -103,7 +104,7 @@ func TestManyFailedCallsCauseNoTakeover(t *testing.T) {
 func TestRetireOfASpoolThatWasRolledBackKeepsTheLastCopies(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		a.accept("deferred", "newer")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		a.stopService()
 		a.must(errors.Join(os.Remove(a.list("deferred")[0]), os.Remove(filepath.Join(a.dir, historyFile))))
 		a.startService()

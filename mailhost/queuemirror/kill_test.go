@@ -15,8 +15,10 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// Postfix works, and processes and servers die, between any two accesses to a disk. A power cut undoes some of the changes
-// whose directory was not synced. One server, the victim, is also taken over, and loses its disk.
+// Between any two disk accesses, Postfix may make progress and a process or
+// server may crash. A power failure undoes some of the changes in unsynced
+// directories. One server, the victim, also has its queue taken over and loses
+// its disk.
 func TestNoConfirmedMailIsLostWhenAnythingIsKilled(t *testing.T) {
 	seeds := 60
 	if testing.Short() {
@@ -35,7 +37,7 @@ func TestNoConfirmedMailIsLostWhenAnythingIsKilled(t *testing.T) {
 	t.Logf("%+v", total)
 }
 
-type tally struct{ Recipients, Kills, PowerCuts, LostDisks, Takeovers, LostWithoutCopy, Duplicates int }
+type tally struct{ Recipients, Kills, PowerFailures, LostDisks, Takeovers, LostWithoutCopy, Duplicates int }
 
 type chaos struct {
 	t *testing.T
@@ -44,13 +46,13 @@ type chaos struct {
 	victim, survivor *server
 	pickUpMu         sync.Mutex
 
-	isSafe    map[string]bool // by recipient: it had a confirmed copy, or its disk was never lost
+	isSafe    map[string]bool // by recipient: a copy was confirmed, or the disk was never lost
 	accepted  map[*server][]string
 	unsynced  map[*server][]change
-	lostPower map[*server]bool // and its disk is not rolled back yet
+	lostPower map[*server]bool // until the disk has been rolled back
 }
 
-// change is a change of a directory that is not durable yet.
+// change is a directory update that isn't durable yet.
 type change struct {
 	dir  fs.FileInfo
 	undo func()
@@ -61,7 +63,7 @@ func (c *chaos) run() {
 	c.unsynced, c.lostPower = map[*server][]change{}, map[*server]bool{}
 	both := []*server{c.victim, c.survivor}
 	for _, s := range both {
-		s.beforeStep, s.afterCall = c.interfere, c.noteConfirmed
+		s.beforeStep, s.afterCall = c.interfere, c.recordConfirmed
 	}
 
 	for range 150 {
@@ -70,10 +72,10 @@ func (c *chaos) run() {
 		}
 		for _, s := range both {
 			s.work()
-			c.applyPowerCuts()
+			c.applyPowerFailures()
 		}
 		c.causeEvent(both[c.IntN(2)])
-		c.applyPowerCuts()
+		c.applyPowerFailures()
 		time.Sleep(roundInterval)
 	}
 
@@ -94,24 +96,25 @@ func (c *chaos) causeEvent(s *server) {
 	case s.mirror == nil && !s.isPostfixDown.Load() && n < 70:
 		s.stopService()
 		s.startService()
-	case s.isCut && n < 70:
-		s.isCut = false
+	case s.isPartitioned && n < 70:
+		s.isPartitioned = false
 	case n == 99:
-		s.isCut = true
+		s.isPartitioned = true
 	case n >= 97:
 		c.cutPower(v)
 	case n >= 95:
 		c.cutPower(v)
-		c.applyPowerCuts()
+		c.applyPowerFailures()
 		c.LostDisks++
 		v.replaceDisk()
 		c.accepted[v] = nil
-	case n >= 80 && c.survivor.mirror != nil && (v.mirror == nil || v.isCut || c.survivor.isCut):
+	case n >= 80 && c.survivor.mirror != nil && (v.mirror == nil || v.isPartitioned || c.survivor.isPartitioned):
 		_, _ = c.survivor.mirror.TakeOver(c.t.Context(), SendAll) // it may be killed
 	}
 }
 
-// interfere runs before each access to a disk.
+// interfere runs before each disk access and randomly advances Postfix or
+// injects a crash.
 func (c *chaos) interfere(s *server, st step) error {
 	if c.IntN(8) == 0 {
 		c.stepPostfix(s)
@@ -181,13 +184,14 @@ func (c *chaos) stepPostfix(s *server) {
 	})
 }
 
-// noteConfirmed notes the recipients in the copies that the survivor has stored. Some answers are lost.
-func (c *chaos) noteConfirmed(request any) error {
+// recordConfirmed marks the recipients of successfully stored copies as safe.
+// It occasionally simulates a lost response instead.
+func (c *chaos) recordConfirmed(request any) error {
 	if c.IntN(100) == 0 {
 		return errUnreachable
 	}
 
-	delivery, _ := request.(Delivery)
+	delivery, _ := request.(PutRequest)
 	for _, encoded := range delivery.Copies {
 		var msg message
 		c.victim.must(cbor.Unmarshal(encoded, &msg))
@@ -199,7 +203,7 @@ func (c *chaos) noteConfirmed(request any) error {
 }
 
 func (c *chaos) cutPower(s *server) {
-	c.PowerCuts++
+	c.PowerFailures++
 	s.mirror, s.member, c.lostPower[s] = nil, MemberDown, true
 	s.isPostfixDown.Store(true)
 
@@ -209,8 +213,9 @@ func (c *chaos) cutPower(s *server) {
 	}
 }
 
-// applyPowerCuts undoes changes, after the calls of the dead process have returned.
-func (c *chaos) applyPowerCuts() {
+// applyPowerFailures undoes a random subset of the unsynced changes. It runs
+// once the crashed process's calls have returned.
+func (c *chaos) applyPowerFailures() {
 	for _, s := range []*server{c.victim, c.survivor} {
 		if !c.lostPower[s] {
 			continue
@@ -225,7 +230,7 @@ func (c *chaos) applyPowerCuts() {
 	}
 }
 
-// record notes how a step that is about to be taken can be undone.
+// record saves the information needed to undo a step that's about to run.
 func (c *chaos) record(s *server, st step) {
 	changed := st.name
 	switch st.kind {
@@ -262,7 +267,8 @@ func (c *chaos) record(s *server, st step) {
 	c.unsynced[s] = append(c.unsynced[s], change{dir: dir, undo: undo})
 }
 
-// pin returns a function that finds a path again after its directory was renamed.
+// pin returns a function that resolves a path even after its directory has been
+// renamed.
 func (c *chaos) pin(name string) func() string {
 	dir, err := os.Open(filepath.Dir(name))
 	if err != nil {
@@ -272,28 +278,29 @@ func (c *chaos) pin(name string) func() string {
 	return func() string { return fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), filepath.Base(name)) }
 }
 
-// recover ends all faults, and lets an administrator send the stale copies and the held mail.
+// recover stops injecting faults, then has the admin send the stale copies and
+// release held mail.
 func (c *chaos) recover() {
 	both := []*server{c.survivor, c.victim}
 	for _, s := range both {
-		s.beforeStep, s.afterCall, s.isCut = nil, nil, false
+		s.beforeStep, s.afterCall, s.isPartitioned = nil, nil, false
 	}
 	for _, s := range both {
 		s.stopService()
 		s.boot()
 	}
-	c.victim.pass(20 * time.Second)
+	c.victim.runFor(20 * time.Second)
 
-	time.AfterFunc(quietAfter/2, c.victim.work)
+	time.AfterFunc(silenceThreshold/2, c.victim.work)
 	c.survivor.takeOver(SendAll)
-	c.victim.pass(quietAfter)
+	c.victim.runFor(silenceThreshold)
 	for _, s := range both {
 		for _, file := range s.list(hold) {
 			s.move(file, "deferred")
 		}
 		s.flush()
 	}
-	c.victim.pass(quietAfter)
+	c.victim.runFor(silenceThreshold)
 }
 
 func (c *chaos) audit() {

@@ -1,16 +1,27 @@
-// Package queuemirror replicates the queue of Postfix asynchronously. It gives the mail that waits in Postfix a copy on the other
-// server, which sends it if this server is lost.
+// Package queuemirror asynchronously replicates each server's Postfix queue to
+// the other server of the pair, which can take over and send the mail if the
+// first is lost. Queue files are treated as opaque, and Postfix never waits for
+// the mirror.
 //
-// It never parses a queue file, and Postfix never waits for it. DESIGN.md has the reasons for the order of its steps.
+// Start with [Mirror]. Each server is both a sender of its own queue
+// (sender.go) and a receiver of the other's (store.go, takeover.go). DESIGN.md
+// explains the protocol and why it's crash-safe.
 //
-// The package uses these words:
-//   - A spool is the queue directory of one Postfix. It has a random id, so that a new disk is another spool.
-//   - A copy is one queue file with its logs, stored on the other server. A set has all copies of one spool.
-//   - A session begins when the sender greets the other server. In it, the sender updates the set in a round each second.
-//   - In a takeover, a server gives the copies of a set to its own Postfix. Each copy is then replaced by a note, which orders
-//     the first server to move its file aside if it returns.
-//   - A set is current if its server has failed soon after the last round. Otherwise it may be stale, because that server may
-//     have sent or deleted the mail since. A set that waits for a takeover is stranded.
+// The package uses these terms:
+//
+//   - A spool is one Postfix queue directory. It has a random ID, so a
+//     replacement disk is a different spool.
+//   - A copy is one queue file and its bounce and trace logs, as stored on the
+//     other server. A set holds all of a spool's copies.
+//   - A session starts when the sender greets the receiver. The sender then
+//     runs a round every second to update the set.
+//   - In a takeover, a server moves a set's copies into its own Postfix queue.
+//     It replaces each copy with a note, which tells the original server to
+//     move its file aside if it comes back.
+//   - A set is current if its last round was recent, or if its server was
+//     confirmed dead soon after that round. Otherwise it's stale: the server
+//     may have sent or deleted the mail since. A set that's waiting for a
+//     takeover is stranded.
 package queuemirror
 
 import (
@@ -26,114 +37,127 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Each server has both roles: it sends the files of its own Postfix (sender.go), and stores the copies of the other server
-// (store.go). This file has the loops of the service, and their status.
-
 const (
-	roundInterval  = time.Second
-	retryInterval  = 2 * time.Second // after a failed round
-	tendInterval   = 5 * time.Second // between two looks at the copies of a silent server
-	expireInterval = time.Hour       // between two looks for expired files, while the mirror is off
+	roundInterval    = time.Second
+	retryInterval    = 2 * time.Second // after a failed round
+	maintainInterval = 5 * time.Second // between passes over the stored sets
+	expireInterval   = time.Hour       // between expiry passes while the mirror is off
 
-	// troubleAfter is how long mail may lack a copy before that is a fault. A restart of either service must fit into it.
-	troubleAfter = 90 * time.Second
+	// problemThreshold is how long mail can go unmirrored before we report a
+	// problem. It must be long enough to cover a restart of either server's
+	// mailraft-host.
+	problemThreshold = 90 * time.Second
 )
 
-// Mirror is one server. Set its exported fields before the first call. It is safe for concurrent use, also by several processes.
+// A Mirror is one server's end of the queue mirror. Set the exported fields
+// before calling any method. It is safe for concurrent use, and several
+// processes can share the same Dir.
 type Mirror struct {
-	Dir    string // has the copies of the other server
-	IsOff  bool   // the server neither sends nor stores copies
+	Dir    string // where the other server's copies are stored
+	IsOff  bool   // don't send or accept copies
 	Logger hclog.Logger
 
-	// LostAfter is how long a dead server is waited for, at least a minute. Zero means an hour.
+	// LostAfter is how long to wait for a dead server before taking over its
+	// queue. It must be at least a minute. Zero means one hour.
 	LostAfter time.Duration
 
-	// FindQueue returns the queue directory of Postfix, or the error of CheckHashing.
-	FindQueue func(context.Context) (string, error)
-	// Wake lets Postfix look for new mail.
-	Wake func(context.Context)
-	// Dial connects to the other server, which must prove that it has the secret of the pair.
+	// QueueDir returns Postfix's queue directory. It should fail with the error
+	// from [CheckHashing] if the queue layout is unsupported.
+	QueueDir func(context.Context) (string, error)
+	// WakePostfix tells Postfix to scan its queue for new mail.
+	WakePostfix func(context.Context)
+	// Dial connects to the other server. It must verify that the server knows
+	// the pair's shared secret.
 	Dial func(context.Context) (Conn, error)
-	// AskQuorum returns the state of the member that the other server has had at a time.
-	AskQuorum func(ctx context.Context, at time.Time) MemberState
-	// AnswersSMTP reports whether port 25 of the other server is open.
-	AnswersSMTP func(context.Context) bool
+	// PeerMemberState returns the current state of the member that belonged to
+	// the other server at the given time. It must ignore a replacement that
+	// joined later.
+	PeerMemberState func(ctx context.Context, at time.Time) MemberState
+	// IsPeerSMTPOpen reports whether the other server accepts connections on port 25.
+	IsPeerSMTPOpen func(context.Context) bool
 
-	beforeStep  func(step) error // lets tests end the process at each access to a disk
-	pretendFree func() int64     // lets tests replace the free bytes of the disk
+	beforeStep    func(step) error // test hook, called before each file operation
+	fakeFreeBytes func() int64     // test hook that overrides the free disk space, in bytes
 
-	storeMu            sync.Mutex // guards Dir, together with a lock for other processes, and the next fields
-	session, peerSpool string     // of the last greeting
-	usedBytes          int64      // the room that the set of the session takes
-	memberUpSince      time.Time  // zero unless the other server's member runs while its service is silent
+	storeMu            sync.Mutex // guards the next four fields and, together with an flock, Dir
+	session, peerSpool string     // session token and spool ID from the latest greeting
+	usedBytes          int64      // quota used by the current session's set
+	memberUpSince      time.Time  // when a silent server's member was first seen running, or zero
 
 	mu          sync.Mutex
 	status      Status
-	lastHealthy time.Time // when all waiting mail last had a copy
+	lastHealthy time.Time // when the sender last reported no problem
 }
 
-// Conn is a lasting connection to the other server.
+// A Conn is a persistent RPC connection to the other server.
 type Conn interface {
 	Call(ctx context.Context, method string, request, reply any) error
 	Close() error
 }
 
-// MemberState is the state of a member as a quorum sees it.
+// MemberState is a member's state, as seen by a quorum.
 type MemberState int
 
-// The states of a member.
+// Member states.
 const (
-	MemberUnknown MemberState = iota // there is no quorum, or the member was removed
+	MemberUnknown MemberState = iota // no quorum, or the member was removed
 	MemberUp
-	MemberDown // no member of the quorum reaches it
+	MemberDown // no member of the quorum can reach it
 )
 
-// Status has the numbers that the boundary may learn.
+// Status summarizes the mirror's state. It reveals nothing about individual
+// messages, so it's safe to report to the cluster.
 type Status struct {
-	IsOff     bool // on this server or on the other one
-	IsCounted bool // the next two numbers are known
-	Waiting   int  // messages in this Postfix
-	Uncopied  int  // those of them that have waited for five seconds, and have no copy
-	Stranded  int  // copies of a server or spool that seems to be lost
-	// SuspectsClone means that some of them are waiting because the same spool was lost repeatedly.
+	IsOff      bool // disabled on either server
+	HasCounts  bool // Queued and Unmirrored are valid
+	Queued     int  // messages in the local Postfix queue
+	Unmirrored int  // those queued for at least 5s without an up-to-date copy
+	Stranded   int  // copies whose server or spool appears to be lost
+	// SuspectsClone is set if some stranded copies are blocked because the same
+	// spool was lost repeatedly.
 	SuspectsClone bool
-	// Trouble is the reason why mail has lacked a copy for some time. It is nil otherwise, and its text names no file.
-	Trouble error
+	// Problem explains why mail has gone unmirrored for 90 seconds or more, and
+	// is nil otherwise. Its text never includes a filename.
+	Problem error
 }
 
-// The reasons for Status.Trouble. The status prints them after "the mail gets no copy".
+// Values of Status.Problem. They are shown to the admin as the reason why mail
+// isn't being mirrored.
 var (
-	errNoAnswer = errors.New("mailraft-host on the other server is not responding or cannot store messages")
-	errNoQueue  = errors.New("cannot read the Postfix queue")
-	errNoRoom   = errors.New("too much queued mail, or not enough space on the other server")
-	errSkipped  = errors.New("some queue files are unreadable, too large, or not being picked up by Postfix")
-	errSlow     = errors.New("mirroring is too slow")
-	errHashed   = errors.New("hash_queue_names in Postfix must not include incoming, hold, bounce or trace")
+	errNoResponse = errors.New("mailraft-host on the other server is not responding or cannot store messages")
+	errNoQueue    = errors.New("cannot read the Postfix queue")
+	errNoSpace    = errors.New("too much queued mail, or not enough space on the other server")
+	errSkipped    = errors.New("some queue files are unreadable, too large, or not being picked up by Postfix")
+	errSlow       = errors.New("mirroring is too slow")
+	errHashed     = errors.New("hash_queue_names in Postfix must not include incoming, hold, bounce or trace")
 )
 
-// digest is the hash of an encoded message. The zero value stands for no message.
+// A digest is the SHA-256 hash of an encoded message. The zero value means no message.
 type digest [sha256.Size]byte
 
-// Register lets the other server send its copies.
+// Register adds the receiver's RPC methods to methods, as the "Spool" service.
 func (m *Mirror) Register(ctx context.Context, methods *rpc.Server) {
-	_ = methods.RegisterName("Spool", &receiver{ctx: ctx, mirror: m}) // fails only for a type without methods
+	_ = methods.RegisterName("Spool", &receiver{ctx: ctx, mirror: m}) // only fails if the type has no RPC methods
 }
 
-// Run copies the mail of this server, and takes over that of a lost one, until ctx ends.
+// Run mirrors the local queue and monitors the other server, taking over its
+// mail if it's lost. If the mirror is off, it only deletes expired files. It
+// returns when ctx is canceled.
 func (m *Mirror) Run(ctx context.Context) {
 	m.publish(Status{IsOff: m.IsOff})
 	if m.IsOff {
 		m.repeat(ctx, "cannot delete expired files, will retry", expireInterval, func(ctx context.Context) error {
-			return m.useStore(func(st store) error { return st.expireOld(ctx) })
+			return m.withStore(func(st store) error { return st.expireOld(ctx) })
 		})
 		return
 	}
 
-	// The copies of the other server are tended beside the rounds, because a round can wait long for that server.
+	// Maintain the store in a separate goroutine, because a round can block for
+	// a long time on an unresponsive peer.
 	var running sync.WaitGroup
 	defer running.Wait()
 	running.Go(func() {
-		m.repeat(ctx, "cannot maintain the mirror of the other server's queue, will retry", tendInterval, m.tend)
+		m.repeat(ctx, "cannot maintain the mirror of the other server's queue, will retry", maintainInterval, m.maintain)
 	})
 
 	s := newSender(m)
@@ -141,11 +165,12 @@ func (m *Mirror) Run(ctx context.Context) {
 	m.repeat(ctx, "cannot mirror the Postfix queue, will retry", roundInterval, s.runRound)
 }
 
-// repeat runs work at each interval, and logs only the first of a series of failures.
+// repeat calls work every interval until ctx is canceled. It logs warning for
+// the first of any consecutive failures.
 func (m *Mirror) repeat(ctx context.Context, warning string, interval time.Duration, work func(context.Context) error) {
 	var hasFailed bool
 	for {
-		began := time.Now()
+		start := time.Now()
 		err := work(ctx)
 		isFirstFailure := err != nil && !hasFailed
 		if isFirstFailure && ctx.Err() == nil {
@@ -153,49 +178,53 @@ func (m *Mirror) repeat(ctx context.Context, warning string, interval time.Durat
 		}
 		hasFailed = err != nil
 
-		// A flood must leave time for the other programs. So a long run is followed by a pause of half its time, up to one interval.
-		took := time.Since(began)
-		pause := max(interval-took, min(took/2, interval))
+		// Leave time for other programs during a mail flood. Even after a long
+		// run, sleep for half as long as it took, up to one interval.
+		elapsed := time.Since(start)
+		delay := max(interval-elapsed, min(elapsed/2, interval))
 		if hasFailed {
-			pause = max(interval, retryInterval)
+			delay = max(interval, retryInterval)
 		}
-		if !await.Sleep(ctx, pause) {
+		if !await.Sleep(ctx, delay) {
 			return
 		}
 	}
 }
 
-// publish records the numbers of the sender.
+// publish records the sender's status, preserving the fields that maintain sets.
 func (m *Mirror) publish(s Status) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
-	if s.Trouble == nil {
+	if s.Problem == nil {
 		m.lastHealthy = time.Now()
 	}
 	s.Stranded, s.SuspectsClone = m.status.Stranded, m.status.SuspectsClone
 	m.status = s
 }
 
-// Status returns the present numbers. It does not wait for a disk.
+// Status returns the most recent status. It never blocks on I/O.
 func (m *Mirror) Status() Status {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 
 	s := m.status
-	wasHealthyLately := m.lastHealthy.IsZero() || time.Since(m.lastHealthy) < troubleAfter
+	wasRecentlyHealthy := m.lastHealthy.IsZero() || time.Since(m.lastHealthy) < problemThreshold
 	switch {
-	case s.IsOff || wasHealthyLately:
-		s.Trouble = nil
-	case s.Trouble == nil:
-		// The last round was healthy, but that is long ago, so the present round does not end.
-		s.Trouble = errSlow
+	case s.IsOff || wasRecentlyHealthy:
+		s.Problem = nil
+	case s.Problem == nil:
+		// The last round succeeded, but so long ago that the current one must be stuck.
+		s.Problem = errSlow
 	}
 	return s
 }
 
-// Fence moves the mail aside that the other server has taken over. It tries until that server answers, or until ctx ends.
-func (m *Mirror) Fence(ctx context.Context) error {
+// Reconcile moves aside any queued mail that the other server has taken over,
+// so that it isn't sent twice. Call it at boot, before Postfix starts. It
+// retries until the other server responds or ctx is canceled, but fails
+// immediately if the spool can't be opened.
+func (m *Mirror) Reconcile(ctx context.Context) error {
 	s := newSender(m)
 	defer s.reset()
 

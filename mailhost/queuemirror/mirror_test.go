@@ -14,12 +14,12 @@ import (
 
 type counts = map[string]int
 
-func TestLostServerLeavesEachPendingRecipientOnce(t *testing.T) {
+func TestTakeoverDeliversToEachPendingRecipientOnce(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		alias := a.accept("active", "done", "reject:bounced", "pending")
 		held, deleted := a.accept("deferred", "held"), a.accept("deferred", "deleted")
 		expiring, requeued := a.accept("deferred", "expiring"), a.accept("deferred", "requeued")
-		a.pass(3 * time.Second)
+		a.runFor(3 * time.Second)
 
 		a.attempt(alias)
 		a.attempt(alias)
@@ -27,7 +27,7 @@ func TestLostServerLeavesEachPendingRecipientOnce(t *testing.T) {
 		a.move(requeued, maildrop)
 		a.must(errors.Join(os.Remove(deleted), os.Chmod(expiring, modeReady|modeExpire)))
 		a.accept(incoming, "new")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 
 		a.shutDown()
 		b.takeOver(SendCurrent)
@@ -49,7 +49,7 @@ func TestLostServerLeavesEachPendingRecipientOnce(t *testing.T) {
 	})
 }
 
-func TestMailThatLeavesAtOnceIsNotCopied(t *testing.T) {
+func TestNewAndIncompleteFilesAreNotMirrored(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		a.accept(incoming, "quick")
 		a.must(os.Chmod(a.accept(incoming, "incomplete"), 0o600))
@@ -58,18 +58,18 @@ func TestMailThatLeavesAtOnceIsNotCopied(t *testing.T) {
 			t.Errorf("young files have the copies %q", copies)
 		}
 
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		if copies := b.listCopies(); len(copies) != 1 {
 			t.Errorf("one file is complete, but the copies are %q", copies)
 		}
 	})
 }
 
-func TestHeirIsCopiedBeforeItsParentIsDropped(t *testing.T) {
+func TestSuccessorIsMirroredBeforeItsParentIsDropped(t *testing.T) {
 	for _, way := range []string{"filter", "pipe", "reject"} {
 		withPair(t, func(t *testing.T, a, b *server) {
 			file := a.accept("active", way+":heir")
-			a.pass(agePromised)
+			a.runFor(unmirroredThreshold)
 			for len(a.list("active")) > 0 {
 				a.advance(file)
 			}
@@ -83,19 +83,19 @@ func TestHeirIsCopiedBeforeItsParentIsDropped(t *testing.T) {
 	}
 }
 
-// This test runs in real time, because a ctime is only trusted when it is old.
+// This test runs in real time because recent ctimes aren't trusted.
 func TestUnchangedFileIsSentOnce(t *testing.T) {
 	a, b := newPair(t)
 	var sent int
 	a.afterCall = func(request any) error {
-		if d, ok := request.(Delivery); ok {
+		if d, ok := request.(PutRequest); ok {
 			sent += len(d.Copies)
 		}
 		return nil
 	}
 	file := a.accept("deferred", "first", "second")
 	for len(b.listCopies()) == 0 {
-		time.Sleep(clockTick)
+		time.Sleep(ctimeGranularity)
 		a.work()
 	}
 
@@ -103,7 +103,7 @@ func TestUnchangedFileIsSentOnce(t *testing.T) {
 	a.work()
 	a.stopService()
 	a.startService()
-	time.Sleep(2 * clockTick)
+	time.Sleep(2 * ctimeGranularity)
 	a.work()
 	if sent != 1 {
 		t.Errorf("after a retry and a restart, the file was sent %d times", sent)
@@ -129,22 +129,22 @@ func TestOnlyADeadServerIsTakenOverAfterAnHour(t *testing.T) {
 		"its service is stopped":     {fail: (*server).stopService},
 		"its member is stopped":      {fail: func(a *server) { a.member = MemberDown }},
 		"only Postfix runs":          {fail: func(a *server) { a.shutDown(); a.isPostfixDown.Store(false) }},
-		"the link to it is cut":      {fail: func(a *server) { a.other.isCut = true }},
+		"the link to it is cut":      {fail: func(a *server) { a.other.isPartitioned = true }},
 		"there is no quorum":         {fail: func(a *server) { a.shutDown(); a.member = MemberUnknown }},
-		"it has rebooted":            {fail: func(a *server) { a.shutDown(); a.pass(2 * time.Minute); a.boot() }},
-		"it died after its service":  {fail: func(a *server) { a.stopService(); a.pass(2 * time.Minute); a.shutDown() }},
-		"it died after the survivor": {fail: func(a *server) { a.other.shutDown(); a.pass(2 * time.Minute); a.shutDown(); a.other.boot() }},
+		"it has rebooted":            {fail: func(a *server) { a.shutDown(); a.runFor(2 * time.Minute); a.boot() }},
+		"it died after its service":  {fail: func(a *server) { a.stopService(); a.runFor(2 * time.Minute); a.shutDown() }},
+		"it died after the survivor": {fail: func(a *server) { a.other.shutDown(); a.runFor(2 * time.Minute); a.shutDown(); a.other.boot() }},
 		"the survivor has rebooted since": {isTaken: true, fail: func(a *server) {
 			a.shutDown()
-			a.pass(time.Minute)
+			a.runFor(time.Minute)
 			a.other.shutDown()
 			a.other.boot()
 		}},
 		"it ran again without its service": {fail: func(a *server) {
 			a.shutDown()
-			a.pass(time.Minute)
+			a.runFor(time.Minute)
 			a.member = MemberUp
-			a.pass(2 * time.Minute)
+			a.runFor(2 * time.Minute)
 			a.shutDown()
 		}},
 	}
@@ -152,14 +152,14 @@ func TestOnlyADeadServerIsTakenOverAfterAnHour(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withPair(t, func(t *testing.T, a, b *server) {
 				a.accept("deferred", "waiting")
-				a.pass(agePromised)
+				a.runFor(unmirroredThreshold)
 				c.fail(a)
 
-				a.pass(50 * time.Minute)
+				a.runFor(50 * time.Minute)
 				if files := b.list(incoming); files != nil {
 					t.Fatalf("taken over within the hour: %q", files)
 				}
-				a.pass(20 * time.Minute)
+				a.runFor(20 * time.Minute)
 				if isTaken := b.list(incoming) != nil; isTaken != c.isTaken {
 					t.Errorf("taken over: %t", isTaken)
 				}
@@ -168,20 +168,20 @@ func TestOnlyADeadServerIsTakenOverAfterAnHour(t *testing.T) {
 	}
 }
 
-func TestStaleCopiesNeedConsent(t *testing.T) {
+func TestStaleCopiesNeedConfirmation(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
 	}
 
-	for choice, want := range map[Choice]counts{SendAll: {"old": 1}, Discard: {}} {
+	for choice, want := range map[TakeoverMode]counts{SendAll: {"old": 1}, Discard: {}} {
 		withPair(t, func(t *testing.T, a, b *server) {
 			a.accept("deferred", "old")
-			a.pass(agePromised)
+			a.runFor(unmirroredThreshold)
 			a.stopService()
-			a.pass(10 * time.Minute)
+			a.runFor(10 * time.Minute)
 			a.replaceDisk()
 			a.boot()
-			a.pass(time.Minute)
+			a.runFor(time.Minute)
 
 			_, err := b.mirror.TakeOver(t.Context(), SendCurrent)
 			if stale, ok := errors.AsType[StaleError](err); !ok || stale.Messages != 1 || stale.Age < 10*time.Minute {
@@ -193,7 +193,7 @@ func TestStaleCopiesNeedConsent(t *testing.T) {
 			b.expect(counts{})
 
 			b.takeOver(choice)
-			b.pass(tendInterval)
+			b.runFor(maintainInterval)
 			b.expect(want)
 			if n := b.mirror.Status().Stranded; n != 0 {
 				t.Errorf("%d messages are still stranded", n)
@@ -205,31 +205,31 @@ func TestStaleCopiesNeedConsent(t *testing.T) {
 func TestRunningServerKeepsItsMail(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		a.accept("deferred", "waiting")
-		a.pass(agePromised)
-		time.AfterFunc(quietAfter/2, a.work)
+		a.runFor(unmirroredThreshold)
+		time.AfterFunc(silenceThreshold/2, a.work)
 		if n, err := b.mirror.TakeOver(t.Context(), SendAll); n != 0 || err != nil {
 			t.Errorf("took over %d messages: %v", n, err)
 		}
 	})
 }
 
-func TestNewSpoolCausesATakeoverAndAnEmptyQueueNone(t *testing.T) {
+func TestNewSpoolCausesATakeoverButEmptyQueueDoesNot(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		a.accept("deferred", "sent")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		a.stopService()
 		a.flush()
 		a.startService()
-		a.pass(10 * time.Second)
+		a.runFor(10 * time.Second)
 		b.expect(counts{"sent": 1})
 
 		a.accept("deferred", "lost")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		a.shutDown()
-		a.pass(10 * time.Minute)
+		a.runFor(10 * time.Minute)
 		a.replaceDisk()
 		a.boot()
-		a.pass(10 * time.Second)
+		a.runFor(10 * time.Second)
 		b.expect(counts{"sent": 1, "lost": 1})
 	})
 }
@@ -237,25 +237,25 @@ func TestNewSpoolCausesATakeoverAndAnEmptyQueueNone(t *testing.T) {
 func TestSpoolThatVanishesUnderTheServiceIsTakenOver(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		a.accept("deferred", "lost")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		a.must(os.RemoveAll(a.dir))
 		a.install()
-		a.pass(10 * time.Second)
+		a.runFor(10 * time.Second)
 		b.expect(counts{"lost": 1})
 	})
 }
 
 func TestSpoolFromABackupDoesNotDropNewerMail(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		a.must(exec.Command("cp", "-a", a.dir, a.dir+".backup").Run())
 		a.accept("deferred", "newer")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 
 		a.shutDown()
 		a.must(errors.Join(os.RemoveAll(a.dir), os.Rename(a.dir+".backup", a.dir)))
 		a.boot()
-		a.pass(10 * time.Second)
+		a.runFor(10 * time.Second)
 		b.expect(counts{"newer": 1})
 	})
 }
@@ -264,7 +264,7 @@ func TestReturningServerMovesAsideOnlyWhatTheOtherOneHas(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		a.attempt(a.accept("active", "reject:bounced", "taken"))
 		requeued, reused, damaged := a.accept("deferred", "requeued"), a.accept("deferred", "first"), a.accept("deferred", "damaged")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		a.accept(incoming, "uncopied")
 		a.move(requeued, maildrop)
 		a.shutDown()
@@ -307,12 +307,12 @@ func TestNothingIsMovedAsideUnlessTheOtherQueueHasIt(t *testing.T) {
 	for name, fault := range faults {
 		withPair(t, func(t *testing.T, a, b *server) {
 			a.accept(hold, "held")
-			a.pass(agePromised)
+			a.runFor(unmirroredThreshold)
 			a.shutDown()
 			fault(b)
 
 			a.boot()
-			a.pass(agePromised)
+			a.runFor(unmirroredThreshold)
 			if len(a.list(hold)) != 1 {
 				t.Errorf("%s, but the message has left the first queue", name)
 			}
@@ -320,7 +320,7 @@ func TestNothingIsMovedAsideUnlessTheOtherQueueHasIt(t *testing.T) {
 	}
 }
 
-func TestFloodTakesAQuarterOfTheRoomAndIsCounted(t *testing.T) {
+func TestFloodIsLimitedToAQuarterOfFreeSpaceAndReported(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
 	}
@@ -328,31 +328,31 @@ func TestFloodTakesAQuarterOfTheRoomAndIsCounted(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		const size, disk = 20_000, 1_000_000
 		b.limitDisk(disk)
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		for range 30 {
 			a.accept("deferred", strings.Repeat("x", size-len("P \n")))
 		}
 
-		a.pass(time.Minute)
-		if s := a.mirror.Status(); len(b.listCopies()) != 10 || s.Waiting != 30 || s.Uncopied != 20 || s.Trouble != nil {
+		a.runFor(time.Minute)
+		if s := a.mirror.Status(); len(b.listCopies()) != 10 || s.Queued != 30 || s.Unmirrored != 20 || s.Problem != nil {
 			t.Errorf("%d copies, status %+v", len(b.listCopies()), s)
 		}
-		a.pass(time.Minute)
-		if s := a.mirror.Status(); !errors.Is(s.Trouble, errNoRoom) {
+		a.runFor(time.Minute)
+		if s := a.mirror.Status(); !errors.Is(s.Problem, errNoSpace) {
 			t.Errorf("status %+v", s)
 		}
 
 		for _, file := range a.list("deferred")[:25] {
 			a.must(os.Remove(file))
 		}
-		a.pass(agePromised)
-		if s := a.mirror.Status(); len(b.listCopies()) != 5 || s.Uncopied != 0 || s.Trouble != nil {
+		a.runFor(unmirroredThreshold)
+		if s := a.mirror.Status(); len(b.listCopies()) != 5 || s.Unmirrored != 0 || s.Problem != nil {
 			t.Errorf("after the flood: %d copies, status %+v", len(b.listCopies()), s)
 		}
 	})
 }
 
-func TestLogsCountForTheRoom(t *testing.T) {
+func TestLogsCountTowardTheQuota(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
 	}
@@ -361,60 +361,60 @@ func TestLogsCountForTheRoom(t *testing.T) {
 		const disk = 1_000_000
 		b.limitDisk(disk)
 		copied := a.accept("deferred", "first", "second")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 
 		for _, file := range []string{copied, a.accept("deferred", "new")} {
 			a.must(os.WriteFile(a.locate("bounce", filepath.Base(file)), make([]byte, disk/2), 0o600))
 		}
 		a.attempt(copied)
 		a.accept("deferred", "small")
-		a.pass(2 * troubleAfter)
+		a.runFor(2 * problemThreshold)
 		s := a.mirror.Status()
-		if len(b.listCopies()) != 2 || b.mirror.pretendFree() < disk*3/4 || s.Uncopied != 2 || !errors.Is(s.Trouble, errNoRoom) {
-			t.Errorf("%d copies, %d bytes free, status %+v", len(b.listCopies()), b.mirror.pretendFree(), s)
+		if len(b.listCopies()) != 2 || b.mirror.fakeFreeBytes() < disk*3/4 || s.Unmirrored != 2 || !errors.Is(s.Problem, errNoSpace) {
+			t.Errorf("%d copies, %d bytes free, status %+v", len(b.listCopies()), b.mirror.fakeFreeBytes(), s)
 		}
 	})
 }
 
-func TestReceiverEnforcesTheRoom(t *testing.T) {
+func TestReceiverEnforcesTheQuota(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		file := a.accept("deferred", "done", "pending")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 
 		b.limitDisk(0)
 		a.accept("deferred", "uncopied")
 		a.attempt(file)
-		if err := a.sender.runRound(t.Context()); !errors.Is(err, errRoomExceeded) {
+		if err := a.sender.runRound(t.Context()); !errors.Is(err, errQuotaExceeded) {
 			t.Errorf("a sender that expects more room gets %v", err)
 		}
 
 		// A copy that does not grow is still replaced.
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		a.shutDown()
 		b.takeOver(SendCurrent)
 		b.expect(counts{"done": 1, "pending": 1})
 	})
 }
 
-func TestRestartOfTheOtherServiceIsNoFault(t *testing.T) {
+func TestPeerRestartIsNotReportedAsAProblem(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		a.accept("deferred", "here")
 		b.accept("deferred", "there")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 
 		b.stopService()
-		a.pass(time.Minute)
-		if s := a.mirror.Status(); s.Trouble != nil || s.Stranded != 0 || s.Uncopied != 1 {
+		a.runFor(time.Minute)
+		if s := a.mirror.Status(); s.Problem != nil || s.Stranded != 0 || s.Unmirrored != 1 {
 			t.Errorf("after a minute: %+v", s)
 		}
-		a.pass(time.Minute)
-		if s := a.mirror.Status(); !errors.Is(s.Trouble, errNoAnswer) || s.Stranded != 0 {
+		a.runFor(time.Minute)
+		if s := a.mirror.Status(); !errors.Is(s.Problem, errNoResponse) || s.Stranded != 0 {
 			t.Errorf("after two minutes: %+v", s)
 		}
 	})
 }
 
-func TestUserOfPostfixCannotLeadUsOutOfTheSpool(t *testing.T) {
+func TestPostfixUserCannotEscapeTheSpool(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		outside := t.TempDir()
 		secret := filepath.Join(outside, "SECRET1")
@@ -431,7 +431,7 @@ func TestUserOfPostfixCannotLeadUsOutOfTheSpool(t *testing.T) {
 		if foreign := a.accept(incoming, "of another user"); os.Chown(foreign, os.Geteuid()+1, -1) != nil {
 			a.must(os.Remove(foreign)) // only root can try that
 		}
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 		a.shutDown()
 
 		b.must(errors.Join(os.Rename(b.locate(incoming, ""), b.locate("real", "")), os.Symlink(outside, b.locate(incoming, ""))))
@@ -443,7 +443,7 @@ func TestUserOfPostfixCannotLeadUsOutOfTheSpool(t *testing.T) {
 		}
 
 		b.must(errors.Join(os.Remove(b.locate(incoming, "")), os.Rename(b.locate("real", ""), b.locate(incoming, ""))))
-		b.pass(tendInterval)
+		b.runFor(maintainInterval)
 		b.expect(counts{"honest": 1})
 	})
 }
@@ -452,26 +452,26 @@ func TestRetireDeletesOnlyCopiesWhoseOriginalIsConfirmed(t *testing.T) {
 	withPair(t, func(t *testing.T, a, b *server) {
 		a.accept("deferred", "here")
 		b.accept("deferred", "there")
-		a.pass(agePromised)
+		a.runFor(unmirroredThreshold)
 
-		a.isCut = true
+		a.isPartitioned = true
 		if err := a.mirror.Retire(t.Context()); !errors.Is(err, ErrStranded) || len(a.listCopies()) != 1 {
 			t.Errorf("without the other server: %v, and the copies %q", err, a.listCopies())
 		}
 
-		a.isCut = false
+		a.isPartitioned = false
 		a.must(a.mirror.Retire(t.Context()))
 		a.mirror.IsOff = true
 		for range 3 {
 			b.work()
 		}
-		if s := b.mirror.Status(); a.listCopies() != nil || b.listCopies() != nil || !s.IsOff || s.Trouble != nil {
+		if s := b.mirror.Status(); a.listCopies() != nil || b.listCopies() != nil || !s.IsOff || s.Problem != nil {
 			t.Errorf("the copies are %q and %q, and the status is %+v", a.listCopies(), b.listCopies(), s)
 		}
 	})
 }
 
-func TestHashedQueuesAreRefused(t *testing.T) {
+func TestHashedQueuesAreRejected(t *testing.T) {
 	if usual, old := CheckHashing([]string{"deferred", "defer"}), CheckHashing([]string{"deferred", "bounce"}); usual != nil || old == nil {
 		t.Errorf("the default gets %v, and a hashed bounce %v", usual, old)
 	}

@@ -14,11 +14,12 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// This file has two servers in virtual time. The test runs their rounds, so that nothing happens behind its back.
+// This file simulates two servers in virtual time. Tests run each round
+// explicitly, so nothing happens in the background.
 
 var errUnreachable = errors.New("unreachable")
 
-// server is a host with Postfix, a member and the service.
+// server is a simulated host running Postfix, a member and the mirror service.
 type server struct {
 	postfix
 	home   string
@@ -27,13 +28,14 @@ type server struct {
 	sender *sender
 
 	member        MemberState
-	isPostfixDown atomic.Bool // a timer reads it
-	isCut         bool        // from the other server
+	isPostfixDown atomic.Bool // atomic because a timer reads it
+	isPartitioned bool        // from the other server
 	beforeStep    func(*server, step) error
-	afterCall     func(request any) error // sees each call of this server that has succeeded
+	afterCall     func(request any) error // called after each successful RPC from this server
 }
 
-// makeFastDir returns a directory in memory if there is one, because the tests sync thousands of files.
+// makeFastDir returns a temporary directory, on tmpfs if available, because the
+// tests sync thousands of files.
 func makeFastDir(t *testing.T) string {
 	dir, err := os.MkdirTemp("/dev/shm", "spool")
 	if err != nil {
@@ -67,12 +69,12 @@ func newPair(t *testing.T) (a, b *server) {
 
 func (s *server) startService() {
 	m := &Mirror{
-		Dir:         filepath.Join(s.home, "state"),
-		Logger:      hclog.NewNullLogger(),
-		FindQueue:   func(context.Context) (string, error) { return s.dir, nil },
-		Wake:        func(context.Context) {},
-		AskQuorum:   func(context.Context, time.Time) MemberState { return s.other.member },
-		AnswersSMTP: func(context.Context) bool { return !s.other.isPostfixDown.Load() && !s.isCut },
+		Dir:             filepath.Join(s.home, "state"),
+		Logger:          hclog.NewNullLogger(),
+		QueueDir:        func(context.Context) (string, error) { return s.dir, nil },
+		WakePostfix:     func(context.Context) {},
+		PeerMemberState: func(context.Context, time.Time) MemberState { return s.other.member },
+		IsPeerSMTPOpen:  func(context.Context) bool { return !s.other.isPostfixDown.Load() && !s.isPartitioned },
 	}
 	m.Dial = func(context.Context) (Conn, error) { return &conn{from: s, own: m, remote: s.other.mirror}, nil }
 	m.beforeStep = func(st step) error {
@@ -100,12 +102,12 @@ func (s *server) shutDown() {
 	s.isPostfixDown.Store(true)
 }
 
-// boot starts the programs in the order of systemd.
+// boot starts the server's programs in the same order as systemd.
 func (s *server) boot() {
 	s.startService()
 	ctx, cancel := context.WithTimeout(s.t.Context(), 30*time.Second)
 	defer cancel()
-	_ = s.mirror.Fence(ctx) // Postfix starts in any case
+	_ = s.mirror.Reconcile(ctx) // Postfix starts in any case
 	s.member = MemberUp
 	s.isPostfixDown.Store(false)
 }
@@ -115,7 +117,7 @@ func (s *server) replaceDisk() {
 	s.install()
 }
 
-// conn calls the process that was running when it was made.
+// conn is a fake connection to the peer process that was running when it was dialed.
 type conn struct {
 	from        *server
 	own, remote *Mirror
@@ -123,7 +125,7 @@ type conn struct {
 
 func (c *conn) isBroken() bool {
 	s := c.from
-	return c.remote == nil || s.mirror != c.own || s.other.mirror != c.remote || s.isCut || s.other.isCut
+	return c.remote == nil || s.mirror != c.own || s.other.mirror != c.remote || s.isPartitioned || s.other.isPartitioned
 }
 
 func (c *conn) Close() error { return nil }
@@ -137,7 +139,7 @@ func (c *conn) Call(ctx context.Context, _ string, request, reply any) (err erro
 	switch request := request.(type) {
 	case Greeting:
 		err = r.Greet(request, reply.(*Welcome))
-	case Delivery:
+	case PutRequest:
 		err = r.Put(request, nil)
 	case RoundEnd:
 		err = r.EndRound(request, reply.(*int64))
@@ -154,18 +156,19 @@ func (c *conn) Call(ctx context.Context, _ string, request, reply any) (err erro
 	return err
 }
 
-// work lets the service of a server do the work of one interval. Failures are retried.
+// work runs one round of the service, including maintenance. Errors are ignored
+// because later rounds retry.
 func (s *server) work() {
 	if s.mirror != nil {
 		_ = s.sender.runRound(s.t.Context())
 	}
 	if m := s.mirror; m != nil {
-		_ = m.tend(s.t.Context())
+		_ = m.maintain(s.t.Context())
 	}
 }
 
-// pass lets both servers work for some time.
-func (s *server) pass(d time.Duration) {
+// runFor runs both servers for the duration d.
+func (s *server) runFor(d time.Duration) {
 	interval := max(roundInterval, d/200)
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(interval) {
 		s.work()
@@ -173,26 +176,28 @@ func (s *server) pass(d time.Duration) {
 	}
 }
 
-// listCopies returns the copies that a server has of the other one.
+// listCopies returns the paths of this server's copies of its peer's queue files.
 func (s *server) listCopies() []string {
 	files, _ := filepath.Glob(filepath.Join(s.home, "state", copiesDir, "*", "[^.]*")) // the pattern is valid
 	return files
 }
 
-// limitDisk lets the running service see a disk of some bytes, which has only the copies.
+// limitDisk makes the running service see a disk of the given size that
+// contains only the copies.
 func (s *server) limitDisk(bytes int64) {
-	s.mirror.pretendFree = func() int64 {
+	s.mirror.fakeFreeBytes = func() int64 {
 		free := bytes
 		for _, file := range s.listCopies() {
 			info, err := os.Stat(file)
 			s.must(err)
-			free -= info.Size() + blockBytes
+			free -= info.Size() + copyOverhead
 		}
 		return max(0, free)
 	}
 }
 
-// expect lets the running Postfixes deliver all that they can, and compares the deliveries so far.
+// expect flushes the queue of each running Postfix, then compares all
+// deliveries so far with want.
 func (s *server) expect(want map[string]int) {
 	s.t.Helper()
 	for _, x := range []*server{s, s.other} {
@@ -205,7 +210,7 @@ func (s *server) expect(want map[string]int) {
 	}
 }
 
-func (s *server) takeOver(choice Choice) {
+func (s *server) takeOver(choice TakeoverMode) {
 	s.t.Helper()
 	_, err := s.mirror.TakeOver(s.t.Context(), choice)
 	s.must(err)

@@ -11,13 +11,13 @@ import (
 	"testing"
 )
 
-// This file has a model of Postfix, which changes its files in the same order as the real one. A queue file has a line for
-// each recipient, whose first letter is P while it is pending, and D when it is done.
+// This file models Postfix, changing files in the same order as the real one. A
+// queue file has one line per recipient, starting with P (pending) or D (done).
 
 type postfix struct {
 	t         *testing.T
 	dir       string
-	delivered map[string]int // by recipient, for both servers together
+	delivered map[string]int // by recipient, shared by both servers
 }
 
 func (p *postfix) must(err error) {
@@ -40,7 +40,7 @@ func (p *postfix) locate(queue, name string) string {
 	return filepath.Join(p.dir, queue, name)
 }
 
-// accept creates a queue file, and returns its path.
+// accept creates a queue file and returns its path.
 func (p *postfix) accept(queue string, recipients ...string) string {
 	temporary := p.locate(queue, "123.456")
 	p.must(os.WriteFile(temporary, []byte("P "+strings.Join(recipients, "\nP ")+"\n"), modeReady))
@@ -95,8 +95,9 @@ func (p *postfix) markDone(file, recipient string) {
 	p.must(err)
 }
 
-// attempt finishes the first pending recipient of a file. A prefix sends it through a filter, or lets it bounce. The bounce
-// counts as its delivery.
+// attempt processes the first pending recipient in a file. A "filter:" or
+// "pipe:" prefix reinjects the message as a content filter would, and "reject:"
+// bounces it. Delivering the bounce counts as delivery to that recipient.
 func (p *postfix) attempt(file string) {
 	recipient := p.readPending(file)[0]
 	switch way, rest, _ := strings.Cut(recipient, ":"); way {
@@ -113,7 +114,7 @@ func (p *postfix) attempt(file string) {
 	p.markDone(file, recipient)
 }
 
-// advance takes the next step of a file in the active queue.
+// advance performs the next step for a file in the active queue.
 func (p *postfix) advance(file string) {
 	log := p.locate("bounce", filepath.Base(file))
 	owed, _ := os.ReadFile(log)

@@ -9,25 +9,32 @@ import (
 	"mailraft/internal/platform"
 )
 
-// Deferred mail lies still for hours. A look at each of its files in each round would cost more than all other work, so this
-// file lets the rounds skip the directories in which nothing has happened.
+// Deferred mail can sit untouched for hours, and checking each file in every
+// round would cost more than everything else we do. This file lets the sender
+// skip deferred subdirectories that haven't changed.
 //
-// The danger: a round misses a new file, or one that has ended or lost a recipient. But Postfix moves a deferred file to the
-// active queue before it delivers it, and each file that comes or goes changes the ctime of its directory.
+// We can't afford to miss a file that's new, finished, or has lost a recipient.
+// Fortunately, Postfix moves a deferred file to the active queue before
+// delivering it, and adding or removing a file changes its directory's ctime.
 
-// fullLookRounds is the number of rounds after which each file is looked at anyway, because "postsuper -e" changes one in place.
-const fullLookRounds = 5
+// fullCheckRounds is how often, in rounds, we check every file regardless,
+// because "postsuper -e" modifies files in place.
+const fullCheckRounds = 5
 
-// quietDirs has the hashed directories of the deferred queue whose last listing has found nothing but files that are open now.
+// quietDirs tracks the hashed subdirectories of the deferred queue that don't
+// need to be listed again, because the sender has every file from the last
+// listing open. It's keyed by path within the spool.
 type quietDirs map[string]*quietDir
 
 type quietDir struct {
-	info   fs.FileInfo // from before the listing
-	rounds int         // that have begun since then
+	info   fs.FileInfo // captured before the listing
+	rounds int         // rounds started since the listing
 }
 
-// noteListing records the state of a directory that is about to be listed. If a file of it stays closed, the caller must forget it.
-func (q quietDirs) noteListing(dir string, info fs.FileInfo) {
+// recordListing records the state of a directory that's about to be listed. The
+// caller must call forget if it doesn't end up with all of the directory's
+// files open.
+func (q quietDirs) recordListing(dir string, info fs.FileInfo) {
 	q.forget(dir)
 
 	isDeferred := strings.HasPrefix(dir, deferred+"/")
@@ -38,13 +45,14 @@ func (q quietDirs) noteListing(dir string, info fs.FileInfo) {
 
 func (q quietDirs) forget(dir string) { delete(q, dir) }
 
-// isUnchanged reports whether a directory with this state still has the entries of its last listing.
+// isUnchanged reports whether dir, whose current state is info, still has the
+// same entries as when it was last listed.
 func (q quietDirs) isUnchanged(dir string, info fs.FileInfo) bool {
 	d := q[dir]
 	return d != nil && os.SameFile(d.info, info) && platform.ChangeTime(d.info).Equal(platform.ChangeTime(info))
 }
 
-// beginRound forgets the directories that have changed.
+// beginRound advances the round counts and forgets any directories that have changed.
 func (q quietDirs) beginRound(sp *spool) {
 	for dir, d := range q {
 		d.rounds++
@@ -54,9 +62,10 @@ func (q quietDirs) beginRound(sp *spool) {
 	}
 }
 
-// skipsFiles reports whether this round needs no look at the files of a directory. The first round after a listing does look,
-// because a file may have left or changed between the last look and that listing.
+// skipsFiles reports whether this round can skip checking the files in dir. The
+// first round after a listing can't, because a file may have moved or changed
+// between our last check and the listing.
 func (q quietDirs) skipsFiles(dir string) bool {
 	d := q[dir]
-	return d != nil && d.rounds%fullLookRounds != 1
+	return d != nil && d.rounds%fullCheckRounds != 1
 }

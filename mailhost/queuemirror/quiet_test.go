@@ -11,30 +11,33 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// These tests run in real time, because the kernel sets the ctimes. The directories of the other tests never count as settled.
+// These tests run in real time because ctimes come from the kernel. In virtual
+// time, directories never count as settled.
 
-// newQuietPair returns a server with a deferred file that has a copy, and whose directory the next round would skip.
+// newQuietPair returns a server and a deferred file that has been mirrored. The
+// file's directory has settled, so the next round would skip it.
 func newQuietPair(t *testing.T, recipients ...string) (a *server, file string) {
 	t.Parallel()
 	a, _ = newPair(t)
 	file = a.accept(deferred, recipients...)
 	a.work()
 
-	time.Sleep(ageMin)
+	time.Sleep(minAge)
 	a.work()
 	a.work()
 	return a, file
 }
 
-// runSettledRounds runs rounds after the last change has settled.
+// runSettledRounds waits for the last change to settle, then runs the given
+// number of rounds.
 func (s *server) runSettledRounds(rounds int) {
-	time.Sleep(ageMin)
+	time.Sleep(minAge)
 	for range rounds {
 		s.work()
 	}
 }
 
-// expectCopied compares the pending recipients of all copies that the other server has.
+// expectCopied checks the pending recipients across all copies on the other server.
 func (s *server) expectCopied(want ...string) {
 	s.t.Helper()
 	var pending []string
@@ -98,7 +101,7 @@ func TestRetryBetweenTwoRoundsUpdatesTheCopy(t *testing.T) {
 func TestChangeInPlaceUpdatesTheCopyWithinSomeRounds(t *testing.T) {
 	a, file := newQuietPair(t, "anna", "bert")
 	a.attempt(file)
-	a.runSettledRounds(fullLookRounds)
+	a.runSettledRounds(fullCheckRounds)
 
 	a.expectCopied("bert")
 }
@@ -116,7 +119,8 @@ func TestFileThatIsCompletedInPlaceGetsACopy(t *testing.T) {
 	a.expectCopied("anna", "bert")
 }
 
-// With hash_queue_depth = 2, the ctime of a directory does not show the mail below it.
+// With hash_queue_depth = 2, new mail in a subdirectory doesn't change the
+// parent's ctime.
 func TestNewFileInASubdirectoryGetsACopy(t *testing.T) {
 	a, file := newQuietPair(t, "anna")
 	sub := filepath.Join(filepath.Dir(file), "B")
@@ -131,14 +135,15 @@ func TestNewFileInASubdirectoryGetsACopy(t *testing.T) {
 	a.expectCopied("anna", "bert")
 }
 
-// A restore can replace a file after the round has looked at it, and before it lists the directory.
+// A restore can replace a file after the round has checked it but before it
+// lists the directory.
 func TestFileThatIsReplacedDuringARoundKeepsItsCopy(t *testing.T) {
 	a, file := newQuietPair(t, "anna")
 	a.beforeStep = func(_ *server, st step) error {
 		if strings.HasSuffix(st.name, maildrop) {
 			a.beforeStep = nil
 			a.must(os.Rename(a.accept(incoming, "anna"), file))
-			time.Sleep(2 * clockTick)
+			time.Sleep(2 * ctimeGranularity)
 		}
 		return nil
 	}
@@ -147,7 +152,7 @@ func TestFileThatIsReplacedDuringARoundKeepsItsCopy(t *testing.T) {
 	a.expectCopied("anna")
 }
 
-func TestCtimeOfWholeSecondsSettlesOnlyInTheNextSecond(t *testing.T) {
+func TestWholeSecondCtimeSettlesOnlyInTheNextSecond(t *testing.T) {
 	changed := time.Unix(10, 0)
 	if isSettled(changed, changed.Add(900*time.Millisecond)) {
 		t.Error("it has settled, although another change in that second would get the same ctime")

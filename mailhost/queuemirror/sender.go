@@ -2,7 +2,6 @@ package queuemirror
 
 import (
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -11,129 +10,141 @@ import (
 	"time"
 
 	"mailraft/internal/await"
-
-	"github.com/fxamacker/cbor/v2"
 )
 
-// This file keeps the copies of this server's mail up to date, in rounds.
+// The sender keeps the other server's copies of our queue files up to date.
+// Once a second, runRound scans the queues, sends new and changed files, and
+// drops the copies of finished mail.
 //
-// Postfix often passes a recipient on to a new file, behind a content filter or as a bounce. We call the new file an heir.
-// The danger: the old file loses its copy while its heir is too young to have a copy, and then the disk is lost. We parse no
-// file, so we do not know which file is an heir. Therefore, before a copy loses a recipient or is dropped, all files that
-// existed then get a copy, however young they are.
+// The order matters, because Postfix often hands a recipient over to a new
+// queue file, for example after a content filter or when generating a bounce.
+// We call the new file a successor. If we dropped the old file's copy before
+// mirroring its successor, a disk failure would lose the mail. We don't parse
+// queue files, so we can't tell which ones are successors. Instead, we mirror
+// every existing file, however new, before replacing or dropping any copy.
 
 const (
-	// ageMin lets a file wait for the round after the one that has found it. Most mail has left by then, and costs nothing.
-	ageMin = roundInterval / 2
-	// agePromised is the age from which a file counts as lacking a copy.
-	agePromised = 5 * time.Second
-	// heirListings is the longest chain of heirs that is followed while it grows: a filter, a forward, and a bounce.
-	heirListings = 3
-	pickupPoll   = 10 * time.Millisecond
-	// clockTick is the time in which a file can change again without a new ctime.
-	clockTick = 50 * time.Millisecond
+	// minAge delays mirroring a file until the round after we first see it.
+	// Most mail has been delivered by then and never needs a copy.
+	minAge = roundInterval / 2
+	// unmirroredThreshold is how long a file can go without a copy before
+	// Status counts it as unmirrored.
+	unmirroredThreshold = 5 * time.Second
+	// successorListings is how many times we relist the queues to follow a
+	// growing chain of successors. It allows for a filter, a forward and a
+	// bounce.
+	successorListings  = 3
+	pickupPollInterval = 10 * time.Millisecond
+	// ctimeGranularity is the window in which a file can change again without
+	// getting a new ctime.
+	ctimeGranularity = 50 * time.Millisecond
 
-	filesMax = 20_000 // each file is kept open
+	maxFiles = 20_000 // each one needs a file descriptor
 
-	batchBytes = 8 << 20
-	batchFiles = 200
-
-	offInterval = 20 * time.Second // after which a server that has turned the mirror off is asked again
-	dialTimeout = 5 * time.Second
-	callTimeout = 30 * time.Second
-	slowestRate = 128 << 10 // bytes per second; a large call gets more time
+	peerOffInterval = 20 * time.Second // between checks on a peer that has turned the mirror off
+	dialTimeout     = 5 * time.Second
+	callTimeout     = 30 * time.Second
+	minTransferRate = 128 << 10 // bytes per second; extends the timeout for large calls
 )
 
-// sender has the files of one spool, and the digests of their copies. One goroutine uses it.
+// A sender tracks one spool's queue files and the state of their copies. It
+// isn't safe for concurrent use.
 type sender struct {
 	*Mirror
 	spoolID  string
-	incoming fs.FileInfo // a spool that was copied to another disk keeps its id, but has other files
-	files    map[string]*waiting
-	unread   int // files that the last listing has not opened
+	incoming fs.FileInfo // detects a spool copied to another disk: same ID, different inodes
+	files    map[string]*queueFile
+	unopened int // files that the last listing found but didn't open
 	quiet    quietDirs
 
-	conn      Conn // nil while there is none
-	token     string
-	mark      Mark    // the latest one that the other server may have
-	earlier   History // of the sessions before this one
-	isPeerOff bool
-	orphans   map[string]orphan // the copies that have no entry in files
-	room      int64             // bytes that the other server still accepts
-	lacksRoom bool              // in this round
+	conn         Conn // nil while disconnected
+	token        string
+	mark         Mark    // latest mark that the receiver may have stored
+	priorHistory History // history before this session
+	isPeerOff    bool
+	orphans      map[string]orphan // copies with no entry in files, by queue ID
+	available    int64             // remaining quota on the receiver, in bytes
+	outOfSpace   bool              // a file didn't fit in the quota this round
 }
 
-// waiting is a queue file. It stays open, because only that proves that it is gone, and keeps its name from being used again.
-type waiting struct {
+// A queueFile is a Postfix queue file that we're tracking. We keep it open,
+// since listings can miss a file and only its descriptor can prove that it's
+// gone. This also keeps Postfix from reusing the queue ID, which includes the
+// inode number.
+type queueFile struct {
 	file      *os.File
-	found     time.Time
+	firstSeen time.Time
 	state     fileState
-	isSettled bool // each further change gives it another ctime
-	isListed  bool // since the last round began
+	isSettled bool // any further change will produce a new ctime
+	isListed  bool // seen in a listing since the previous round began
 	queue     string
-	dir       string // the queue, or a hashed directory in it
+	dir       string // the queue directory or one of its hashed subdirectories
 
-	read   Version // of the message since the last change of state; zero if it must be read
-	copied Version // of its copy; zero if it has none
+	read   Version // as last read from disk; zero if it must be reread
+	copied Version // as stored on the receiver; zero if there's no copy
 }
 
-func (w *waiting) hasCopy() bool { return w.copied != Version{} }
+func (f *queueFile) hasCopy() bool { return f.copied != Version{} }
 
 // isOutdated reports whether the message is known to differ from its copy.
-func (w *waiting) isOutdated() bool { return w.read != Version{} && w.read != w.copied }
+func (f *queueFile) isOutdated() bool { return f.read != Version{} && f.read != f.copied }
 
-// measureGrowth returns the room that a new copy would need beyond that of the present one. Until the message is read, its logs
-// are unknown, so the result can be too low.
-func (w *waiting) measureGrowth() int64 {
-	return max(0, max(w.read.Bytes, w.state.Size)-w.copied.Bytes)
+// growth returns the additional quota needed to update the copy, in bytes. It
+// may be an underestimate until the message and its logs have been read.
+func (f *queueFile) growth() int64 {
+	return max(0, max(f.read.Bytes, f.state.Size)-f.copied.Bytes)
 }
 
-// orphan is a copy without a file. The file is gone, or was not found since the connection began.
+// An orphan is a copy with no matching queue file. Either the file is gone, or
+// we haven't managed to open it since connecting.
 type orphan struct {
 	copied     Version
-	roundsLeft int // until it is dropped
+	roundsLeft int // rounds before the copy is dropped
 }
 
 func newSender(m *Mirror) *sender {
-	return &sender{Mirror: m, files: map[string]*waiting{}, quiet: quietDirs{}}
+	return &sender{Mirror: m, files: map[string]*queueFile{}, quiet: quietDirs{}}
 }
 
-// reset forgets the spool.
+// reset disconnects, closes all queue files and clears the directory cache.
 func (s *sender) reset() {
 	s.disconnect()
-	for _, w := range s.files {
-		w.file.Close()
+	for _, f := range s.files {
+		f.file.Close()
 	}
 	clear(s.files)
 	clear(s.quiet)
 }
 
-// disconnect also forgets the copies, because the other server may be lost.
+// disconnect closes the connection and forgets which copies exist, since the
+// other server may lose them before we reconnect.
 func (s *sender) disconnect() {
 	if s.conn != nil {
 		s.conn.Close()
 	}
 	s.conn, s.orphans = nil, map[string]orphan{}
-	for _, w := range s.files {
-		w.copied = Version{}
+	for _, f := range s.files {
+		f.copied = Version{}
 	}
 }
 
-// runRound looks at all files, and brings their copies up to date. Without the other server, it only counts the files.
+// runRound scans the queues, updates the copies and publishes the status,
+// connecting first if necessary. If the other server is unreachable, it only
+// counts the files.
 func (s *sender) runRound(ctx context.Context) error {
-	began := time.Now()
+	start := time.Now()
 	sp, err := s.openSpool(ctx)
 	if err == nil {
 		defer sp.Close()
 		err = s.scan(sp)
 	}
 	if err != nil {
-		s.reset() // the disk may have to be unmounted
+		s.reset() // don't keep a failed disk from being unmounted
 		reason := errNoQueue
 		if errors.Is(err, errHashed) {
 			reason = errHashed
 		}
-		s.publish(Status{Trouble: reason})
+		s.publish(Status{Problem: reason})
 		return err
 	}
 
@@ -141,161 +152,171 @@ func (s *sender) runRound(ctx context.Context) error {
 		err = s.connect(ctx, sp)
 	}
 	if err == nil && !s.isPeerOff {
-		err = s.updateCopies(ctx, sp, began)
+		err = s.updateCopies(ctx, sp, start)
 	}
 	if err != nil {
 		s.disconnect()
 	}
-	s.publish(s.count())
+	s.publish(s.computeStatus())
 
 	if err == nil && s.isPeerOff {
 		s.disconnect()
-		await.Sleep(ctx, offInterval)
+		await.Sleep(ctx, peerOffInterval)
 	}
 	return err
 }
 
-// count returns the status after a round.
-func (s *sender) count() Status {
-	st := Status{IsOff: s.isPeerOff, IsCounted: true, Waiting: len(s.files) + s.unread, Uncopied: s.unread}
-	for _, w := range s.files {
-		lacksCopy := !w.hasCopy() || w.isOutdated()
-		if lacksCopy && time.Since(w.found) >= agePromised {
-			st.Uncopied++
+// computeStatus returns the status at the end of a round.
+func (s *sender) computeStatus() Status {
+	st := Status{IsOff: s.isPeerOff, HasCounts: true, Queued: len(s.files) + s.unopened, Unmirrored: s.unopened}
+	for _, f := range s.files {
+		isUnmirrored := !f.hasCopy() || f.isOutdated()
+		if isUnmirrored && time.Since(f.firstSeen) >= unmirroredThreshold {
+			st.Unmirrored++
 		}
 	}
 
 	switch {
 	case s.isPeerOff:
 	case s.conn == nil:
-		st.Trouble = errNoAnswer
-	case st.Uncopied == 0:
-	case s.lacksRoom || len(s.files) >= filesMax:
-		st.Trouble = errNoRoom
+		st.Problem = errNoResponse
+	case st.Unmirrored == 0:
+	case s.outOfSpace || len(s.files) >= maxFiles:
+		st.Problem = errNoSpace
 	default:
-		st.Trouble = errSkipped
+		st.Problem = errSkipped
 	}
 	return st
 }
 
-// scan notes which files have changed or ended, and opens the new ones.
+// scan detects changed and finished files, and opens new ones.
 func (s *sender) scan(sp *spool) error {
 	if sp.id != s.spoolID || !os.SameFile(sp.incoming, s.incoming) {
 		s.reset()
 		s.spoolID, s.incoming = sp.id, sp.incoming
 	}
 
-	// A file that is in no queue has ended. Its copy becomes an orphan, which this round drops.
+	// A file that's no longer in any queue is finished. Its copy becomes an
+	// orphan, to be dropped in this round.
 	s.quiet.beginRound(sp)
-	for name, w := range s.files {
-		dir := w.dir
+	for name, f := range s.files {
+		dir := f.dir
 		if s.quiet.skipsFiles(dir) {
 			continue
 		}
-		if err := w.refresh(sp, name); err != nil {
+		if err := f.refresh(sp, name); err != nil {
 			return err
 		}
-		if w.dir != dir {
-			s.quiet.forget(dir) // another file may have its name there, as after a restore
+		if f.dir != dir {
+			s.quiet.forget(dir) // a restore may have put another file there under the same name
 		}
-		w.isListed = false
-		if w.queue != "" {
+		f.isListed = false
+		if f.queue != "" {
 			continue
 		}
 
-		w.file.Close()
+		f.file.Close()
 		delete(s.files, name)
-		if w.hasCopy() {
-			s.orphans[name] = orphan{copied: w.copied}
+		if f.hasCopy() {
+			s.orphans[name] = orphan{copied: f.copied}
 		}
 	}
 	return s.openNew(sp)
 }
 
-// refresh finds out whether a file must be read again. Each write, rename and removal changes the ctime, but so does a retry.
-func (w *waiting) refresh(sp *spool, name string) error {
+// refresh updates the file's state and location, and marks it for rereading if
+// its ctime has changed. Every write, rename and unlink changes the ctime, but
+// so does a retry that leaves the content as it was.
+func (f *queueFile) refresh(sp *spool, name string) error {
 	now := time.Now()
-	state, err := readState(w.file)
+	state, err := readState(f.file)
 
-	isUnchanged := state == w.state && w.isSettled
+	isUnchanged := state == f.state && f.isSettled
 	switch {
 	case err != nil:
 		return err
 	case !isUnchanged:
-		w.state, w.read = state, Version{}
-		w.isSettled = isSettled(state.changed, now)
-	case w.isListed:
+		f.state, f.read = state, Version{}
+		f.isSettled = isSettled(state.changed, now)
+	case f.isListed:
 		return nil
 	default:
-		// The last listing has missed the file. Its directory may have left the queue, which changes no ctime of a file.
+		// The last listing missed this file, so locate it again. Its directory
+		// may have been moved out of the queue, which wouldn't change the
+		// file's ctime.
 	}
 
-	w.queue, w.dir, err = sp.locateFile(w.file, name)
+	f.queue, f.dir, err = sp.locateFile(f.file, name)
 	return err
 }
 
-// isSettled reports whether each change after now gives a file or a directory another ctime than this one.
+// isSettled reports whether changed, a ctime, is old enough that any
+// modification after now will produce a different ctime.
 func isSettled(changed, now time.Time) bool {
-	tick := clockTick
-	if changed.Nanosecond() == 0 { // ext3 records only whole seconds
+	tick := ctimeGranularity
+	if changed.Nanosecond() == 0 { // ext3 timestamps have one-second resolution
 		tick += time.Second
 	}
 	return now.Sub(changed) > tick
 }
 
-// openNew opens the complete files that are not open yet.
+// openNew lists the queues and opens any complete files that we aren't tracking yet.
 func (s *sender) openNew(sp *spool) error {
-	s.unread = 0
+	s.unopened = 0
 	err := sp.walk(queues, s.quiet, func(file string) error {
 		err := s.openListed(sp, file)
-		dir, w := path.Dir(file), s.files[path.Base(file)]
-		if isOpen := w != nil && w.dir == dir; !isOpen {
-			s.quiet.forget(dir) // the next listing must try the file again
+		dir, f := path.Dir(file), s.files[path.Base(file)]
+		if isOpen := f != nil && f.dir == dir; !isOpen {
+			s.quiet.forget(dir) // so that the next listing retries this file
 		}
 		return err
 	})
 	if err != nil {
-		clear(s.quiet) // a directory was listed only in part
+		clear(s.quiet) // a directory may have been only partly listed
 	}
 	return err
 }
 
-// openListed opens a file that a listing has found, unless it is open already, incomplete, or beyond the limit.
+// openListed starts tracking a file found in a listing, unless it's already
+// tracked, incomplete, or over the maxFiles limit.
 func (s *sender) openListed(sp *spool, file string) error {
 	name := path.Base(file)
-	if w := s.files[name]; w != nil {
-		w.isListed = true
+	if f := s.files[name]; f != nil {
+		f.isListed = true
 		return nil
 	}
 
-	// A file with a copy is opened even beyond the limit, because its copy would otherwise be dropped.
+	// The limit doesn't apply to a file that has a copy, or we'd end up
+	// dropping that copy.
 	old, hasCopy := s.orphans[name]
-	if len(s.files) >= filesMax && !hasCopy {
-		s.unread++
+	if len(s.files) >= maxFiles && !hasCopy {
+		s.unopened++
 		return nil
 	}
 
-	f, state, err := sp.openFile(file)
+	opened, state, err := sp.openFile(file)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
 	case err != nil:
-		s.unread++
-		if hasCopy { // keep the copy, because the file may be damaged
-			s.orphans[name] = orphan{copied: old.copied, roundsLeft: listingsMax}
+		s.unopened++
+		if hasCopy { // the file may be corrupt, so keep its copy
+			s.orphans[name] = orphan{copied: old.copied, roundsLeft: maxListings}
 		}
 		return nil
 	case !state.isReady():
-		return f.Close()
+		return opened.Close()
 	}
 
-	w := &waiting{file: f, found: time.Now(), isListed: true, copied: old.copied}
-	s.files[name] = w
+	f := &queueFile{file: opened, firstSeen: time.Now(), isListed: true, copied: old.copied}
+	s.files[name] = f
 	delete(s.orphans, name)
-	return w.refresh(sp, name)
+	return f.refresh(sp, name)
 }
 
-// connect greets the other server, and moves aside the mail that it has taken over.
+// connect dials the other server and starts a session, first moving aside any
+// mail that it has taken over. If the other server has turned the mirror off,
+// connect sets isPeerOff and deletes our copies of its mail.
 func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 	s.disconnect()
 	s.isPeerOff = false
@@ -305,26 +326,28 @@ func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 		return err
 	}
 
-	dial, cancel := context.WithTimeout(ctx, dialTimeout)
+	dialCtx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	conn, err := s.Dial(dial)
+	conn, err := s.Dial(dialCtx)
 	if err != nil {
 		return err
 	}
 	s.conn = conn
 
-	// The other server begins no session until a greeting confirms that all its takeovers were obeyed.
+	// The receiver won't start a session until our greeting confirms that we've
+	// processed all of its takeovers.
 	for {
 		var welcome Welcome
 		if err := s.call(ctx, "Greet", greeting, &welcome, 0); err != nil {
 			return err
 		}
 		if len(welcome.Takeovers) == 0 {
-			// Continue the spool's history of calls from the last call that the other server has stored (history.go).
-			s.mark, s.earlier = welcome.Mark, greeting.History.trimAround(welcome.Mark)
-			s.adopt(welcome)
+			// Continue the spool's history from the last mark that the receiver
+			// stored. See history.go.
+			s.mark, s.priorHistory = welcome.Mark, greeting.History.trimAround(welcome.Mark)
+			s.applyWelcome(welcome)
 			if welcome.IsOff && welcome.Origin.Spool != "" {
-				return s.forgetPeer(welcome.Origin)
+				return s.deletePeerSet(welcome.Origin)
 			}
 			return nil
 		}
@@ -338,7 +361,7 @@ func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 			greeting.MovedAside = append(greeting.MovedAside, t.Name)
 		}
 
-		// The files that were moved must not get new copies.
+		// Rescan so that we don't mirror the files we just moved.
 		if s.spoolID == sp.id {
 			if err := s.scan(sp); err != nil {
 				return err
@@ -347,89 +370,95 @@ func (s *sender) connect(ctx context.Context, sp *spool) (err error) {
 	}
 }
 
-// adopt learns which copies the other server has from earlier connections.
-func (s *sender) adopt(welcome Welcome) {
-	s.token, s.isPeerOff, s.room = welcome.Session, welcome.IsOff, welcome.Room
+// applyWelcome records the new session and the copies that the receiver already has.
+func (s *sender) applyWelcome(welcome Welcome) {
+	s.token, s.isPeerOff, s.available = welcome.Session, welcome.IsOff, welcome.Room
 	for name, copied := range welcome.Copies {
-		if w := s.files[name]; w != nil {
-			w.copied = copied
+		if f := s.files[name]; f != nil {
+			f.copied = copied
 		} else {
-			s.orphans[name] = orphan{copied: copied, roundsLeft: listingsMax}
+			s.orphans[name] = orphan{copied: copied, roundsLeft: maxListings}
 		}
 	}
 }
 
-// call calls the other server, with a timeout that grows with the size of the request.
+// call makes an RPC to the receiver, with a timeout that scales with the
+// request's size in bytes.
 func (s *sender) call(ctx context.Context, method string, request, reply any, size int) error {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout+time.Duration(size/slowestRate)*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout+time.Duration(size/minTransferRate)*time.Second)
 	defer cancel()
 	return s.conn.Call(ctx, "Spool."+method, request, reply)
 }
 
-// updateCopies sends the new and the changed files, and then drops the copies of finished mail.
-func (s *sender) updateCopies(ctx context.Context, sp *spool, began time.Time) error {
-	s.lacksRoom = false
+// updateCopies sends new and changed files, then drops the copies of finished
+// mail. start is when the round began.
+func (s *sender) updateCopies(ctx context.Context, sp *spool, start time.Time) error {
+	s.outOfSpace = false
 
-	// An heir that is created after the listing gets no copy in this round. So the files that have ended or changed are
-	// determined first: their heirs exist already, and the listing finds them.
-	var ended []string
+	// Collect the finished and changed files before listing the queues again.
+	// Their successors already exist, so the listing will find them. In the
+	// opposite order, we'd miss a successor created just after the listing.
+	var finished []string
 	for name, o := range s.orphans {
 		if o.roundsLeft == 0 {
-			ended = append(ended, name)
+			finished = append(finished, name)
 		} else {
 			s.orphans[name] = orphan{copied: o.copied, roundsLeft: o.roundsLeft - 1}
 		}
 	}
 
 	var changed batch
-	for name, w := range s.files {
-		if w.hasCopy() {
-			s.addToBatch(&changed, sp, name, w)
+	for name, f := range s.files {
+		if f.hasCopy() {
+			s.addToBatch(&changed, sp, name, f)
 		}
 		if changed.isFull() {
-			if err := s.sendAfterHeirs(ctx, sp, &changed); err != nil {
+			if err := s.sendAfterSuccessors(ctx, sp, &changed); err != nil {
 				return err
 			}
 		}
 	}
 
 	var err error
-	if len(changed.copies) > 0 || len(ended) > 0 {
-		err = s.sendAfterHeirs(ctx, sp, &changed)
+	if len(changed.copies) > 0 || len(finished) > 0 {
+		err = s.sendAfterSuccessors(ctx, sp, &changed)
 	} else {
-		err = s.sendNew(ctx, sp, 0, ageMin)
+		err = s.sendNew(ctx, sp, 0, minAge)
 	}
 	if err != nil {
 		return err
 	}
-	return s.finishRound(ctx, sp, ended, began)
+	return s.finishRound(ctx, sp, finished, start)
 }
 
-// sendAfterHeirs copies all files that can be heirs, and only then sends the changed files, which may have lost recipients.
-func (s *sender) sendAfterHeirs(ctx context.Context, sp *spool, changed *batch) error {
+// sendAfterSuccessors mirrors every file that could be a successor, and only
+// then sends the changed files, which may have lost recipients.
+func (s *sender) sendAfterSuccessors(ctx context.Context, sp *spool, changed *batch) error {
 	if err := s.awaitPickup(ctx, sp); err != nil {
 		return err
 	}
-	if err := s.sendNew(ctx, sp, heirListings, 0); err != nil {
+	if err := s.sendNew(ctx, sp, successorListings, 0); err != nil {
 		return err
 	}
 	return s.send(ctx, sp, changed)
 }
 
-// awaitPickup gives Postfix a second to pick up the heirs in maildrop, which a filter has passed to the program sendmail.
+// awaitPickup waits up to a second for Postfix to pick up new files from
+// maildrop, where we can't mirror them. A filter that reinjects mail with
+// sendmail leaves its successors there.
 func (s *sender) awaitPickup(ctx context.Context, sp *spool) error {
 	if err := s.openNew(sp); err != nil {
 		return err
 	}
 
 	deadline := time.Now().Add(roundInterval)
-	for name, w := range s.files {
-		isYoung := time.Since(w.found) < agePromised
-		for isYoung && w.queue == maildrop {
-			if time.Now().After(deadline) || !await.Sleep(ctx, pickupPoll) {
+	for name, f := range s.files {
+		isRecent := time.Since(f.firstSeen) < unmirroredThreshold
+		for isRecent && f.queue == maildrop {
+			if time.Now().After(deadline) || !await.Sleep(ctx, pickupPollInterval) {
 				return ctx.Err()
 			}
-			if err := w.refresh(sp, name); err != nil {
+			if err := f.refresh(sp, name); err != nil {
 				return err
 			}
 		}
@@ -437,17 +466,18 @@ func (s *sender) awaitPickup(ctx context.Context, sp *spool) error {
 	return nil
 }
 
-// sendNew gives a copy to the files of some age that have none. After it has read them, it lists the queues again, for the
-// given number of times.
+// sendNew mirrors the files that have no copy and were first seen at least age
+// ago. It then relists the queues the given number of times, to catch files
+// created in the meantime.
 func (s *sender) sendNew(ctx context.Context, sp *spool, listings int, age time.Duration) error {
 	var fresh batch
 	for {
-		for name, w := range s.files {
-			if w.hasCopy() || time.Since(w.found) < age {
+		for name, f := range s.files {
+			if f.hasCopy() || time.Since(f.firstSeen) < age {
 				continue
 			}
 
-			s.addToBatch(&fresh, sp, name, w)
+			s.addToBatch(&fresh, sp, name, f)
 			if fresh.isFull() {
 				if err := s.send(ctx, sp, &fresh); err != nil {
 					return err
@@ -465,92 +495,25 @@ func (s *sender) sendNew(ctx context.Context, sp *spool, listings int, age time.
 	}
 }
 
-// batch has the copies for one call.
-type batch struct {
-	copies map[string][]byte
-	bytes  int
-}
-
-func (b *batch) isFull() bool { return len(b.copies) >= batchFiles || b.bytes >= batchBytes }
-
-// addToBatch adds a file whose copy is missing or outdated, if the other server has room. The file counts as copied from then
-// on, because a failed call ends the connection.
-func (s *sender) addToBatch(b *batch, sp *spool, name string, w *waiting) {
-	isCurrent := w.hasCopy() && w.read == w.copied
-	isInQueue := w.queue != maildrop && w.queue != ""
-	if isCurrent || !isInQueue {
-		return
-	}
-
-	// The room is also checked before the read, so that a flood is not read again in each round.
-	if !s.hasRoomFor(w) {
-		return
-	}
-	msg, err := sp.readMessage(name, w)
-	if err != nil {
-		return // it keeps its old copy, or is counted
-	}
-	encoded, _ := cbor.Marshal(msg) // these types cannot fail
-	w.read = Version{Digest: sha256.Sum256(encoded), Bytes: measureCopy(encoded)}
-	if w.read == w.copied || !s.hasRoomFor(w) {
-		return
-	}
-
-	if b.copies == nil {
-		b.copies = map[string][]byte{}
-	}
-	s.room -= w.measureGrowth()
-	b.copies[name], w.copied = encoded, w.read
-	b.bytes += len(encoded)
-}
-
-// hasRoomFor reports whether the other server would accept a new copy of a file, and notes a refusal for the status.
-func (s *sender) hasRoomFor(w *waiting) bool {
-	fits := isWithinRoom(w.measureGrowth(), s.room)
-	if !fits {
-		s.lacksRoom = true
-	}
-	return fits
-}
-
-// send stores a batch durably on the other server, and empties it.
-func (s *sender) send(ctx context.Context, sp *spool, b *batch) error {
-	if len(b.copies) == 0 {
-		return nil
-	}
-	if err := s.recordNextMark(sp); err != nil {
-		return err
-	}
-
-	began := time.Now()
-	if err := s.call(ctx, "Put", Delivery{Mark: s.mark, Copies: b.copies}, new(struct{}), b.bytes); err != nil {
-		return err
-	}
-
-	// A flood gets half of the time of the network and the disks, so that the mailboxes are still synchronized.
-	if len(b.copies) > 1 && b.isFull() {
-		await.Sleep(ctx, min(time.Since(began), roundInterval))
-	}
-	*b = batch{}
-	return nil
-}
-
-// recordNextMark writes the mark of the next call into the history of the spool.
+// recordNextMark advances s.mark and durably records it in the spool's history.
+// It must be called before each Put.
 func (s *sender) recordNextMark(sp *spool) error {
 	if err := s.checkSpool(sp); err != nil {
 		return err
 	}
 
-	// The first call of a session still finds the mark of an earlier one, and begins to count anew.
+	// Until the session's first Put, s.mark still belongs to an earlier
+	// session. Restart the serial number.
 	if s.mark.Session != s.token {
 		s.mark = Mark{Session: s.token}
 	}
 	s.mark.Serial++
-	return sp.writeHistory(append(s.earlier, s.mark))
+	return sp.writeHistory(append(s.priorHistory, s.mark))
 }
 
-// checkSpool returns an error if the spool was replaced or rolled back during the session. The files that have vanished with it
-// were not delivered, so the other server must get a new greeting instead of an order to drop their copies.
+// checkSpool returns an error if the spool was replaced or rolled back during
+// the session. The files that vanished with it were never delivered, so we must
+// reconnect rather than tell the receiver to drop their copies.
 func (s *sender) checkSpool(sp *spool) error {
 	if id, err := os.Readlink(path.Join(sp.Name(), idFile)); id != sp.id {
 		return errors.Join(errors.New("the spool was replaced"), err)
@@ -563,15 +526,16 @@ func (s *sender) checkSpool(sp *spool) error {
 	return err
 }
 
-// finishRound drops copies, and confirms that the remaining ones are current.
-func (s *sender) finishRound(ctx context.Context, sp *spool, ended []string, began time.Time) error {
+// finishRound tells the receiver to drop the copies of the finished files, and
+// whether the rest of the set is up to date.
+func (s *sender) finishRound(ctx context.Context, sp *spool, finished []string, start time.Time) error {
 	if err := s.checkSpool(sp); err != nil {
 		return err
 	}
 
-	// A listing may have found the file of an orphan again since the round began.
-	end := RoundEnd{Session: s.token, Took: time.Since(began)}
-	for _, name := range ended {
+	// Skip any orphan whose file has turned up in a listing since the round began.
+	end := RoundEnd{Session: s.token, Took: time.Since(start)}
+	for _, name := range finished {
 		if o, isStillGone := s.orphans[name]; isStillGone && o.roundsLeft == 0 {
 			end.Drop = append(end.Drop, name)
 			delete(s.orphans, name)
@@ -579,5 +543,5 @@ func (s *sender) finishRound(ctx context.Context, sp *spool, ended []string, beg
 	}
 
 	end.IsComplete = len(s.orphans) == 0
-	return s.call(ctx, "EndRound", end, &s.room, 0)
+	return s.call(ctx, "EndRound", end, &s.available, 0)
 }

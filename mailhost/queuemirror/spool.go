@@ -19,11 +19,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file has all that we know about the queue directory of Postfix: where its files are, which of them are complete, and
-// how to add one or to take one away while Postfix runs.
+// This file contains everything we know about Postfix's queue directory: where
+// the files are, which ones are complete, and how to add or remove one while
+// Postfix is running.
 
 const (
-	// ownDir is inside the spool, so that it is lost with the spool, and so that files can be renamed between it and the queues.
+	// ownDir holds our files. It's inside the spool so that it's lost along
+	// with the spool, and so that we can rename files between it and the
+	// queues.
 	ownDir      = "mailraft"
 	idFile      = ownDir + "/id"
 	historyFile = ownDir + "/history"
@@ -33,28 +36,34 @@ const (
 	incoming = "incoming"
 	deferred = "deferred"
 	hold     = "hold"
-	// maildrop has files that Postfix has not checked yet, so they get no copy. "postsuper -r" moves a file back there.
+	// Files in maildrop aren't mirrored, because Postfix hasn't checked them
+	// yet. "postsuper -r" moves a queued file back there.
 	maildrop = "maildrop"
 
-	modeReady  = 0o700 // Postfix sets it when a file is complete
-	modeExpire = 0o010 // "postsuper -e" sets it
+	modeReady  = 0o700 // set by Postfix once a file is complete
+	modeExpire = 0o010 // set by "postsuper -e"
 
-	fileSizeMax = 256 << 20 // a file is held in memory
-	// listingsMax is the number of listings that prove a file to be gone. One listing misses a file that Postfix moves meanwhile.
-	listingsMax = 5
+	maxFileSize = 256 << 20 // files are read into memory
+	// maxListings is how many listings must miss a file before we believe it's
+	// gone. A single listing can miss a file that Postfix is moving.
+	maxListings = 5
 )
 
 var (
-	// queues are in the order in which new mail passes them, so that a listing follows a young file.
+	// queues lists the queues in the order that new mail passes through them,
+	// so that a walk follows a moving file instead of missing it.
 	queues = []string{maildrop, incoming, "active", deferred, hold}
-	// logs have the notices that Postfix still owes for recipients that it has marked as finished.
+	// logs lists the directories where Postfix records the DSNs that it still
+	// has to send for finished recipients.
 	logs = []string{"bounce", "trace"}
 
-	// isName reports whether a text can be the id of a message or of a spool.
-	isName = regexp.MustCompile(`^[0-9A-Za-z]{6,40}$`).MatchString
+	// isValidID reports whether a string is a well-formed queue ID or spool ID.
+	isValidID = regexp.MustCompile(`^[0-9A-Za-z]{6,40}$`).MatchString
 )
 
-// CheckHashing returns an error if Postfix hashes a directory into which we put files, because it would not find them there.
+// CheckHashing returns an error if hashed, the value of hash_queue_names,
+// includes a directory that we write to. We don't hash the files we add, so
+// Postfix wouldn't find them there.
 func CheckHashing(hashed []string) error {
 	for _, dir := range append([]string{incoming, hold}, logs...) {
 		if slices.Contains(hashed, dir) {
@@ -64,8 +73,10 @@ func CheckHashing(hashed []string) error {
 	return nil
 }
 
-// RemoveOwnFiles removes our files from a queue directory, unless they have mail. It returns the path of our directory if that is left.
-func RemoveOwnFiles(dir string) (left string) {
+// RemoveOwnFiles removes the mirror's files from the queue directory dir,
+// except for any mail that is staged or was moved aside. If anything remains,
+// it returns the path of the directory that holds it.
+func RemoveOwnFiles(dir string) (remaining string) {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return ""
@@ -73,33 +84,36 @@ func RemoveOwnFiles(dir string) (left string) {
 	defer root.Close()
 
 	for _, name := range []string{idFile, historyFile, stageDir, asideDir, ownDir} {
-		if ignoreMissing(root.Remove(name)) != nil { // fails for a directory with entries
-			left = path.Join(dir, ownDir)
+		if ignoreMissing(root.Remove(name)) != nil { // fails for a non-empty directory
+			remaining = path.Join(dir, ownDir)
 		}
 	}
-	return left
+	return remaining
 }
 
-// message is a queue file with all that belongs to it.
+// A message is a queue file with its logs and metadata. Both copies and notes
+// are stored in this form.
 type message struct {
 	Identity   Identity  `cbor:"Identity"`
 	IsHeld     bool      `cbor:"IsHeld"`
 	IsExpiring bool      `cbor:"IsExpiring"`
 	Content    []byte    `cbor:"Content"`
-	Logs       [2][]byte `cbor:"Logs"` // in the order of logs
+	Logs       [2][]byte `cbor:"Logs"` // indexed like logs
 
-	// A takeover replaces the content by the place of the message in the spool of this server.
+	// A note has no content or logs. Instead, it records the spool and queue ID
+	// that the message was given in the takeover.
 	NewSpool string `cbor:"NewSpool"`
 	NewID    string `cbor:"NewID"`
 }
 
-// Identity distinguishes a file from a later one with the same name, because Postfix uses its short queue ids again.
+// An Identity distinguishes a queue file from a later one with the same name,
+// since Postfix reuses short queue IDs.
 type Identity struct {
-	Size int64 `cbor:"Size"` // Postfix changes a complete file only in place
-	Born int64 `cbor:"Born"` // in nanoseconds; zero if the file system does not record it
+	Size int64 `cbor:"Size"` // constant, since Postfix only modifies a complete file in place
+	Born int64 `cbor:"Born"` // birth time in Unix nanoseconds; 0 if the filesystem doesn't record it
 }
 
-// fileState has the fields of a queue file's inode.
+// fileState holds the inode metadata of a queue file.
 type fileState struct {
 	Identity
 	changed time.Time
@@ -110,21 +124,22 @@ type fileState struct {
 func (s fileState) isRegular() bool { return s.mode&unix.S_IFMT == unix.S_IFREG }
 func (s fileState) isReady() bool   { return s.isRegular() && s.mode&modeReady == modeReady }
 
-// spool is the open queue directory of this server.
+// A spool is this server's open queue directory.
 type spool struct {
 	disk
-	id       string // a new disk has another one
-	incoming fs.FileInfo
-	postfix  owner
+	id           string // random; stored in idFile
+	incoming     fs.FileInfo
+	postfixOwner owner
 }
 
-// openSpool opens the queue directory, and gives it an id if it has none. The caller must close it.
+// openSpool opens the queue directory, assigning it an ID if it doesn't have
+// one. The caller must close it.
 func (m *Mirror) openSpool(ctx context.Context) (*spool, error) {
-	dir, err := m.FindQueue(ctx)
+	dir, err := m.QueueDir(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if dir, err = filepath.EvalSymlinks(dir); err != nil { // locateFile compares paths
+	if dir, err = filepath.EvalSymlinks(dir); err != nil { // locateFile needs the canonical path
 		return nil, err
 	}
 	root, err := os.OpenRoot(dir)
@@ -140,26 +155,29 @@ func (m *Mirror) openSpool(ctx context.Context) (*spool, error) {
 	return sp, nil
 }
 
-// prepare creates our directories and the id if they are missing, and reads the id and the user of Postfix.
+// prepare creates our directories and the spool ID if necessary, then loads the
+// ID and determines which user Postfix runs as.
 func (sp *spool) prepare() error {
 	info, err := sp.Stat(incoming)
 	if err != nil {
 		return err
 	}
-	sp.incoming, sp.postfix = info, ownerOf(info)
+	sp.incoming, sp.postfixOwner = info, ownerOf(info)
 
 	if info, err := sp.Lstat(ownDir); err == nil && ownerOf(info).uid != os.Geteuid() {
 		return fmt.Errorf("%q in the Postfix queue directory must be owned by root", ownDir)
 	}
 
-	// An administrator or a backup program may have dropped an empty directory.
+	// Check each path, since an admin or a backup program may have dropped an
+	// empty directory.
 	if slices.ContainsFunc([]string{idFile, stageDir, asideDir}, sp.isMissing) {
 		if err := sp.makeDirs(ownDir, stageDir, asideDir); err != nil {
 			return err
 		}
 	}
 
-	// A link gets its name and its content at once, and only one process can create it.
+	// Store the ID as a symlink target. Creating a symlink is atomic, and only
+	// one process can succeed.
 	if sp.isMissing(idFile) {
 		err := sp.run(stepCreate, idFile, "", func() error { return sp.Symlink(rand.Text(), idFile) })
 		if err != nil && !errors.Is(err, fs.ErrExist) {
@@ -170,8 +188,9 @@ func (sp *spool) prepare() error {
 	return err
 }
 
-// walk calls visit with the path of each entry that has the name of a message. It follows no links, and skips the directories
-// that quiet knows to be unchanged. quiet may be nil.
+// walk calls visit with the path of every entry under dirs whose name is a
+// valid queue ID. It doesn't follow symlinks, and skips the directories that
+// quiet knows to be unchanged. quiet may be nil.
 func (sp *spool) walk(dirs []string, quiet quietDirs, visit func(file string) error) error {
 	for _, dir := range dirs {
 		names, err := sp.list(dir)
@@ -182,9 +201,9 @@ func (sp *spool) walk(dirs []string, quiet quietDirs, visit func(file string) er
 		for _, name := range names {
 			var err error
 			switch entry := dir + "/" + name; {
-			case len(name) == 1: // Postfix hashes by single characters
+			case len(name) == 1: // hashed subdirectories have one-character names
 				err = sp.walkHashed(entry, quiet, visit)
-			case isName(name):
+			case isValidID(name):
 				err = visit(entry)
 			}
 			if err != nil {
@@ -195,7 +214,8 @@ func (sp *spool) walk(dirs []string, quiet quietDirs, visit func(file string) er
 	return nil
 }
 
-// walkHashed walks an entry if it is a directory. A damaged one is an error, because its mail would count as delivered.
+// walkHashed walks entry if it's a directory. An unreadable directory must be
+// an error, or we'd conclude that its mail had been delivered.
 func (sp *spool) walkHashed(entry string, quiet quietDirs, visit func(file string) error) error {
 	var info fs.FileInfo
 	err := sp.run(stepList, entry, "", func() (err error) {
@@ -206,15 +226,16 @@ func (sp *spool) walkHashed(entry string, quiet quietDirs, visit func(file strin
 		return ignoreMissing(err)
 	}
 
-	quiet.forget(path.Dir(entry)) // its ctime does not show a change in this subdirectory
+	quiet.forget(path.Dir(entry)) // the parent's ctime doesn't reflect changes in here
 	if quiet.isUnchanged(entry, info) {
 		return nil
 	}
-	quiet.noteListing(entry, info)
+	quiet.recordListing(entry, info)
 	return sp.walk([]string{entry}, quiet, visit)
 }
 
-// openFile opens a regular file. It returns fs.ErrNotExist for all else, such as a link or a pipe.
+// openFile opens a regular file for reading. It returns fs.ErrNotExist for
+// anything else, such as a symlink or FIFO.
 func (sp *spool) openFile(name string) (*os.File, fileState, error) {
 	info, err := sp.Lstat(name)
 	if err != nil {
@@ -236,10 +257,11 @@ func (sp *spool) openFile(name string) (*os.File, fileState, error) {
 	return f, state, nil
 }
 
-// locateFile returns the queue and the directory that have an open file under this name now. Both are "" if the file was removed
-// or renamed.
+// locateFile returns the queue and directory that currently contain the open
+// file f. Both are empty if f was deleted, left the queues, or is no longer
+// called name.
 func (sp *spool) locateFile(f *os.File, name string) (queue, dir string, err error) {
-	target, err := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", f.Fd())) // ends with " (deleted)" for a removed file
+	target, err := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", f.Fd())) // ends in " (deleted)" if f was unlinked
 	if err != nil {
 		return "", "", err
 	}
@@ -252,10 +274,11 @@ func (sp *spool) locateFile(f *os.File, name string) (queue, dir string, err err
 	return queue, path.Dir(target), nil
 }
 
-// readContent returns the bytes of a file of Postfix. A hard link to a file of another user is refused.
+// readContent reads all of f. It returns errSkipped if the file is too large or
+// isn't owned by Postfix, since it could be a hard link to another user's file.
 func (sp *spool) readContent(f *os.File, state fileState) ([]byte, error) {
-	isOfPostfix := state.isRegular() && state.uid == sp.postfix.uid
-	if !isOfPostfix || state.Size > fileSizeMax {
+	isOwnedByPostfix := state.isRegular() && state.uid == sp.postfixOwner.uid
+	if !isOwnedByPostfix || state.Size > maxFileSize {
 		return nil, errSkipped
 	}
 
@@ -264,13 +287,15 @@ func (sp *spool) readContent(f *os.File, state fileState) ([]byte, error) {
 	return content, err
 }
 
-// readMessage reads a queue file, and then its logs, because Postfix writes a log before it marks the recipient as finished.
-func (sp *spool) readMessage(name string, w *waiting) (message, error) {
-	content, err := sp.readContent(w.file, w.state)
+// readMessage reads a queue file and then its logs. Postfix writes to the log
+// before marking a recipient as finished, so this order can't miss a pending
+// DSN.
+func (sp *spool) readMessage(name string, qf *queueFile) (message, error) {
+	content, err := sp.readContent(qf.file, qf.state)
 	if err != nil {
 		return message{}, err
 	}
-	msg := message{Identity: w.state.Identity, IsHeld: w.queue == hold, IsExpiring: w.state.mode&modeExpire != 0, Content: content}
+	msg := message{Identity: qf.state.Identity, IsHeld: qf.queue == hold, IsExpiring: qf.state.mode&modeExpire != 0, Content: content}
 
 	for i, log := range logs {
 		f, state, err := sp.openFile(path.Join(log, name))
@@ -285,16 +310,17 @@ func (sp *spool) readMessage(name string, w *waiting) (message, error) {
 	return msg, nil
 }
 
-// stage writes a message that was taken over from the other server durably into the spool, under a name that Postfix does not see.
-// It returns the queue id that release will give it. Like those of Postfix, the id has the number of the inode, so that no other
-// file can have it.
+// stage durably writes a message that we've taken over to stageDir, where
+// Postfix can't see it. It returns the queue ID under which to release the
+// message. Like Postfix's own IDs, it includes the inode number, which makes it
+// unique.
 func (sp *spool) stage(staged string, msg message) (string, error) {
 	staged = path.Join(stageDir, staged)
 	mode := fs.FileMode(modeReady)
 	if msg.IsExpiring {
 		mode |= modeExpire
 	}
-	if err := sp.create(staged, msg.Content, mode, sp.postfix); err != nil {
+	if err := sp.create(staged, msg.Content, mode, sp.postfixOwner); err != nil {
 		return "", err
 	}
 
@@ -302,7 +328,7 @@ func (sp *spool) stage(staged string, msg message) (string, error) {
 		if len(msg.Logs[i]) == 0 {
 			continue
 		}
-		if err := sp.create(staged+"."+log, msg.Logs[i], 0o600, sp.postfix); err != nil {
+		if err := sp.create(staged+"."+log, msg.Logs[i], 0o600, sp.postfixOwner); err != nil {
 			return "", err
 		}
 	}
@@ -315,11 +341,13 @@ func (sp *spool) stage(staged string, msg message) (string, error) {
 	return id, sp.sync(stageDir, ownDir)
 }
 
-// release gives a staged message to Postfix. It skips the steps from before a crash. The caller must sync the queues.
+// release moves a staged message into the Postfix queue, skipping any steps
+// completed before a crash. The caller must sync the queue directories.
 func (sp *spool) release(staged string, msg message) error {
 	staged = path.Join(stageDir, staged)
 
-	// The logs go first, because Postfix removes a file without pending recipients at once.
+	// Move the logs first. Postfix immediately deletes a file with no pending
+	// recipients, and must find its logs by then to send the DSNs.
 	for _, log := range logs {
 		if sp.isMissing(staged + "." + log) {
 			continue
@@ -341,7 +369,8 @@ func (sp *spool) release(staged string, msg message) error {
 	return sp.rename(staged, path.Join(incoming, msg.NewID))
 }
 
-// moveAside takes the files away from Postfix that the other server has in its own queue now. It returns their number.
+// moveAside moves the messages that the other server has taken over from the
+// Postfix queue to asideDir, and returns how many it moved.
 func (sp *spool) moveAside(t Takeover) (int, error) {
 	aside := path.Join(asideDir, path.Base(t.Name))
 	if err := sp.makeDirs(aside); err != nil {
@@ -356,7 +385,8 @@ func (sp *spool) moveAside(t Takeover) (int, error) {
 			return nil
 		}
 
-		// Postfix may have given the name to a new message, which the other server does not have. Its identity then differs.
+		// Check the identity, because Postfix may have reused the queue ID for
+		// a new message that the other server doesn't have.
 		f, state, err := sp.openFile(file)
 		if err != nil {
 			return ignoreMissing(err)
@@ -370,14 +400,14 @@ func (sp *spool) moveAside(t Takeover) (int, error) {
 		return ignoreMissing(sp.rename(file, path.Join(aside, name)))
 	}
 
-	// Postfix may be running, and one listing misses a file that it moves meanwhile.
-	for range listingsMax {
+	// Postfix may be running, and a single listing can miss a file that it's moving.
+	for range maxListings {
 		if err := sp.walk(queues, nil, moveMessage); err != nil {
 			return 0, err
 		}
 	}
 
-	// The logs follow their messages, because Postfix would keep them for ever.
+	// Move the logs too, or Postfix would keep them forever.
 	err := sp.walk(append([]string{"defer"}, logs...), nil, func(file string) error {
 		log, _, _ := strings.Cut(file, "/")
 		if name := path.Base(file); moved[name] {

@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// readState returns f's inode metadata. It uses statx(2) to get the birth time.
 func readState(f *os.File) (fileState, error) {
 	var x unix.Statx_t
 	if err := unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_BASIC_STATS|unix.STATX_BTIME, &x); err != nil {

@@ -17,73 +17,81 @@ import (
 	"mailraft/internal/files"
 )
 
-// This file stores the copies of the other server. The copies of one spool are a set, which is a directory that passes through
-// three places. Each copy in it is a file with a digest and the encoded message.
+// This file implements the receiver, which stores the other server's copies,
+// and defines the RPC messages. Each set is a directory, which moves from
+// copiesDir through takingDir to takenDir during a takeover. Each copy is a
+// file named after its queue ID, containing a digest followed by the encoded
+// message.
 
 const (
-	copiesDir = "copies" // the other server is responsible for the mail
-	takingDir = "taking" // this server is responsible, and gives the mail to its Postfix
-	takenDir  = "taken"  // only notes are left, which name the files that the other server must move aside
+	copiesDir = "copies" // the other server is still responsible for the mail
+	takingDir = "taking" // we're responsible, and are moving the mail into our queue
+	takenDir  = "taken"  // only notes remain, naming the files that the other server must move aside
 
-	// These files are in each set.
-	setMark    = ".mark"    // the Mark of the last call that has stored copies
-	setCurrent = ".current" // its mtime is the time at which the set was last equal to the spool
-	setFailed  = ".failed"  // exists if the other server was seen dead soon after that time; its mtime is our last look at that server
+	// Metadata files in a set's directory.
+	markFile    = ".mark"    // holds the Mark of the last Put
+	currentFile = ".current" // mtime is when the set last matched its spool
+	failedFile  = ".failed"  // exists if the server was confirmed dead soon after that; mtime is our last check
 )
 
 var errSessionEnded = errors.New("the other server restarted or took over the queue")
 
-// Greeting begins a session.
+// A Greeting is the sender's request to start a session.
 type Greeting struct {
 	Origin
-	MovedAside []string // names of the takeovers that the sender has obeyed
+	MovedAside []string // names of the takeovers that the sender has processed
 }
 
-// Welcome is the answer to a Greeting. While it has Takeovers, there is no session.
+// A Welcome is the response to a [Greeting]. No session is started if IsOff is
+// set or there are Takeovers. The sender must process any takeovers and then
+// greet again.
 type Welcome struct {
 	IsOff     bool
-	Origin    Origin // of the receiver's spool, if IsOff is set and that spool is readable
+	Origin    Origin // the receiver's spool, if IsOff is set and the spool is readable
 	Takeovers []Takeover
 	Session   string
-	Mark      Mark // of the set
+	Mark      Mark // the set's current mark
 	Copies    map[string]Version
-	Room      int64 // bytes that further copies may take
+	Room      int64 // remaining quota, in bytes
 }
 
-// Version describes a copy. The zero value stands for no copy.
+// A Version identifies the content of a copy. The zero value means no copy.
 type Version struct {
 	Digest digest
-	Bytes  int64 // that the copy takes of the room
+	Bytes  int64 // quota used
 }
 
-// Takeover lists messages of the sender that are durably in the queue of the receiver.
+// A Takeover lists messages from the sender's spool that are now durably in the
+// receiver's Postfix queue. Messages is keyed by the original queue ID.
 type Takeover struct {
 	Name     string
 	Messages map[string]Identity
 }
 
-// Delivery has encoded messages by their queue ids.
-type Delivery struct {
+// A PutRequest carries a batch of encoded messages, keyed by queue ID.
+type PutRequest struct {
 	Mark
 	Copies map[string][]byte
 }
 
-// RoundEnd is sent each second, and so is also the sign of life.
+// A RoundEnd is sent at the end of every round, so it also serves as a heartbeat.
 type RoundEnd struct {
 	Session    string
 	Drop       []string
-	IsComplete bool // each remaining copy is known to have a file
+	IsComplete bool // every remaining copy is known to have a queue file
 	Took       time.Duration
 }
 
-// store is the locked directory with the sets.
+// A store provides exclusive access to the sets in Mirror.Dir. It's only valid
+// within withStore.
 type store struct {
 	disk
 	*Mirror
 }
 
-// useStore calls use while no other goroutine or process uses the store.
-func (m *Mirror) useStore(use func(store) error) error {
+// withStore calls fn with the store locked against other goroutines and
+// processes. It creates the directories on first use.
+func (m *Mirror) withStore(fn func(store) error) error {
 	if err := os.MkdirAll(m.Dir, 0o700); err != nil {
 		return err
 	}
@@ -110,18 +118,19 @@ func (m *Mirror) useStore(use func(store) error) error {
 			return err
 		}
 	}
-	return use(st)
+	return fn(st)
 }
 
-// receiver has the methods that net/rpc calls.
+// receiver implements the "Spool" RPC service.
 type receiver struct {
 	ctx    context.Context
 	mirror *Mirror
 }
 
-// Greet returns the takeovers from the sender's spool, or else begins a session.
+// Greet starts a session, unless the mirror is off or there are takeovers that
+// the sender must process first.
 func (r *receiver) Greet(g Greeting, w *Welcome) error {
-	if !isName(g.Spool) {
+	if !isValidID(g.Spool) {
 		return fmt.Errorf("invalid spool ID %q", g.Spool)
 	}
 
@@ -129,9 +138,9 @@ func (r *receiver) Greet(g Greeting, w *Welcome) error {
 		return r.declineSession(g, w)
 	}
 
-	return r.mirror.useStore(func(st store) (err error) {
-		// End the old session. If the sender has lost a spool, takeReplaced takes over the copies from that spool, unless they are
-		// stale.
+	return r.mirror.withStore(func(st store) (err error) {
+		// End the previous session. If the sender has lost a spool, take over
+		// that spool's set unless it's stale.
 		st.session, st.peerSpool = "", g.Spool
 		if err := st.takeReplaced(g); err != nil {
 			return err
@@ -143,37 +152,40 @@ func (r *receiver) Greet(g Greeting, w *Welcome) error {
 	})
 }
 
-// declineSession answers a greeting while the mirror is off. The sender may have been down when the mirror was turned off. So it
-// still gets its takeovers, and learns which of its copies it can delete.
+// declineSession responds to a greeting while the mirror is off. The sender may
+// have been down when it was turned off, so it still needs to process its
+// takeovers. It also gets our spool's origin, so that it can delete its copies
+// of our mail.
 func (r *receiver) declineSession(g Greeting, w *Welcome) error {
 	w.IsOff = true
-	if own, err := r.mirror.findOrigin(r.ctx); err == nil {
+	if own, err := r.mirror.localOrigin(r.ctx); err == nil {
 		w.Origin = own
 	}
 
-	return r.mirror.useStore(func(st store) (err error) {
+	return r.mirror.withStore(func(st store) (err error) {
 		w.Takeovers, err = st.listTakeovers(r.ctx, g)
 		return err
 	})
 }
 
-// beginSession prepares the set of the spool that has greeted, and describes it in the welcome.
+// beginSession starts a session for st.peerSpool, creating its set if
+// necessary, and fills in w.
 func (st store) beginSession(w *Welcome) error {
 	dir := path.Join(copiesDir, st.peerSpool)
 	if err := st.makeDirs(dir); err != nil {
 		return err
 	}
-	if st.isMissing(path.Join(dir, setCurrent)) {
-		if err := st.replace(path.Join(dir, setCurrent), nil); err != nil {
+	if st.isMissing(path.Join(dir, currentFile)) {
+		if err := st.replace(path.Join(dir, currentFile), nil); err != nil {
 			return err
 		}
-		if err := st.noteCurrent(dir, time.Now()); err != nil {
+		if err := st.recordCurrent(dir, time.Now()); err != nil {
 			return err
 		}
 	}
 
-	// The sender never sends a listed copy again, but a crash of this service may have left that copy unsynced. So the set is
-	// synced before it is listed.
+	// Sync the set before listing it. A crash may have left a copy unsynced,
+	// and the sender won't resend one that we claim to have.
 	if err := errors.Join(st.clearFailure(dir), st.sync(dir)); err != nil {
 		return err
 	}
@@ -190,46 +202,50 @@ func (st store) beginSession(w *Welcome) error {
 	w.Copies, st.usedBytes = map[string]Version{}, 0
 	for _, name := range names {
 		file := path.Join(dir, name)
-		w.Copies[name] = Version{Digest: st.readDigest(file), Bytes: st.measureStored(file)}
+		w.Copies[name] = Version{Digest: st.readDigest(file), Bytes: st.storedCost(file)}
 		st.usedBytes += w.Copies[name].Bytes
 	}
 
 	st.session = rand.Text()
 	w.Session = st.session
-	w.Room, err = st.measureRoom()
+	w.Room, err = st.availableBytes()
 	return err
 }
 
-// useSession calls use with the set of a session. It refuses a late call from an earlier connection.
-func (r *receiver) useSession(session string, use func(st store, dir string) error) error {
-	return r.mirror.useStore(func(st store) error {
+// withSession calls fn with the locked store and the directory of the session's
+// set. It returns errSessionEnded for a late call from an earlier session, or
+// if the set has been taken over.
+func (r *receiver) withSession(session string, fn func(st store, dir string) error) error {
+	return r.mirror.withStore(func(st store) error {
 		dir := path.Join(copiesDir, st.peerSpool)
 		isLatest := session != "" && session == st.session
 		if !isLatest || st.isMissing(dir) {
 			return errSessionEnded
 		}
-		return use(st, dir)
+		return fn(st, dir)
 	})
 }
 
-// Put stores copies durably, unless they exceed the room.
-func (r *receiver) Put(d Delivery, _ *struct{}) error {
-	return r.useSession(d.Session, func(st store, dir string) error {
-		if err := st.checkRoom(dir, d.Copies); err != nil {
+// Put durably stores a batch of copies. It rejects the whole batch if it would
+// exceed the quota.
+func (r *receiver) Put(req PutRequest, _ *struct{}) error {
+	return r.withSession(req.Session, func(st store, dir string) error {
+		if err := st.checkQuota(dir, req.Copies); err != nil {
 			return err
 		}
 
-		// The sender has recorded this mark in its spool. A spool that later greets without it was restored from an older state.
-		if err := st.writeMark(dir, d.Mark); err != nil {
+		// The sender has already recorded this mark, so a spool that later
+		// greets us without it must have been rolled back.
+		if err := st.writeMark(dir, req.Mark); err != nil {
 			return err
 		}
 
-		for name, encoded := range d.Copies {
-			if !isName(name) {
+		for name, encoded := range req.Copies {
+			if !isValidID(name) {
 				return fmt.Errorf("invalid queue ID %q", name)
 			}
 			file := path.Join(dir, name)
-			growth := measureCopy(encoded) - st.measureStored(file)
+			growth := copyCost(encoded) - st.storedCost(file)
 			if err := st.writeCopy(file, encoded); err != nil {
 				return err
 			}
@@ -239,12 +255,13 @@ func (r *receiver) Put(d Delivery, _ *struct{}) error {
 	})
 }
 
-// EndRound drops copies, and returns the room for further copies.
-func (r *receiver) EndRound(end RoundEnd, room *int64) error {
-	return r.useSession(end.Session, func(st store, dir string) (err error) {
-		for _, name := range slices.DeleteFunc(end.Drop, func(name string) bool { return !isName(name) }) {
+// EndRound drops the copies of finished mail, records whether the set is up to
+// date, and returns the remaining quota in bytes.
+func (r *receiver) EndRound(end RoundEnd, available *int64) error {
+	return r.withSession(end.Session, func(st store, dir string) (err error) {
+		for _, name := range slices.DeleteFunc(end.Drop, func(name string) bool { return !isValidID(name) }) {
 			file := path.Join(dir, name)
-			freed := st.measureStored(file)
+			freed := st.storedCost(file)
 			if err := st.remove(file); err != nil {
 				return err
 			}
@@ -257,31 +274,34 @@ func (r *receiver) EndRound(end RoundEnd, room *int64) error {
 		}
 
 		if end.IsComplete {
-			if err := errors.Join(st.clearFailure(dir), st.noteCurrent(dir, time.Now().Add(-end.Took))); err != nil {
+			if err := errors.Join(st.clearFailure(dir), st.recordCurrent(dir, time.Now().Add(-end.Took))); err != nil {
 				return err
 			}
 		}
 
-		// An administrator may have taken over the copies from before the spool was rolled back. The spool can have some of that
-		// mail too. Ending the session makes the sender greet again, and so fetch the notes.
+		// An admin may have taken over a set from before this spool was rolled
+		// back, and the spool may still have some of that mail. End the session
+		// so that the sender greets us again and gets the notes.
 		if taken, err := st.listSetsOf(takenDir, st.peerSpool); err != nil || len(taken) > 0 {
 			return errors.Join(errSessionEnded, err)
 		}
-		*room, err = st.measureRoom()
+		*available, err = st.availableBytes()
 		return err
 	})
 }
 
-// Leave deletes the copies of a server that stops copying, and returns the origin of this server's spool.
+// Leave is called by a server that is turning the mirror off. It deletes that
+// server's set, and returns our spool's origin so that the caller can do the
+// same.
 func (r *receiver) Leave(leaving Origin, own *Origin) (err error) {
-	if *own, err = r.mirror.findOrigin(r.ctx); err != nil {
+	if *own, err = r.mirror.localOrigin(r.ctx); err != nil {
 		return err
 	}
-	return r.mirror.forgetPeer(leaving)
+	return r.mirror.deletePeerSet(leaving)
 }
 
-// findOrigin returns the origin of this server's spool.
-func (m *Mirror) findOrigin(ctx context.Context) (Origin, error) {
+// localOrigin returns the origin of this server's spool.
+func (m *Mirror) localOrigin(ctx context.Context) (Origin, error) {
 	sp, err := m.openSpool(ctx)
 	if err != nil {
 		return Origin{}, err
@@ -290,17 +310,18 @@ func (m *Mirror) findOrigin(ctx context.Context) (Origin, error) {
 	return sp.readOrigin()
 }
 
-// forgetPeer deletes the copies of the other server's present spool. The sets of lost spools stay, because they have the last
-// copies of their mail.
-func (m *Mirror) forgetPeer(peer Origin) error {
-	if !isName(peer.Spool) {
+// deletePeerSet deletes the set for the other server's current spool. Sets from
+// lost spools are kept, since they hold the last copies of their mail.
+func (m *Mirror) deletePeerSet(peer Origin) error {
+	if !isValidID(peer.Spool) {
 		return fmt.Errorf("invalid spool ID %q", peer.Spool)
 	}
 
-	return m.useStore(func(st store) error {
+	return m.withStore(func(st store) error {
 		st.session, st.peerSpool = "", peer.Spool
 
-		// A spool that was restored from an older state may lack some of the mail. Its set gets another name first, and so stays.
+		// A spool that was rolled back may be missing some of the mail. Detach
+		// its set first, so that it survives the removal below.
 		if err := st.detachIfRolledBack(peer); err != nil {
 			return err
 		}
@@ -308,49 +329,56 @@ func (m *Mirror) forgetPeer(peer Origin) error {
 	})
 }
 
-// writeCopy stores an encoded message behind its digest. The caller must sync the directory.
+// writeCopy atomically writes an encoded message, prefixed with its digest. The
+// caller must sync the directory.
 func (st store) writeCopy(name string, encoded []byte) error {
 	sum := sha256.Sum256(encoded)
 	return st.replace(name, append(sum[:], encoded...))
 }
 
-// unreadable is the digest of a damaged copy. No message has it, so the copy is replaced or dropped.
-var unreadable = digest{0: 1}
+// unreadableDigest stands in for the digest of a corrupt copy. It matches no
+// message, so the sender will replace or drop the copy.
+var unreadableDigest = digest{0: 1}
 
+// readDigest returns the digest stored in a copy without verifying it, or
+// unreadableDigest on error.
 func (st store) readDigest(name string) (d digest) {
 	f, err := st.Open(name)
 	if err != nil {
-		return unreadable
+		return unreadableDigest
 	}
 	defer f.Close()
 
 	if _, err := io.ReadFull(f, d[:]); err != nil || d == (digest{}) {
-		return unreadable
+		return unreadableDigest
 	}
 	return d
 }
 
-// listCopies returns the queue ids in a set.
+// listCopies returns the queue IDs in the set at dir.
 func (st store) listCopies(dir string) ([]string, error) {
 	names, err := st.list(dir)
-	return slices.DeleteFunc(names, func(name string) bool { return !isName(name) }), err
+	return slices.DeleteFunc(names, func(name string) bool { return !isValidID(name) }), err
 }
 
-// listSetsOf returns the names of the sets in one place that came from a spool.
-func (st store) listSetsOf(place, spool string) ([]string, error) {
-	names, err := st.list(place)
+// listSetsOf returns the names of a spool's sets in parent, which is takingDir
+// or takenDir.
+func (st store) listSetsOf(parent, spool string) ([]string, error) {
+	names, err := st.list(parent)
 	return slices.DeleteFunc(names, func(name string) bool { return !strings.HasPrefix(name, spool+".") }), err
 }
 
-// noteCurrent records when a set was last equal to its spool. It needs no sync, because an earlier time only makes the copies look older.
-func (st store) noteCurrent(dir string, at time.Time) error {
-	return st.Chtimes(path.Join(dir, setCurrent), at, at)
+// recordCurrent records when a set last matched its spool. There's no need to
+// sync, since losing the update only makes the set look older.
+func (st store) recordCurrent(dir string, at time.Time) error {
+	return st.Chtimes(path.Join(dir, currentFile), at, at)
 }
 
-// clearFailure records that the server of a set has been running since it was seen dead.
+// clearFailure removes the record that a set's server was confirmed dead,
+// because it has run since then.
 func (st store) clearFailure(dir string) error {
-	if st.isMissing(path.Join(dir, setFailed)) {
+	if st.isMissing(path.Join(dir, failedFile)) {
 		return nil
 	}
-	return errors.Join(st.remove(path.Join(dir, setFailed)), st.sync(dir))
+	return errors.Join(st.remove(path.Join(dir, failedFile)), st.sync(dir))
 }

@@ -18,59 +18,69 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// This file decides when this server sends the mail of the other one, and gives that mail to Postfix.
+// This file decides when to take over the other server's mail, and moves it
+// into our Postfix queue.
 //
-// The danger: the other server moves its file aside, and a crash of this server undoes the takeover, so that neither sends the
-// message. Therefore the other server hears of a takeover only after the message is durably in the queue of this server.
+// The other server only learns of a takeover once the messages are durably in
+// our queue. Otherwise it could move its files aside, a crash here could undo
+// the takeover, and neither server would send the mail.
 
 const (
-	// quietAfter is the silence from which a server no longer counts as running.
-	quietAfter = 10 * time.Second
-	// staleAfter is how long a server may have run after its last round. Older copies may be of mail that it has sent or deleted.
+	// silenceThreshold is how long after its last complete round we stop
+	// assuming that a server is running.
+	silenceThreshold = 10 * time.Second
+	// staleAfter is how long a server may have kept running after its last
+	// round. Beyond that, the set is stale: it may hold mail that has since
+	// been sent or deleted.
 	staleAfter = time.Minute
-	// lostAfter is the default of Mirror.LostAfter.
-	lostAfter = time.Hour
-	// unwatchedMax is how long this server may be away, as for a reboot. After that, the dead server may have run meanwhile.
-	unwatchedMax = 15 * time.Minute
+	// defaultLostAfter is the default for Mirror.LostAfter.
+	defaultLostAfter = time.Hour
+	// maxUnwatched is how long we can stop watching a dead server, for example
+	// during a reboot. After a longer gap, we assume that it may have run in
+	// the meantime.
+	maxUnwatched = 15 * time.Minute
 
-	asideTime = 7 * 24 * time.Hour
-	notesTime = 90 * 24 * time.Hour // a server that returns later sends its mail again
+	asideTTL = 7 * 24 * time.Hour
+	noteTTL  = 90 * 24 * time.Hour // a server that returns after this will send duplicates
 )
 
-// StaleError means that copies were left alone, because their server may have run on after they were made.
+// A StaleError reports that some copies weren't taken over because their server
+// may have kept running after they were made. Age is the age of the oldest such
+// set.
 type StaleError struct {
 	Messages int
 	Age      time.Duration
 }
 
-// Error names the age of the copies.
+// Error implements the error interface.
 func (e StaleError) Error() string {
 	return fmt.Sprintf("the mirror of the other server's Postfix queue (%s) is %s old, "+
 		"and that server may have sent or deleted the mail since",
 		english.Plural(e.Messages, "message", ""), e.Age.Round(time.Second))
 }
 
-// set is a directory in copiesDir.
+// A set describes one directory in copiesDir.
 type set struct {
-	name      string
-	messages  int
-	current   time.Time // when it was last equal to its spool
-	hasFailed bool      // its server was seen dead within staleAfter of that time, and has been watched since
+	name         string
+	messages     int
+	syncedAt     time.Time // when it last matched its spool
+	isServerDead bool      // server confirmed dead within staleAfter of syncedAt, and watched ever since
 }
 
 func (s set) dir() string        { return path.Join(copiesDir, s.name) }
-func (s set) age() time.Duration { return time.Since(s.current).Abs() }
+func (s set) age() time.Duration { return time.Since(s.syncedAt).Abs() }
 
-// isCurrent reports whether the set is as its server has left the spool.
-// A blocked set never is, because its server is probably still running.
+// isCurrent reports whether the set reflects the last state of its spool, and
+// so can be taken over without confirmation. A non-empty blocked set never
+// qualifies, because its server is probably still running.
 func (s set) isCurrent() bool {
-	return s.messages == 0 || !s.isBlocked() && (s.hasFailed || s.age() < staleAfter)
+	return s.messages == 0 || !s.isBlocked() && (s.isServerDead || s.age() < staleAfter)
 }
 
-// isDetached reports whether the set was renamed so that no sender can change it.
+// isDetached reports whether the set has been renamed so that no sender can modify it.
 func (s set) isDetached() bool { return strings.Contains(s.name, ".") }
 
-// listSets returns the sets that have not been taken over.
+// listSets returns the sets that haven't been taken over.
 func (st store) listSets() (sets []set, err error) {
 	names, err := st.list(copiesDir)
 	if err != nil {
@@ -85,21 +95,22 @@ func (st store) listSets() (sets []set, err error) {
 		}
 		s.messages = len(copies)
 
-		// Without these files, the set counts as stale.
-		if info, err := st.Lstat(path.Join(s.dir(), setCurrent)); err == nil {
-			s.current = info.ModTime()
+		// If neither file can be read, the set is treated as stale.
+		if info, err := st.Lstat(path.Join(s.dir(), currentFile)); err == nil {
+			s.syncedAt = info.ModTime()
 		}
-		if info, err := st.Lstat(path.Join(s.dir(), setFailed)); err == nil {
-			s.hasFailed = time.Since(info.ModTime()).Abs() < unwatchedMax
+		if info, err := st.Lstat(path.Join(s.dir(), failedFile)); err == nil {
+			s.isServerDead = time.Since(info.ModTime()).Abs() < maxUnwatched
 		}
 		sets = append(sets, s)
 	}
 	return sets, nil
 }
 
-// tend watches a silent server, completes the takeovers that have begun, and deletes expired files.
-func (m *Mirror) tend(ctx context.Context) error {
-	return m.useStore(func(st store) error {
+// maintain checks whether any set needs to be taken over, finishes pending
+// takeovers, updates the status and deletes expired files.
+func (m *Mirror) maintain(ctx context.Context) error {
+	return m.withStore(func(st store) error {
 		sets, err := st.listSets()
 		if err != nil {
 			return err
@@ -107,46 +118,51 @@ func (m *Mirror) tend(ctx context.Context) error {
 
 		var stranded int
 		for _, s := range sets {
-			if s.hasFailed {
-				err = errors.Join(err, st.noteWatched(s))
+			if s.isServerDead {
+				err = errors.Join(err, st.recordWatched(s))
 			}
-			isStranded, failure := st.watch(ctx, s)
+			isStranded, opErr := st.watch(ctx, s)
 			if isStranded {
 				stranded += s.messages
 			}
-			err = errors.Join(err, failure)
+			err = errors.Join(err, opErr)
 		}
 
-		// Mail that Postfix cannot be given is stranded too.
-		left, failure := st.restoreAll(ctx)
+		// Mail that we failed to hand to Postfix also counts as stranded.
+		remaining, opErr := st.enqueueAll(ctx)
 		m.mu.Lock()
-		m.status.Stranded = stranded + left
+		m.status.Stranded = stranded + remaining
 		m.status.SuspectsClone = slices.ContainsFunc(sets, func(s set) bool { return s.isBlocked() && s.messages > 0 })
 		m.mu.Unlock()
-		return errors.Join(err, failure, st.expireOld(ctx))
+		return errors.Join(err, opErr, st.expireOld(ctx))
 	})
 }
 
-// watch takes over the set of a lost server. It reports whether the set waits for that, or for an administrator.
+// watch checks on a set's server, and takes over the set once the server has
+// been dead for LostAfter. It reports whether the set is stranded, that is,
+// waiting for that timeout or for an admin.
 func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 	if s.isBlocked() {
 		return true, nil
 	}
-	if s.messages == 0 || s.age() < quietAfter {
+	if s.messages == 0 || s.age() < silenceThreshold {
 		st.memberUpSince = time.Time{}
 		return false, nil
 	}
 
-	// The server has greeted with another spool, or with an older state of this one, for which detachIfRolledBack has added a dot and a
-	// suffix to the name of the set. takeReplaced has left this set, because it may be stale.
+	// If the server came back with a different or rolled-back spool and the old
+	// set is still here, takeReplaced must have found it stale. Leave it for
+	// the admin.
 	isReplaced := st.peerSpool != "" && s.name != st.peerSpool
 	if s.isDetached() || isReplaced {
 		return true, nil
 	}
 
-	// If the member runs again, Postfix probably sends mail too, so the set must stop counting as current. The server first
-	// gets a minute to greet, because it may have a new spool, and the set should then be taken over without consent.
-	member := st.AskQuorum(ctx, s.current)
+	// If the member is running again, Postfix is probably sending mail too, so
+	// the set can no longer be considered current. But give the server a minute
+	// to greet us first. If it has a new spool, we want to take over the set
+	// without needing confirmation.
+	member := st.PeerMemberState(ctx, s.syncedAt)
 	if member == MemberUp {
 		if st.memberUpSince.IsZero() {
 			st.memberUpSince = time.Now()
@@ -158,32 +174,36 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 	}
 	st.memberUpSince = time.Time{}
 
-	// Port 25 is tried only when the answer decides something, because each try is a line in the log of a running Postfix.
-	isJustSilent := !s.hasFailed && s.age() < staleAfter
-	isOverdue := s.hasFailed && s.age() > cmp.Or(st.LostAfter, lostAfter)
+	// Only probe port 25 when the result matters, because a running Postfix
+	// logs every connection.
+	isNewlySilent := !s.isServerDead && s.age() < staleAfter
+	isOverdue := s.isServerDead && s.age() > cmp.Or(st.LostAfter, defaultLostAfter)
 	var isDead bool
-	if isJustSilent || isOverdue {
-		isDead = member == MemberDown && !st.AnswersSMTP(ctx)
+	if isNewlySilent || isOverdue {
+		isDead = member == MemberDown && !st.IsPeerSMTPOpen(ctx)
 	}
 
 	switch {
-	case ctx.Err() != nil: // the probe has proved nothing
+	case ctx.Err() != nil: // a canceled probe proves nothing
 		return false, nil
-	case isDead && isJustSilent:
-		return true, errors.Join(st.replace(path.Join(s.dir(), setFailed), nil), st.noteWatched(s), st.sync(s.dir()))
+	case isDead && isNewlySilent:
+		return true, errors.Join(st.replace(path.Join(s.dir(), failedFile), nil), st.recordWatched(s), st.sync(s.dir()))
 	case isDead:
 		return false, st.takeSet(s, "the other server is still down")
 	}
-	return s.hasFailed || s.age() > staleAfter, nil
+	return s.isServerDead || s.age() > staleAfter, nil
 }
 
-// noteWatched records that this server still watches a dead one. It needs no sync, because an earlier time only asks for consent.
-func (st store) noteWatched(s set) error {
+// recordWatched records that we're still watching a dead server. There's no
+// need to sync, since at worst a lost update makes the takeover require
+// confirmation.
+func (st store) recordWatched(s set) error {
 	now := time.Now()
-	return st.Chtimes(path.Join(s.dir(), setFailed), now, now)
+	return st.Chtimes(path.Join(s.dir(), failedFile), now, now)
 }
 
-// takeReplaced takes over the sets of the spools that the other server has lost. Stale ones are left to the administrator.
+// takeReplaced takes over the sets of any spools that the greeting shows to be
+// lost or rolled back. Stale sets are left for the admin.
 func (st store) takeReplaced(g Greeting) error {
 	if err := st.detachIfRolledBack(g.Origin); err != nil {
 		return err
@@ -201,7 +221,9 @@ func (st store) takeReplaced(g Greeting) error {
 	return st.deduplicateDetached()
 }
 
-// takeSet makes this server responsible for all messages of a set at once. The sender can no longer change the set.
+// takeSet atomically makes this server responsible for a set by moving it to
+// takingDir, where the sender can't modify it. enqueueAll completes the
+// takeover.
 func (st store) takeSet(s set, reason string) error {
 	if s.messages == 0 {
 		return st.remove(s.dir())
@@ -210,30 +232,33 @@ func (st store) takeSet(s set, reason string) error {
 	return st.rename(s.dir(), path.Join(takingDir, s.name+"."+rand.Text()))
 }
 
-// restoreAll gives all messages that were taken over to Postfix, each once, also after a crash. After an error, it returns the
-// number of messages in the unfinished sets.
-func (st store) restoreAll(ctx context.Context) (left int, err error) {
+// enqueueAll moves every message in takingDir into the Postfix queue exactly
+// once, even across crashes. On error, it returns the number of messages in the
+// sets that it couldn't finish.
+func (st store) enqueueAll(ctx context.Context) (remaining int, err error) {
 	sets, err := st.list(takingDir)
 	for _, name := range sets {
-		if failure := st.restoreSet(ctx, name); failure != nil {
-			copies, _ := st.listCopies(path.Join(takingDir, name)) // the failure is reported already
-			left += len(copies)
-			err = errors.Join(err, fmt.Errorf("move mirrored mail into the Postfix queue: %w", failure))
+		if opErr := st.enqueueSet(ctx, name); opErr != nil {
+			copies, _ := st.listCopies(path.Join(takingDir, name)) // we're already returning an error
+			remaining += len(copies)
+			err = errors.Join(err, fmt.Errorf("move mirrored mail into the Postfix queue: %w", opErr))
 		}
 	}
-	return left, err
+	return remaining, err
 }
 
-// restoreSet gives the messages of a set to Postfix, and only then moves the set to takenDir, from where the notes are given out.
-func (st store) restoreSet(ctx context.Context, set string) error {
+// enqueueSet moves a set's messages into the Postfix queue. Only then does it
+// move the set to takenDir, which makes its notes visible to the other server.
+func (st store) enqueueSet(ctx context.Context, set string) error {
 	sp, err := st.openSpool(ctx)
 	if err != nil {
 		return err
 	}
 	defer sp.Close()
-	defer st.Wake(ctx)
+	defer st.WakePostfix(ctx)
 
-	// A power cut must undo neither the takeover nor the steps of an earlier attempt, once Postfix has the messages.
+	// Sync first. Once Postfix has the messages, a power failure must not undo
+	// the takeover or the progress of an earlier attempt.
 	dir := path.Join(takingDir, set)
 	if err := errors.Join(st.sync(takingDir, copiesDir, dir), sp.sync(logs...)); err != nil {
 		return err
@@ -247,7 +272,7 @@ func (st store) restoreSet(ctx context.Context, set string) error {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		err = errors.Join(err, st.restoreMessage(sp, set, name))
+		err = errors.Join(err, st.enqueueMessage(sp, set, name))
 	}
 	if err := errors.Join(err, sp.sync(incoming, hold, stageDir)); err != nil {
 		return err
@@ -259,12 +284,14 @@ func (st store) restoreSet(ctx context.Context, set string) error {
 	return st.sync(takenDir, takingDir)
 }
 
-// restoreMessage stages a message, replaces its copy by a note, and releases it. So after a crash, a copy means that Postfix
-// has never had the message, and a note means that the staged file is the message.
-func (st store) restoreMessage(sp *spool, set, name string) error {
+// enqueueMessage stages a message, replaces its copy with a note, and then
+// releases it to Postfix. This order allows crash recovery: if we find a copy,
+// Postfix never had the message, and if we find a note, the message is either
+// staged or already released.
+func (st store) enqueueMessage(sp *spool, set, name string) error {
 	file, staged := path.Join(takingDir, set, name), set+"."+name
 	msg, err := st.readCopy(file)
-	if errors.Is(err, errDamaged) { // without a note, the other server keeps its file
+	if errors.Is(err, errCorrupt) { // leave no note, so the other server keeps its file
 		st.Logger.Error("cannot take over message, mirrored file is corrupt", "id", name)
 		return st.rename(file, file+".damaged")
 	}
@@ -272,7 +299,7 @@ func (st store) restoreMessage(sp *spool, set, name string) error {
 		return err
 	}
 
-	// Only a note has a NewID. Without one, the file is still the copy, and the message must be staged.
+	// Only notes have a NewID. If this is still a copy, it needs to be staged.
 	if msg.NewID == "" {
 		id, err := sp.stage(staged, msg)
 		if err != nil {
@@ -280,7 +307,7 @@ func (st store) restoreMessage(sp *spool, set, name string) error {
 		}
 
 		msg = message{Identity: msg.Identity, IsHeld: msg.IsHeld, NewSpool: sp.id, NewID: id}
-		note, _ := cbor.Marshal(msg) // these types cannot fail
+		note, _ := cbor.Marshal(msg) // can't fail for this type
 		if err := errors.Join(st.writeCopy(file, note), st.sync(path.Dir(file))); err != nil {
 			return err
 		}
@@ -289,36 +316,39 @@ func (st store) restoreMessage(sp *spool, set, name string) error {
 	return sp.release(staged, msg)
 }
 
-var errDamaged = errors.New("mirrored file is corrupt")
+var errCorrupt = errors.New("mirrored file is corrupt")
 
-// readCopy returns a copy or a note, or errDamaged if it does not match its digest.
+// readCopy reads a copy or note. It returns errCorrupt if the file doesn't
+// match its digest or is malformed.
 func (st store) readCopy(name string) (msg message, err error) {
-	text, err := st.ReadFile(name)
+	data, err := st.ReadFile(name)
 	if err != nil {
 		return msg, err
 	}
 
-	isIntact := len(text) > sha256.Size && digest(text) == sha256.Sum256(text[sha256.Size:])
-	if !isIntact || cbor.Unmarshal(text[sha256.Size:], &msg) != nil {
-		return msg, errDamaged
+	isIntact := len(data) > sha256.Size && digest(data) == sha256.Sum256(data[sha256.Size:])
+	if !isIntact || cbor.Unmarshal(data[sha256.Size:], &msg) != nil {
+		return msg, errCorrupt
 	}
-	if msg.NewID != "" && !isName(msg.NewID) { // it becomes part of a path
-		return msg, errDamaged
+	if msg.NewID != "" && !isValidID(msg.NewID) { // NewID is used in a path
+		return msg, errCorrupt
 	}
 	return msg, nil
 }
 
-// listTakeovers returns the messages that a server must still move aside, and deletes the notes that it has obeyed.
+// listTakeovers returns the takeovers that the greeting server has yet to
+// process, and deletes the notes for those it has confirmed. It first finishes
+// any takeover of that spool that's still in progress.
 func (st store) listTakeovers(ctx context.Context, g Greeting) (takeovers []Takeover, err error) {
 	taking, err := st.listSetsOf(takingDir, g.Spool)
 	if err == nil && len(taking) > 0 {
-		_, err = st.restoreAll(ctx)
+		_, err = st.enqueueAll(ctx)
 	}
 	if err != nil {
 		return nil, err
 	}
 
-	// Only finished takeovers are in takenDir, so each of their messages is in the queue of this server.
+	// A set only reaches takenDir once all of its messages are durably in our queue.
 	sets, err := st.listSetsOf(takenDir, g.Spool)
 	if err != nil || len(sets) == 0 {
 		return nil, err
@@ -334,14 +364,16 @@ func (st store) listTakeovers(ctx context.Context, g Greeting) (takeovers []Take
 			err = errors.Join(err, st.remove(path.Join(takenDir, name)))
 			continue
 		}
-		t, failure := st.readNotes(name, sp.id)
-		takeovers, err = append(takeovers, t), errors.Join(err, failure)
+		t, opErr := st.readNotes(name, sp.id)
+		takeovers, err = append(takeovers, t), errors.Join(err, opErr)
 	}
 	return takeovers, err
 }
 
-// readNotes returns the messages of a set that were given to the present spool of this server. It omits those that were given
-// to a spool that is lost since, because the other server has their last files, and must not move them aside.
+// readNotes returns the messages in a taken set that went into our current
+// spool, whose ID is spool. It omits any that went into a spool we've since
+// lost. The other server has the only remaining files for those, and must not
+// move them aside.
 func (st store) readNotes(set, spool string) (Takeover, error) {
 	t := Takeover{Name: set, Messages: map[string]Identity{}}
 	names, err := st.listCopies(path.Join(takenDir, set))
@@ -353,36 +385,41 @@ func (st store) readNotes(set, spool string) (Takeover, error) {
 	return t, err
 }
 
-// expireOld deletes the old notes, and the old files that were moved aside.
+// expireOld deletes expired notes and files that were moved aside.
 func (st store) expireOld(ctx context.Context) error {
 	sp, err := st.openSpool(ctx)
 	if err != nil {
-		return nil // the sender reports that
+		return nil // the sender already reports this error
 	}
 	defer sp.Close()
-	return errors.Join(st.expire(takenDir, notesTime), sp.expire(asideDir, asideTime))
+	return errors.Join(st.expire(takenDir, noteTTL), sp.expire(asideDir, asideTTL))
 }
 
-// Choice is an administrator's decision about the copies of a silent server.
-type Choice int
+// A TakeoverMode tells [Mirror.TakeOver] what to do with a silent server's copies.
+type TakeoverMode int
 
-// The choices.
+// Takeover modes.
 const (
-	SendCurrent Choice = iota // stale copies are left, and cause a StaleError
+	SendCurrent TakeoverMode = iota // send current copies; leave stale ones and return a StaleError
 	SendAll
-	Discard // only stale copies are deleted, and current ones are left
+	Discard // delete stale copies and leave current ones
 )
 
-// TakeOver gives the mail of the other server to Postfix, unless that server still sends copies. It returns the number of
-// messages, also together with a StaleError. It can be repeated.
-func (m *Mirror) TakeOver(ctx context.Context, choice Choice) (messages int, err error) {
-	// A server that has just failed looks like a running server, so wait until it can have been silent for quietAfter.
+// TakeOver sends or discards the other server's mirrored mail at an admin's
+// request, and returns the number of messages affected. The count is also valid
+// alongside a [StaleError].
+//
+// Sets that are still being updated are left alone, and it can take up to 10
+// seconds to find out which those are. It's safe to call TakeOver again.
+func (m *Mirror) TakeOver(ctx context.Context, mode TakeoverMode) (messages int, err error) {
+	// A server that has only just failed still looks alive, so wait long enough
+	// for it to reach silenceThreshold.
 	var wait time.Duration
-	err = m.useStore(func(st store) error {
+	err = m.withStore(func(st store) error {
 		sets, err := st.listSets()
 		for _, s := range sets {
 			if s.messages > 0 {
-				wait = max(wait, quietAfter-s.age())
+				wait = max(wait, silenceThreshold-s.age())
 			}
 		}
 		return err
@@ -392,18 +429,18 @@ func (m *Mirror) TakeOver(ctx context.Context, choice Choice) (messages int, err
 	}
 
 	var stale StaleError
-	err = m.useStore(func(st store) error {
+	err = m.withStore(func(st store) error {
 		sets, err := st.listSets()
 		for _, s := range sets {
 			switch {
-			case s.messages == 0 || s.age() < quietAfter:
-				// There is no mail, or the server still runs.
-			case choice == Discard && s.isCurrent():
-				// The consent to delete covers only stale copies.
-			case choice == Discard:
+			case s.messages == 0 || s.age() < silenceThreshold:
+				// The set is empty, or its server is still running.
+			case mode == Discard && s.isCurrent():
+				// The admin only confirmed deleting stale copies.
+			case mode == Discard:
 				messages += s.messages
 				err = errors.Join(err, st.remove(s.dir()), st.sync(copiesDir))
-			case choice == SendAll || s.isCurrent():
+			case mode == SendAll || s.isCurrent():
 				messages += s.messages
 				err = errors.Join(err, st.takeSet(s, "requested by an administrator"))
 			default:
@@ -411,8 +448,8 @@ func (m *Mirror) TakeOver(ctx context.Context, choice Choice) (messages int, err
 			}
 		}
 
-		_, failure := st.restoreAll(ctx)
-		return errors.Join(err, failure)
+		_, opErr := st.enqueueAll(ctx)
+		return errors.Join(err, opErr)
 	})
 	if err == nil && stale.Messages > 0 {
 		err = stale
@@ -420,26 +457,31 @@ func (m *Mirror) TakeOver(ctx context.Context, choice Choice) (messages int, err
 	return messages, err
 }
 
-// ErrStranded means that this server may have the last copies of some mail.
+// ErrStranded is returned by [Mirror.Retire] if this server may hold the last
+// copies of some mail.
 var ErrStranded = errors.New("this server holds mail mirrored from the other server's Postfix queue and cannot confirm that the other " +
 	"server still has it")
 
-// Retire deletes the copies on both servers, so that none can become stale. It must not run beside Run. It returns
-// ErrStranded if that could lose mail. Files that were moved aside stay.
+// Retire deletes the copies on both servers when the mirror is turned off, so
+// that they can't go stale. It returns [ErrStranded] rather than delete copies
+// that may be the last. Files that were moved aside are kept.
+//
+// Retire must not be called while [Mirror.Run] is running.
 func (m *Mirror) Retire(ctx context.Context) error {
 	peer, err := m.leave(ctx)
-	if err != nil { // that server deletes its copies when it next greets this one
+	if err != nil { // it will delete its copies when it next greets us
 		m.Logger.Warn("cannot delete the queue mirror on the other server", "error", err)
-	} else if err := m.forgetPeer(peer); err != nil {
+	} else if err := m.deletePeerSet(peer); err != nil {
 		return err
 	}
 
-	return m.useStore(func(st store) error {
-		if _, err := st.restoreAll(ctx); err != nil {
+	return m.withStore(func(st store) error {
+		if _, err := st.enqueueAll(ctx); err != nil {
 			return err
 		}
 
-		// The other server has not confirmed the spool of any set that is left, so such a set may have the last copies.
+		// The other server hasn't confirmed that it still has the spool for any
+		// remaining set, so these may be the last copies.
 		sets, err := st.listSets()
 		if err != nil {
 			return err
@@ -455,9 +497,10 @@ func (m *Mirror) Retire(ctx context.Context) error {
 	})
 }
 
-// leave lets the other server delete the copies of this spool, and returns the origin of that server's spool.
+// leave asks the other server to delete its copies of our spool, and returns
+// the origin of that server's spool.
 func (m *Mirror) leave(ctx context.Context) (peer Origin, err error) {
-	own, err := m.findOrigin(ctx)
+	own, err := m.localOrigin(ctx)
 	if err != nil {
 		return Origin{}, err
 	}

@@ -14,8 +14,9 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// account is the mail of one user on both servers, for the length of one job. It has the questions and the changes that need no
-// checkpoint, and reaches each server through the client of package mailbox.
+// account provides access to one user's mail on both servers for the duration
+// of a job. Its methods are the queries and changes that don't need the
+// checkpoint.
 type account struct {
 	*Site
 	user            string
@@ -23,47 +24,52 @@ type account struct {
 	active, passive Side
 	meter           *Meter
 
-	isLarge   bool // at the last reading of its counters; see large.go
-	isListing bool // it has a place in Site.listings
+	isLarge   bool // based on the latest folder counters; see large.go
+	isListing bool // whether it holds a slot in the Site.listings semaphore
 }
 
-// readStatus returns the folders that match some patterns.
+// readStatus returns the status of the folders on side s that match patterns.
 func (a *account) readStatus(ctx context.Context, s Side, patterns ...string) (status, error) {
-	rows, err := a.on(s).Status(ctx, patterns...) // if a skipped name was a folder with mail, it is judged like any folder that is gone
-	found := status{}
+	// Status skips names that aren't real folders. If one used to hold mail,
+	// it's treated like any other missing folder.
+	rows, err := a.on(s).Status(ctx, patterns...)
+	result := status{}
 	if err != nil {
-		return found, err
+		return result, err
 	}
 
 	for _, f := range rows {
-		found[f.Name] = folder{
+		result[f.Name] = folder{
 			Name: f.Name, GUID: f.GUID, UIDValidity: f.UIDValidity,
 			UIDNext: f.UIDNext, Messages: f.Messages, HighestModSeq: f.HighestModSeq,
 			IsExpunged: f.Name == a.Expunged,
 		}
 	}
-	return found, nil
+	return result, nil
 }
 
-// How far back duplicates are looked for. mergeLookBack limits how long a server can have been away.
+// These limit how far back we search for duplicates. A merge searches further,
+// because mergeLookBack has to cover the whole time that a server was down.
 const (
 	lookBack      = 7 * 24 * time.Hour
 	mergeLookBack = 60 * 24 * time.Hour
 )
 
-// fetchRecent returns the messages of the user's own folders that were received within the given time.
+// fetchRecent is like fetchOwn, but returns only messages received within age.
 func (a *account) fetchRecent(ctx context.Context, sides []Side, age time.Duration) (copies, error) {
 	since := time.Now().Add(-age)
 	return a.fetchFromOwn(ctx, sides, messageFields, func(q mailbox.Query) mailbox.Query { return q.ReceivedSince(since) })
 }
 
-// fetchOwn returns the messages of the user's own folders. No other message may be evidence. A shared folder can have a message with
-// the same stamp, because it was sent to both the user and a colleague.
+// fetchOwn lists the messages in the user's own folders. Shared folders must
+// not be used as evidence: a message sent to both the user and a colleague has
+// the same stamp in both mailboxes.
 func (a *account) fetchOwn(ctx context.Context, sides []Side, fields string) (copies, error) {
 	return a.fetchFromOwn(ctx, sides, fields, func(all mailbox.Query) mailbox.Query { return all })
 }
 
-// fetchFromOwn is like fetchOwn, but lets narrow change the query for each pattern of folders.
+// fetchFromOwn is like fetchOwn, but applies narrow to the query for each
+// folder pattern. For a large mailbox, it first waits for a listing slot.
 func (a *account) fetchFromOwn(ctx context.Context, sides []Side, fields string, narrow func(mailbox.Query) mailbox.Query) (copies, error) {
 	if err := a.beginListing(ctx); err != nil {
 		return nil, err
@@ -71,21 +77,22 @@ func (a *account) fetchFromOwn(ctx context.Context, sides []Side, fields string,
 
 	var own copies
 	for _, pattern := range a.Patterns {
-		some, err := a.fetch(ctx, sides, fields, narrow(mailbox.InFolders(pattern)))
+		matches, err := a.fetch(ctx, sides, fields, narrow(mailbox.InFolders(pattern)))
 		if err != nil {
 			return nil, err
 		}
-		own = own.join(some)
+		own = own.join(matches)
 	}
 	return own, nil
 }
 
-// fetchFolders returns the messages of the folders that match a pattern.
+// fetchFolders lists the messages in the folders that match pattern.
 func (a *account) fetchFolders(ctx context.Context, sides []Side, fields, pattern string) (copies, error) {
 	return a.fetch(ctx, sides, fields, mailbox.InFolders(pattern))
 }
 
-// fetch returns the messages that match a query.
+// fetch lists the messages that match q on each of the given sides. fields is a
+// space-separated list of "doveadm fetch" fields, such as messageFields.
 func (a *account) fetch(ctx context.Context, sides []Side, fields string, q mailbox.Query) (messages copies, err error) {
 	size := mailbox.ShortListing
 	if a.isListing {
@@ -110,11 +117,12 @@ func (a *account) fetch(ctx context.Context, sides []Side, fields string, q mail
 	return messages, nil
 }
 
-// fetchEverything lists all messages of some servers, with those in RemovedFolder first.
+// fetchEverything lists the messages in RemovedFolder, followed by those in the
+// user's own folders.
 func (a *account) fetchEverything(ctx context.Context, sides []Side, fields string) (copies, error) {
 	all, err := a.fetchOwn(ctx, sides, fields)
-	removed, failure := a.fetchFolders(ctx, sides, fields, removedPattern)
-	return removed.join(all), errors.Join(err, failure)
+	removed, removedErr := a.fetchFolders(ctx, sides, fields, removedPattern)
+	return removed.join(all), errors.Join(err, removedErr)
 }
 
 // query selects messages on one server.
@@ -123,10 +131,12 @@ type query struct {
 	side Side
 }
 
-// uidsMax limits the messages in one query, and so the length of a command.
-const uidsMax = 1000
+// maxUIDs is the maximum number of UIDs per query, which bounds the length of a
+// doveadm command.
+const maxUIDs = 1000
 
-// buildQueries returns queries that select the messages. Each is about one folder.
+// buildQueries returns queries that together select the given messages. Each
+// query covers a single folder on one server.
 func buildQueries(messages []message) (queries []query) {
 	type key struct {
 		side       Side
@@ -143,14 +153,14 @@ func buildQueries(messages []message) (queries []query) {
 	}
 
 	for _, k := range keys {
-		for some := range slices.Chunk(uids[k], uidsMax) {
-			queries = append(queries, query{Query: mailbox.InFolder(k.name, k.guid).WithUIDs(strings.Join(some, ",")), side: k.side})
+		for chunk := range slices.Chunk(uids[k], maxUIDs) {
+			queries = append(queries, query{Query: mailbox.InFolder(k.name, k.guid).WithUIDs(strings.Join(chunk, ",")), side: k.side})
 		}
 	}
 	return queries
 }
 
-// addFlags adds flags and keywords, which are separated by spaces.
+// addFlags adds a space-separated list of flags and keywords to the messages.
 func (a *account) addFlags(ctx context.Context, messages []message, flags string) error {
 	for _, q := range buildQueries(messages) {
 		if err := a.on(q.side).AddFlags(ctx, q.Query, flags); err != nil {
@@ -160,33 +170,36 @@ func (a *account) addFlags(ctx context.Context, messages []message, flags string
 	return nil
 }
 
-// The usual ways to bring messages into another folder.
+// Common options for transfer. The silent variants leave no tombstones.
 var (
 	byMove = mailbox.Transfer{IsMove: true}
-	// The user had this mail, so no quota may refuse it.
+	// The user already had this mail, so it must not be rejected for being over quota.
 	byCopyAboveQuota = mailbox.Transfer{IgnoresQuota: true}
-	bySilentCopy     = mailbox.Transfer{IgnoresQuota: true, KeepsNothing: true}
-	bySilentMove     = mailbox.Transfer{IgnoresQuota: true, KeepsNothing: true, IsMove: true}
+	bySilentCopy     = mailbox.Transfer{IgnoresQuota: true, SkipsTombstones: true}
+	bySilentMove     = mailbox.Transfer{IgnoresQuota: true, SkipsTombstones: true, IsMove: true}
 )
 
-// transfer moves or copies the messages of each query into a folder on its side.
-func (a *account) transfer(ctx context.Context, how mailbox.Transfer, folder string, queries ...query) error {
+// transfer moves or copies the messages selected by each query to folder, on
+// the same server.
+func (a *account) transfer(ctx context.Context, opts mailbox.Transfer, folder string, queries ...query) error {
 	for _, q := range queries {
-		if err := a.on(q.side).Transfer(ctx, how, q.Query, folder); err != nil {
+		if err := a.on(q.side).Transfer(ctx, opts, q.Query, folder); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// on returns the user's mailbox on one side. Its commands count as the progress of the job, and their errors name a bad file.
+// on returns a client for the user's mailbox on side s. The client reports
+// progress to the job's meter, and converts known Dovecot errors to
+// badFileError.
 func (a *account) on(s Side) mailbox.Client {
 	execute := func(ctx context.Context, c doveadm.Command) ([]byte, error) {
-		defer a.meter.noteProgress()
+		defer a.meter.recordProgress()
 		c.Meter = a.meter.CountTraffic
 		out, err := a.Servers.Execute(ctx, s, c)
 
-		// Only the caller of a run knows which server has read the files.
+		// Syncs are left to runSync, which knows which server read the files.
 		if isMailCommand := c.Name != ""; isMailCommand && !c.UsesTunnel {
 			err = a.explainBadFile(s, err)
 		}
@@ -195,31 +208,35 @@ func (a *account) on(s Side) mailbox.Client {
 	return mailbox.Client{Server: execute, User: a.user}
 }
 
-// confirmRoles returns an error unless the boundary still has the roles with which the work has begun.
+// confirmRoles asks the cluster whether the activation is still the one that
+// the job started in. It returns an error if it isn't, or if the query fails.
 func (a *account) confirmRoles(ctx context.Context) error {
-	now, err := a.ReadActivation(ctx)
+	current, err := a.ReadActivation(ctx)
 	if err != nil {
 		return fmt.Errorf("cannot query the cluster for the active copy: %w", err)
 	}
-	if now != a.activation {
+	if current != a.activation {
 		return errors.New("another copy was activated")
 	}
 	return nil
 }
 
-// runSync runs "doveadm sync" on one server, towards the other, and returns its state. The caller compares the mailboxes in any case.
-func (a *account) runSync(ctx context.Context, from Side, run mailbox.Run) (state string, err error) {
-	a.endListing() // a run may take hours
+// runSync runs "doveadm sync" on side from, against the other server, and
+// returns the new sync state. Success doesn't prove that everything was copied,
+// so the caller still has to compare the mailboxes.
+func (a *account) runSync(ctx context.Context, from Side, opts mailbox.SyncOptions) (state string, err error) {
+	a.endListing() // free the listing slot, since a sync can take hours
 
-	// doveadm's own idle timeout would end a run while the other server copies a large folder within its disk.
-	if !run.IsShort {
-		run.IdleTimeout = StallTimeout*2/3 + a.meter.allowSilence()
+	// Extend doveadm's idle timeout. It would otherwise abort the sync while
+	// the other server is busy copying a large folder locally.
+	if !opts.IsShort {
+		opts.IdleTimeout = StallTimeout*2/3 + a.meter.gracePeriod()
 	}
 
 	source := from
-	if run.IsReverse {
+	if opts.IsReverse {
 		source = from.Other()
 	}
-	state, err = a.on(from).Sync(ctx, run)
+	state, err = a.on(from).Sync(ctx, opts)
 	return state, a.explainBadFile(source, err)
 }

@@ -6,22 +6,26 @@ import (
 	"regexp"
 )
 
-// An old Maildir can have files that Dovecot cannot copy. Skipping them would leave mail without a replica, so the mailbox fails
-// until an administrator acts. Dovecot's error is too long for "mailraft status", and has no remedy. This file replaces it.
+// An old Maildir can contain files that Dovecot can't copy. Skipping them would
+// leave mail unreplicated, so the mailbox keeps failing until an administrator
+// fixes it. Dovecot's errors are too long for "mailraft status" and don't
+// suggest a fix, so this file translates the ones we know.
 
-// badFileError names a file or a folder that stops a mailbox, and the remedy.
+// badFileError identifies a file or folder that blocks replication, and
+// explains how to fix it.
 type badFileError struct {
 	advice string
-	cause  error // Dovecot's error, or nil
+	cause  error // Dovecot's original error, if any
 }
 
-// Error returns the advice.
+// Error returns the advice without Dovecot's original error.
 func (e badFileError) Error() string { return e.advice }
 
-// Unwrap returns Dovecot's error.
+// Unwrap returns Dovecot's original error, if any.
 func (e badFileError) Unwrap() error { return e.cause }
 
-// badFiles has the known errors of Dovecot. Each advice gets the role of the server, and the name that the pattern has captured.
+// badFiles lists the Dovecot errors that we recognize. Each advice is a format
+// string that takes the server's role and the name captured by pattern.
 var badFiles = []struct {
 	pattern *regexp.Regexp
 	advice  string
@@ -40,7 +44,8 @@ var badFiles = []struct {
 	},
 }
 
-// explainBadFile returns a badFileError if a command on one server has failed at a bad file, and otherwise err.
+// explainBadFile converts err, which came from side s, to a badFileError if it
+// matches one of badFiles. Otherwise it returns err unchanged.
 func (a *account) explainBadFile(s Side, err error) error {
 	if err == nil {
 		return nil
@@ -48,32 +53,34 @@ func (a *account) explainBadFile(s Side, err error) error {
 
 	for _, known := range badFiles {
 		if match := known.pattern.FindStringSubmatch(err.Error()); match != nil {
-			return badFileError{advice: fmt.Sprintf(known.advice, s.NameRole(a.active), match[1]), cause: err}
+			return badFileError{advice: fmt.Sprintf(known.advice, s.RoleName(a.active), match[1]), cause: err}
 		}
 	}
 	return err
 }
 
-// checkLinks returns a badFileError if a folder is a symbolic link to another one. Both have the same GUID then, and each run would
-// change that GUID, also on the active server. A folder that was copied with its GUID is harmless, because one run repairs it.
+// checkLinks returns a badFileError if one folder is a symbolic link to
+// another. The two share a GUID, so every sync would change that GUID, even on
+// the active server. A folder that was copied along with its GUID is harmless,
+// because a single sync fixes it.
 func (a *account) checkLinks(ctx context.Context, s Side, now status) error {
-	uses := map[string]int{} // by GUID
+	uses := map[string]int{} // number of folders with each GUID
 	for _, f := range now {
 		uses[f.GUID]++
 	}
 
-	for _, name := range now.listNames() {
-		if uses[now[name].GUID] == 1 || name == "INBOX" { // the whole Maildir may be a link
+	for _, name := range now.names() {
+		if uses[now[name].GUID] == 1 || name == "INBOX" { // INBOX is exempt because the whole Maildir may be a link
 			continue
 		}
 
-		path, err := a.on(s).FindLink(ctx, name)
+		path, err := a.on(s).SymlinkPath(ctx, name)
 		if err != nil {
 			return err
 		}
 		if path != "" {
 			const advice = "on the %s server, %q is a symbolic link to another folder; remove the link with unlink, which keeps the mail"
-			return badFileError{advice: fmt.Sprintf(advice, s.NameRole(a.active), path)}
+			return badFileError{advice: fmt.Sprintf(advice, s.RoleName(a.active), path)}
 		}
 	}
 	return nil

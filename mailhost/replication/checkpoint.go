@@ -11,112 +11,133 @@ import (
 	"mailraft/mailhost/userfiles"
 )
 
-// checkpoint is what the service remembers about a mailbox, in a file of its own. Only by comparing the mailbox with
-// its checkpoint can the service tell lost mail from new or deleted mail. A run is one "doveadm sync"; doc.go has the other words.
+// checkpoint is the persistent replication state of one mailbox, stored in its
+// own JSON file. Comparing the mailbox with its checkpoint is the only way to
+// tell lost mail from new or deleted mail. See the package comment for terms.
 //
-// Invariant: a checkpoint is never later than the truth. It is written after a run was verified, and before a marker or a
-// mailbox is removed. So the service can be killed at any time, and a missing checkpoint only makes it more careful.
+// A checkpoint never claims more than has actually happened. It's saved after a
+// push has been verified, and before a marker or mailbox is removed. The
+// service can therefore be killed at any time, and a missing checkpoint only
+// makes it more conservative.
 //
-// Any file may read the fields, but only the methods in record.go and state.go change them.
+// Two-element arrays are indexed by Side. Only the methods in record.go and
+// state.go may modify the fields.
 type checkpoint struct {
 	mailboxState
 
-	// These fields describe the last run that has succeeded.
-	Activation uint64    `json:"Activation"` // of the boundary
-	Through    time.Time `json:"Through"`    // the passive server has all that the active one had at this time; zero: unknown
-	SyncState  string    `json:"SyncState"`  // what "doveadm sync -s" has returned; empty: the next run compares everything
-	// Folders has the status of the active server before the run, and that of the passive one after it. It is nil if there
-	// was no run, or if the passive mailbox was archived since.
+	// State as of the last verified push.
+	Activation uint64    `json:"Activation"` // activation in which the push ran
+	Through    time.Time `json:"Through"`    // the passive mailbox is in sync as of this time; zero if unknown
+	SyncState  string    `json:"SyncState"`  // output of "doveadm sync -s"; if empty, the next sync compares everything
+	// Folders holds the active server's status from before the push and the
+	// passive server's from after it. Both are nil if there hasn't been a push,
+	// or if the passive mailbox has since been archived.
 	Folders folders `json:"Folders"`
-	// Deleted and Removed have the status of each server's Expunged and RemovedFolder. Only tombstones that came there
-	// later prove a deletion, because moving a message leaves one too.
+	// Deleted and Removed are the status of each server's Expunged and
+	// RemovedFolder, respectively. Only tombstones added after this point prove
+	// a deletion, because an older one may have been left by a move.
 	Deleted    [2]folder `json:"Deleted"`
 	Removed    [2]folder `json:"Removed"`
-	Subscribed string    `json:"Subscribed"` // the folders to which the user had subscribed before the run
-	// Former has the name, the GUID and the last UIDNext of the folders that neither server has any more, the latest last.
+	Subscribed string    `json:"Subscribed"` // the user's folder subscriptions before the push
+	// Former lists folders that no longer exist on either server, oldest first.
+	// Only Name, GUID and the last UIDNext are set.
 	Former []folder `json:"Former"`
 
-	// Fingerprints are zero unless the last job has found the mailboxes equal at its end (fingerprint.go).
+	// Fingerprints is zero unless the mailboxes were equal at the end of the
+	// last job (see fingerprint.go).
 	//
-	// Invariant: while both servers have these fingerprints, their mailboxes are equal, whichever is active. Only a delivery that
-	// the fingerprints show as under way can be missing.
-	Fingerprints Fingerprints        `json:"Fingerprints"`
-	Indexed      doveadm.Fingerprint `json:"Indexed"` // of the active server when it last indexed all mail (unindexed.go); zero: unknown
-	Locations    [2]doveadm.Location `json:"Locations"`
-	MovedAt      time.Time           `json:"MovedAt"` // when the name was last found to lead to another mailbox than before
+	// As long as both servers still have these fingerprints, their mailboxes
+	// are equal, regardless of which one is active. The only exception is a
+	// delivery that the fingerprints show as in progress.
+	Fingerprints Fingerprints `json:"Fingerprints"`
+	// Indexed is the active server's fingerprint when it last indexed all mail
+	// (see unindexed.go), or zero if unknown.
+	Indexed   doveadm.Fingerprint `json:"Indexed"`
+	Locations [2]doveadm.Location `json:"Locations"`
+	MovedAt   time.Time           `json:"MovedAt"` // when we last found that the username resolves to a different mailbox
 
-	Unfinished unfinishedPush `json:"Unfinished"` // zero unless a push may have copied half of a move (unfinished.go)
-	Merging    mergeAttempts  `json:"Merging"`    // zero unless a merge has been attempted since the last verified push
+	// Unfinished is nonzero if a push may have replicated only half of a move
+	// (see unfinished.go).
+	Unfinished unfinishedPush `json:"Unfinished"`
+	Merging    mergeAttempts  `json:"Merging"` // merge attempts since the last verified push
 
 	HasStaleSubscriptions bool `json:"HasStaleSubscriptions"` // the last push couldn't replicate the folder subscriptions
 
-	// These fields show whether the active server has claimed the mailbox, that is, has raised its UIDs (marker.go).
-	// FirstActivation is the one in which the service first saw the mailbox; users may have worked before it could raise UIDs.
+	// UID bump tracking (see marker.go). FirstActivation is the activation in
+	// which the service first saw the mailbox, which may have been in use
+	// before the server was able to bump UIDs.
 	FirstActivation uint64 `json:"FirstActivation"`
-	Claimed         uint64 `json:"Claimed"`     // the last activation in which the active server has raised the UIDs
-	IsUnclaimed     bool   `json:"IsUnclaimed"` // the active server has used the mailbox, but has not raised its UIDs
+	BumpedIn        uint64 `json:"Claimed"`     // latest activation in which the active server bumped the UIDs
+	IsBumpMissing   bool   `json:"IsUnclaimed"` // the mailbox was used on the active server without a UID bump
 
-	// A stray use is a login or a delivery on the passive server. Each causes a merge.
-	StrayUses   int       `json:"StrayUses"`   // merges in a row, each less than an hour after the one before
-	StrayUsedAt time.Time `json:"StrayUsedAt"` // of the last one
+	// A stray use is a login or delivery on the passive server. Each one
+	// triggers a merge.
+	StrayUses   int       `json:"StrayUses"`   // consecutive stray uses, at most an hour apart
+	StrayUsedAt time.Time `json:"StrayUsedAt"` // time of the latest one
 
-	// These fields concern a removed user (removed.go).
+	// Handling of removed users (see removed.go).
 	Storage [2]userfiles.Storage `json:"Storage"`
-	// LostAt is when its job failed while the active server lacked most mailboxes; missing files prove no removal then.
+	// LostAt is when a job failed while the active server was missing most of
+	// its mailboxes. While it's set, missing files don't prove that the user
+	// was removed.
 	LostAt    time.Time `json:"LostAt"`
-	Removal   *removal  `json:"Removal"`   // the user was removed, and the passive mailbox is not archived yet
-	IsRemoved bool      `json:"IsRemoved"` // that mailbox was archived, and both servers have denied the name ever since
+	Removal   *removal  `json:"Removal"`   // set if the user was removed but the passive mailbox isn't archived yet
+	IsRemoved bool      `json:"IsRemoved"` // the mailbox was archived, and both servers have denied the username since
 
-	// These fields count mail that has vanished from the active server (quarantine.go).
-	Quarantined int `json:"Quarantined"` // messages that the servers keep in quarantine until an administrator decides
-	Accepted    int `json:"Accepted"`    // messages that they still keep in quarantine after their loss was accepted
+	// Counts of messages that vanished from the active server (see quarantine.go).
+	Quarantined int `json:"Quarantined"` // awaiting an administrator's decision
+	Accepted    int `json:"Accepted"`    // still retained after an administrator accepted the loss
 
-	// These fields decide when needless tombstones are destroyed (limit.go, tidy.go).
-	Limited [2]number `json:"Limited"` // the UIDNext of each server's RemovedFolder when it was last limited to the quota
-	// Untidied counts the tombstones that have come into Expunged or RemovedFolder of the passive server since it was tidied.
+	// Scheduling of tombstone cleanup (see limit.go and tidy.go).
+	TrimmedUIDNext [2]number `json:"Limited"` // each RemovedFolder's UIDNext when it was last trimmed to the quota
+	// Untidied is the number of tombstones added to the passive server's
+	// Expunged or RemovedFolder since the last cleanup.
 	Untidied number `json:"Untidied"`
-	Unpurged number `json:"Unpurged"` // bytes that were destroyed on the passive server since its last purge
+	Unpurged number `json:"Unpurged"` // bytes destroyed on the passive server since its last purge
 
-	// RemovedWhileActive is the status of the passive server's RemovedFolder at the first job of the activation NotedIn. The
-	// tombstones before that are from "doveadm expunge", and not from a run.
+	// RemovedWhileActive is the status of the passive server's RemovedFolder at
+	// the first job of activation RecordedIn. Tombstones older than that came
+	// from "doveadm expunge" rather than from a sync.
 	RemovedWhileActive folder `json:"RemovedWhileActive"`
-	NotedIn            uint64 `json:"NotedIn"`
+	RecordedIn         uint64 `json:"NotedIn"`
 
-	// These fields concern the first copy (firstcopy.go).
-	SeedSize   int64 `json:"SeedSize"`   // the bytes of the active mailbox at that time
-	IsAdopted  bool  `json:"IsAdopted"`  // the passive mailbox has no replica from before the installation, or that was brought up to date
-	IsAdopting bool  `json:"IsAdopting"` // the run of adoptReplica has begun, and may have copied Expunged
+	// Initial sync (see initialsync.go).
+	SeedSize   int64 `json:"SeedSize"`   // size of the active mailbox at the time, in bytes
+	IsAdopted  bool  `json:"IsAdopted"`  // any replica that predates mailraft has been brought up to date
+	IsAdopting bool  `json:"IsAdopting"` // adoptReplica's sync has started, and may have copied Expunged
 
-	// These fields count the repairs of the passive mailbox (reseed.go).
-	// Reseeds counts the mailboxes that were archived since the last decision of an administrator, and are not deleted yet.
+	// Reseeds is the number of archived passive mailboxes that haven't been
+	// deleted yet, counted since an administrator's last decision (see
+	// reseed.go).
 	Reseeds    int       `json:"Reseeds"`
-	ReseededAt time.Time `json:"ReseededAt"` // of the last reseed
+	ReseededAt time.Time `json:"ReseededAt"` // time of the latest reseed
 
-	// These fields time the daily work.
-	ReadAt    time.Time `json:"ReadAt"`    // when all messages were last opened
-	ExpiredAt time.Time `json:"ExpiredAt"` // when old removed mail was last deleted
+	// Scheduling of daily maintenance.
+	ScannedAt time.Time `json:"ReadAt"`    // when all message files were last checked
+	ExpiredAt time.Time `json:"ExpiredAt"` // when expired hidden mail was last deleted
 }
 
-// checkpointSuffix ends the name of the file with a checkpoint.
+// checkpointSuffix is the filename extension of checkpoints.
 const checkpointSuffix = ".json"
 
-func nameCheckpoint(user string) string { return url.PathEscape(user) + checkpointSuffix }
+func checkpointFileName(user string) string { return url.PathEscape(user) + checkpointSuffix }
 
 func loadCheckpoint(dir statedir.Files, user string) checkpoint {
-	return statedir.Load[checkpoint](dir, nameCheckpoint(user))
+	return statedir.Load[checkpoint](dir, checkpointFileName(user))
 }
 
-// ListUsers returns the users who have a checkpoint in a directory.
+// ListUsers returns the users who have a checkpoint in dir.
 func ListUsers(dir statedir.Dir) (users []string, err error) {
 	entries, err := os.ReadDir(string(dir))
 	for _, e := range entries {
 		if name, isCheckpoint := strings.CutSuffix(e.Name(), checkpointSuffix); isCheckpoint {
-			user, _ := url.PathUnescape(name) // nameCheckpoint has made it
+			user, _ := url.PathUnescape(name) // can't fail for a name from checkpointFileName
 			users = append(users, user)
 		}
 	}
 	return users, err
 }
 
-// Forget deletes the checkpoint of a user, so that a later owner of the name begins anew.
-func (s *Site) Forget(user string) error { return s.Files.Remove(nameCheckpoint(user)) }
+// Forget deletes a user's checkpoint, so that the next owner of the username
+// starts from scratch.
+func (s *Site) Forget(user string) error { return s.Files.Remove(checkpointFileName(user)) }

@@ -8,36 +8,42 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// Listing all messages is costly, so most jobs read only the counters of the folders. Each message takes one UID, so UIDNext and
-// the number of messages show how many have come into a folder, and how many have left it.
+// Listing every message is expensive, so most jobs check for lost mail using
+// only the folder counters. Each message uses up one UID, so the changes in
+// UIDNext and the message count tell us how many messages entered a folder and
+// how many left it.
 
-// uidBlock is the unit in which our hook raises UIDNext. A raise skips at least half a block.
+// uidBlock is the size of a block of UIDs. A UID bump advances UIDNext to the
+// start of a block, skipping at least half a block (see marker.go).
 const uidBlock = 1 << 16
 
-// countGainedSince returns how many messages have come into a folder since an earlier status, which is zero for a new
-// folder. After a raise, it counts only those that came later.
-func (f folder) countGainedSince(was folder) number {
-	gained := max(f.UIDNext, 1) - max(was.UIDNext, 1)
-	if gained >= uidBlock/2 { // only a raise skips so many UIDs, and it ends at the start of a block
+// countGainedSince returns the number of messages added to f since the snapshot
+// prev, which is the zero value for a new folder. If there has been a UID bump,
+// it counts only the messages added after the bump.
+func (f folder) countGainedSince(prev folder) number {
+	gained := max(f.UIDNext, 1) - max(prev.UIDNext, 1)
+	if gained >= uidBlock/2 { // only a bump skips this many UIDs, and it lands on the start of a block
 		return f.UIDNext % uidBlock
 	}
 	return gained
 }
 
-// countLeftSince returns how many messages have left a folder since an earlier status. f is zero for a deleted folder.
-func (f folder) countLeftSince(was folder) number {
+// countLeftSince returns the number of messages that have left f since the
+// snapshot prev. For a deleted folder, f is the zero value.
+func (f folder) countLeftSince(prev folder) number {
 	if f.GUID == "" {
-		return was.Messages
+		return prev.Messages
 	}
-	return max(was.Messages+f.countGainedSince(was)-f.Messages, 0)
+	return max(prev.Messages+f.countGainedSince(prev)-f.Messages, 0)
 }
 
-// countUnexplained returns how many more messages have left the user's folders since an earlier status than have come
-// into Expunged. These counters cost little, so they decide whether all messages are compared.
-func (now status) countUnexplained(was status) number {
-	count := -now.findExpunged().countGainedSince(was.findExpunged())
+// countUnexplained returns the number of messages that have left the user's
+// folders since prev, minus the number added to Expunged. It's a cheap way to
+// decide whether all messages need to be compared.
+func (now status) countUnexplained(prev status) number {
+	count := -now.expunged().countGainedSince(prev.expunged())
 
-	earlier := was.byGUID()
+	earlier := prev.byGUID()
 	for _, f := range now {
 		if !f.IsExpunged {
 			count += f.countLeftSince(earlier[f.GUID])
@@ -45,7 +51,7 @@ func (now status) countUnexplained(was status) number {
 		delete(earlier, f.GUID)
 	}
 
-	// The remaining folders were deleted, with all their messages.
+	// Any folders that remain in earlier were deleted, along with all their messages.
 	for _, deleted := range earlier {
 		if !deleted.IsExpunged {
 			count += deleted.Messages
@@ -54,56 +60,64 @@ func (now status) countUnexplained(was status) number {
 	return count
 }
 
-// mayHaveShrunk reports whether messages may have left a folder since an earlier status.
-func (now status) mayHaveShrunk(was status) bool {
-	hasDeletions := now.findExpunged() != was.findExpunged() // a deleted folder lowers countGone
-	return hasDeletions || now.countGone() != was.countGone()
+// mayHaveShrunk reports whether any messages may have left a folder since prev.
+func (now status) mayHaveShrunk(prev status) bool {
+	hasDeletions := now.expunged() != prev.expunged() // countGone isn't enough, because deleting a folder lowers it
+	return hasDeletions || now.countGone() != prev.countGone()
 }
 
-// mayHideLoss reports whether the counters cannot show that all mail of an earlier status is still there, or was deleted.
-// passive is the present status of the other server.
-func (now status) mayHideLoss(was, passive status) bool {
+// mayHideLoss reports whether mail may have been lost since prev. It returns
+// false only if the counters account for every message as present or deleted.
+// passive is the passive server's current status.
+func (now status) mayHideLoss(prev, passive status) bool {
 	present, copied := now.byGUID(), passive.byGUID()
-	hasNewTombstones := now.findExpunged() != was.findExpunged()
-	for _, old := range was {
-		// A folder that is gone takes its counters along, so the tombstones of its new mail could make up for a loss.
-		// Without new tombstones nothing can, and a folder that was empty has nothing to lose itself.
+	hasNewTombstones := now.expunged() != prev.expunged()
+	for _, old := range prev {
+		// A deleted folder's counters are gone, so tombstones for its new mail
+		// could mask a loss elsewhere. It's safe to ignore only if there are no
+		// new tombstones and it had no mail of its own to lose.
 		_, exists := present[old.GUID]
 		hadMail := old.Messages > 0 || copied[old.GUID].Messages > 0
 		if !exists && (hasNewTombstones || hadMail) {
 			return true
 		}
 	}
-	return now.countUnexplained(was) != 0 || now.isBehind(was)
+	return now.countUnexplained(prev) != 0 || now.isBehind(prev)
 }
 
-// isBehind reports whether a folder has gone back behind an earlier status, or has lost its identity. No user can do that.
-func (now status) isBehind(was status) bool {
+// isBehind reports whether the mailbox has regressed since prev in a way that
+// no user could cause: a folder's UIDNext or HighestModSeq decreased, or
+// folders lost their GUIDs.
+func (now status) isBehind(prev status) bool {
 	present := now.byGUID()
 	isAnyLeft := false
-	for _, old := range was {
+	for _, old := range prev {
 		f, exists := present[old.GUID]
 		isUsedInbox := old.Name == "INBOX" && old.UIDNext > 1
-		// After a deletion, Dovecot 2.4 can report too low a HighestModSeq for Expunged. No user changes flags there.
+		// After a deletion, Dovecot 2.4 can underreport HighestModSeq for
+		// Expunged. It's safe to ignore there, since users don't change flags
+		// in that folder.
 		hasLostChanges := f.HighestModSeq < old.HighestModSeq && !f.IsExpunged
-		hasFallen := f.UIDNext < old.UIDNext || hasLostChanges
+		hasDecreased := f.UIDNext < old.UIDNext || hasLostChanges
 		switch {
-		case !exists && isUsedInbox: // a user can delete any other folder
+		case !exists && isUsedInbox: // INBOX is the only folder that a user can't delete
 			return true
-		case exists && hasFallen:
+		case exists && hasDecreased:
 			return true
 		}
 		isAnyLeft = isAnyLeft || exists
 	}
 
-	// Dovecot may replace an inbox that was never used, but not all other folders with it.
-	return !isAnyLeft && was.countShown() > 0
+	// Dovecot may replace an INBOX that was never used, but it doesn't replace
+	// every folder at once.
+	return !isAnyLeft && prev.countVisible() > 0
 }
 
-// findOnlyShrunk returns the GUID of the folder that messages have left since an earlier status, or "" unless there is exactly one.
-func (now status) findOnlyShrunk(was status) (guid string) {
+// soleShrunkFolder returns the GUID of the only folder that messages have left
+// since prev. It returns "" if there are none or several.
+func (now status) soleShrunkFolder(prev status) (guid string) {
 	present := now.byGUID()
-	for _, old := range was {
+	for _, old := range prev {
 		if old.IsExpunged || present[old.GUID].countLeftSince(old) == 0 {
 			continue
 		}
@@ -115,9 +129,10 @@ func (now status) findOnlyShrunk(was status) (guid string) {
 	return guid
 }
 
-// readFolders returns the status of the user's folders. If a side is behind its status at the last push (UIDNext or HighestModSeq
-// has fallen, or folders are lost), readFolders reads that side again and believes the second reading. While another process
-// writes to a Maildir, Dovecot can print too low a HighestModSeq once.
+// readFolders returns the status of the user's folders on both servers. If a
+// server appears to be behind the checkpoint, it reads that server again and
+// trusts the second result. Dovecot can briefly underreport HighestModSeq while
+// another process is writing to a Maildir.
 func (j *job) readFolders(ctx context.Context) (all folders, err error) {
 	for _, s := range BothSides {
 		all[s], err = j.readStatus(ctx, s, j.Patterns...)
@@ -129,12 +144,14 @@ func (j *job) readFolders(ctx context.Context) (all folders, err error) {
 		}
 	}
 
-	j.noteSize(all)
+	j.recordSize(all)
 	return all, nil
 }
 
-// readAllFolders sets j.hidden, and then returns the status of the user's folders. In this order, a removal that j.hidden shows
-// is also in that status, which noteHidden relies on. One command cannot read both, because doveadm ignores other patterns beside "*".
+// readAllFolders refreshes j.hidden, then returns the status of the user's
+// folders. recordHidden relies on this order, which ensures that any removal
+// visible in j.hidden is also visible in the result. It takes two commands,
+// because doveadm ignores other patterns when given "*".
 func (j *job) readAllFolders(ctx context.Context) (own folders, err error) {
 	for _, s := range BothSides {
 		if j.hidden[s], err = j.readStatus(ctx, s, dovecot.RemovedPrefix+"*"); err != nil {
@@ -144,21 +161,24 @@ func (j *job) readAllFolders(ctx context.Context) (own folders, err error) {
 	return j.readFolders(ctx)
 }
 
-// fetchLatest returns the last messages of the folders that have changed on the active server, from both sides: the new
-// ones, and some before them. If mail was sent again, it returns all recent messages, because a duplicate may be anywhere.
+// fetchLatest lists the newest messages, from both servers, in each folder that
+// has changed on the active server. That includes the new messages and a few
+// before them. If any new message was resubmitted, it returns all recent
+// messages instead, because the duplicate could be in any folder.
 func (j *job) fetchLatest(ctx context.Context, f folders) (latest copies, err error) {
-	// Old UIDs reveal a restored backup that has given them to new mail; see hasConflict. With a smaller number, the caller
-	// would miss more such conflicts, and push as if the active server had lost nothing.
+	// Including old UIDs exposes a restored backup that has reused them for new
+	// mail (see hasConflict). With a smaller window, we'd miss more of these
+	// conflicts and push as if the active server had lost nothing.
 	const oldUIDs = 100
 
-	for _, name := range f[j.active].listNames() {
+	for _, name := range f[j.active].names() {
 		now, old := f[j.active][name], j.last.Folders[j.active][name]
 		if now == old {
 			continue
 		}
 
 		sides := []Side{j.active}
-		if _, exists := f[j.passive][name]; exists { // otherwise Dovecot might create it there, with another GUID
+		if _, exists := f[j.passive][name]; exists { // fetching a missing folder might create it, with a different GUID
 			sides = BothSides
 		}
 
@@ -167,7 +187,8 @@ func (j *job) fetchLatest(ctx context.Context, f folders) (latest copies, err er
 		if err != nil {
 			return nil, err
 		}
-		// A stamp is Repeated if the members have sent mail that the mailbox may have had already, as after a failover.
+		// Repeated marks a message that the mailbox may already have received,
+		// for example before a failover.
 		if some.has(func(m message) bool { return m.stamp.Repeated && m.UID >= old.UIDNext }) {
 			return j.fetchRecent(ctx, BothSides, lookBack)
 		}

@@ -7,40 +7,47 @@ import (
 	"mailraft/mailhost/replication/loss"
 )
 
-// This file derives the input of package loss, which tells lost mail from deleted mail, from the listings of both servers.
+// This file detects damaged mailboxes. It converts both servers' message
+// listings into input for package loss, which distinguishes lost mail from
+// deleted mail.
 //
-// A message has the same GUID on both servers. Its UID is its number within a folder, and a folder gives out UIDs in
-// ascending order. So the checkpoint's UIDNext of a folder separates the old messages from the new ones.
+// A message has the same GUID on both servers. Its UID is specific to a folder,
+// and UIDs are assigned in ascending order, so a folder's UIDNext in the
+// checkpoint separates old messages from new ones.
 
 // findings is the result of comparing a mailbox with its checkpoint.
 type findings struct {
-	lost         [2]copies // by the server that has lost them: the copies that the other server still has
-	isRolledBack [2]bool   // by server: a counter has fallen, so a backup was restored, or an index was lost
-	own          copies    // new mail of the passive server that the active one has never had
+	lost         [2]copies // indexed by the server that lost them; holds the other server's surviving copies
+	isRolledBack [2]bool   // a counter decreased on that server, due to a restored backup or a lost index
+	passiveOnly  copies    // new mail on the passive server that the active server never had
 }
 
 func (f findings) isDamaged(s Side) bool { return len(f.lost[s]) > 0 || f.isRolledBack[s] }
 
-func (f findings) lacksMail() bool { return len(f.lost[Local])+len(f.lost[Peer])+len(f.own) > 0 }
+func (f findings) hasMissingMail() bool {
+	return len(f.lost[Local])+len(f.lost[Peer])+len(f.passiveOnly) > 0
+}
 
-// judge compares all messages of both servers with the checkpoint. now must have been read after the messages, so that
-// its counters include all that the listing shows.
-func (c *checkpoint) judge(now folders, all copies, active Side) (f findings) {
+// evaluate compares all messages on both servers with the checkpoint. now must
+// have been read after the listing, so that its counters cover every listed
+// message.
+func (c *checkpoint) evaluate(now folders, all copies, active Side) (f findings) {
 	passive := active.Other()
 	mailbox := loss.Mailbox{
-		HasCheckpoint:   c.Folders[active] != nil,
-		IsMerging:       c.NeedsMerge,
-		IsSuspended:     c.isSuspended(),
-		IsActiveBehind:  now[active].isBehind(c.Folders[active]),
-		IsPassiveBehind: now[passive].isBehind(c.Folders[passive]),
-		ActiveAddsUp:    c.addsUp(now[active], all, active),
-		Entries:         c.describeEntries(now[passive], all, passive),
+		HasCheckpoint:        c.Folders[active] != nil,
+		IsMerging:            c.NeedsMerge,
+		IsSuspended:          c.isSuspended(),
+		IsActiveBehind:       now[active].isBehind(c.Folders[active]),
+		IsPassiveBehind:      now[passive].isBehind(c.Folders[passive]),
+		IsActiveAccountedFor: c.tombstonesAddUp(now[active], all, active),
+		Entries:              c.lossEntries(now[passive], all, passive),
 	}
 	verdicts, isPassiveRolledBack := mailbox.Classify()
 	f.isRolledBack[active], f.isRolledBack[passive] = mailbox.IsActiveBehind, isPassiveRolledBack
 
-	// RemovedFolder does not say where a message was. But if only one passive folder has lost messages, it came from there.
-	origin := now[passive].findOnlyShrunk(c.Folders[passive])
+	// RemovedFolder doesn't record which folder a message came from, but we can
+	// infer it if messages have left only one passive folder.
+	origin := now[passive].soleShrunkFolder(c.Folders[passive])
 	byVerdict := map[loss.Verdict]copies{}
 	for i, v := range verdicts {
 		m := all[i]
@@ -53,26 +60,29 @@ func (c *checkpoint) judge(now folders, all copies, active Side) (f findings) {
 	}
 
 	f.lost[active] = append(byVerdict[loss.LostOnActive], byVerdict[loss.LostDuringSync]...)
-	f.lost[passive], f.own = byVerdict[loss.LostOnPassive], byVerdict[loss.OnlyOnPassive]
+	f.lost[passive], f.passiveOnly = byVerdict[loss.LostOnPassive], byVerdict[loss.OnlyOnPassive]
 	return f
 }
 
-// describeEntries returns the facts about each copy. now is the status of the passive server.
-func (c *checkpoint) describeEntries(now status, all copies, passive Side) []loss.Entry {
-	stored := make(map[place][2]bool, len(all)/2) // by server
-	repeatedIn := map[mail.ID]uint64{}            // the latest activation in which the active server has got a message again
+// lossEntries returns a loss.Entry for each element of all, in the same order.
+// now is the passive server's status.
+func (c *checkpoint) lossEntries(now status, all copies, passive Side) []loss.Entry {
+	stored := make(map[copyKey][2]bool, len(all)/2) // which servers have each copy
+	// repeatedIn holds the latest activation in which each message was
+	// resubmitted to the active server.
+	repeatedIn := map[mail.ID]uint64{}
 	for _, m := range all {
-		servers := stored[m.place()]
+		servers := stored[m.key()]
 		servers[m.side] = true
-		stored[m.place()] = servers
+		stored[m.key()] = servers
 
-		isSentAgain := m.stamp.Repeated && !m.entry().IsDeduplicated()
-		if m.side != passive && isSentAgain {
+		isResubmitted := m.stamp.Repeated && !m.entry().IsDeduplicated()
+		if m.side != passive && isResubmitted {
 			repeatedIn[m.stamp.ID] = max(repeatedIn[m.stamp.ID], m.stamp.Activation)
 		}
 	}
 
-	isOld, isGap := c.findOld(all), c.findGaps(now, all, passive)
+	isOld, isGap := c.isOldFunc(all), c.hasGapFunc(now, all, passive)
 	entries := make([]loss.Entry, 0, len(all))
 	for _, m := range all {
 		entries = append(entries, loss.Entry{
@@ -81,7 +91,7 @@ func (c *checkpoint) describeEntries(now status, all copies, passive Side) []los
 			OnPassive:       m.side == passive,
 			IsUserTombstone: m.isExpunged,
 			IsSyncTombstone: m.isRemoved,
-			OnBoth:          stored[m.place()][m.side.Other()],
+			OnBoth:          stored[m.key()][m.side.Other()],
 			IsNew:           !isOld(m),
 			HasGap:          isGap(m),
 			InDeletedFolder: slices.ContainsFunc(c.Former, m.isBefore),
@@ -92,37 +102,40 @@ func (c *checkpoint) describeEntries(now status, all copies, passive Side) []los
 	return entries
 }
 
-// addsUp reports whether a server has made as many tombstones as messages have left its folders since the last run.
-func (c *checkpoint) addsUp(now status, all copies, s Side) bool {
-	if was := c.Folders[s].findExpunged(); was.GUID != "" && was.GUID != now.findExpunged().GUID {
-		return false // the counters of another folder say nothing
+// tombstonesAddUp reports whether side s has gained at least as many tombstones
+// as messages have left its folders since the checkpoint.
+func (c *checkpoint) tombstonesAddUp(now status, all copies, s Side) bool {
+	if was := c.Folders[s].expunged(); was.GUID != "" && was.GUID != now.expunged().GUID {
+		return false // Expunged was replaced, so its counters aren't comparable
 	}
 
-	// countUnexplained is the number of messages that have left without a tombstone in Expunged. New ones in RemovedFolder must make
-	// up for them. A deduplicated message has left a tombstone in both folders, and must not count twice.
-	removed := all.with(func(m message) bool {
+	// Every message that left without a tombstone in Expunged needs a new one
+	// in RemovedFolder. Skip deduplicated messages, which have a tombstone in
+	// both and would be counted twice.
+	removed := all.filter(func(m message) bool {
 		isJustRemoved := m.isRemoved && !m.isBefore(c.Removed[s])
 		return m.side == s && isJustRemoved && !m.hasFlag(mail.DuplicateKeyword)
 	})
 	return int(now.countUnexplained(c.Folders[s])) <= len(removed)
 }
 
-// findOld returns a function that reports whether a copy was in its folder at the last run. Without a checkpoint,
-// a copy is old if both servers have it, or a later message of its folder.
-func (c *checkpoint) findOld(all copies) func(message) bool {
-	next := c.Folders.mapUIDNext()
+// isOldFunc returns a predicate that reports whether a copy was already in its
+// folder at the last push. Without a checkpoint, a copy counts as old if both
+// servers have it or have a later message in the same folder.
+func (c *checkpoint) isOldFunc(all copies) func(message) bool {
+	next := c.Folders.uidNextByGUID()
 	if len(next) == 0 {
-		isSeen := map[place]bool{}
+		isSeen := map[copyKey]bool{}
 		for _, m := range all {
-			if isSeen[m.place()] {
+			if isSeen[m.key()] {
 				next[m.FolderGUID] = max(next[m.FolderGUID], m.UID+1)
 			}
-			isSeen[m.place()] = true
+			isSeen[m.key()] = true
 		}
 	}
 
 	return func(m message) bool {
-		// The checkpoint has a separate status for each server's Expunged (Deleted) and RemovedFolder (Removed).
+		// Tombstone folders are tracked separately for each server.
 		switch {
 		case m.isExpunged:
 			return m.isBefore(c.Deleted[m.side])
@@ -133,25 +146,30 @@ func (c *checkpoint) findOld(all copies) func(message) bool {
 	}
 }
 
-// findGaps returns a function that reports whether a message has left a gap on the other server. A run that was killed leaves no
-// checkpoint, so the mail that it has copied looks new, and a loss of that mail would go unnoticed. But the other server has given out
-// its UID then: both have a later message, or the passive folder has just passed that UID.
+// hasGapFunc returns a predicate that reports whether the other server has
+// already used a message's UID, so that a missing copy there is a gap rather
+// than new mail.
 //
-// UIDs from before a raise (marker.go) do not count, because they may have been skipped.
-func (c *checkpoint) findGaps(now status, all copies, passive Side) func(message) bool {
-	blockOf := func(m message) place { return place{folderGUID: m.FolderGUID, uid: m.UID / uidBlock} }
+// An interrupted sync leaves no checkpoint, so the mail that it copied still
+// looks new, and losing it would go unnoticed. The UIDs reveal such a loss:
+// either both servers have a later message, or the passive folder's UIDNext is
+// just past the missing UID. UIDs from before a UID bump don't count, because
+// the bump may have skipped them.
+func (c *checkpoint) hasGapFunc(now status, all copies, passive Side) func(message) bool {
+	blockOf := func(m message) copyKey { return copyKey{folderGUID: m.FolderGUID, uid: m.UID / uidBlock} }
 	byGUID, recorded := now.byGUID(), c.Folders[passive].byGUID()
 
-	// Find the UIDs that the passive server uses, and the last message that both servers have in each block of UIDs.
-	isUsed, isSeen, lastCommon := map[place]bool{}, map[place]bool{}, map[place]number{}
+	// Collect the UIDs in use on the passive server, and the highest UID in
+	// each block that both servers have.
+	isUsed, isSeen, lastCommon := map[copyKey]bool{}, map[copyKey]bool{}, map[copyKey]number{}
 	for _, m := range all {
 		if m.side == passive {
 			isUsed[m.slot()] = true
 		}
-		if isSeen[m.place()] {
+		if isSeen[m.key()] {
 			lastCommon[blockOf(m)] = max(lastCommon[blockOf(m)], m.UID)
 		}
-		isSeen[m.place()] = true
+		isSeen[m.key()] = true
 	}
 
 	return func(m message) bool {
@@ -159,24 +177,27 @@ func (c *checkpoint) findGaps(now status, all copies, passive Side) func(message
 			return true
 		}
 
-		// Two folders that uniteFolders has joined since the checkpoint have given out their UIDs independently.
+		// Folders that uniteFolders has combined since the checkpoint assigned
+		// their UIDs independently, so UIDNext proves nothing.
 		if _, isRecorded := recorded[m.FolderGUID]; !isRecorded {
 			return false
 		}
 
-		// A raise skips at least half a block, so the passive folder has really given out a UID that is closer to its UIDNext.
+		// A bump skips at least half a block, so any UID closer than that to
+		// UIDNext was really assigned.
 		next := byGUID[m.FolderGUID].UIDNext
 		isPassed := m.UID < next && next-m.UID < uidBlock/2
 		return isPassed && !isUsed[m.slot()]
 	}
 }
 
-// isBefore reports whether a copy had come into a folder by the time of its status f.
+// isBefore reports whether m is in folder f and was added before that status was read.
 func (m message) isBefore(f folder) bool { return m.FolderGUID == f.GUID && m.UID < f.UIDNext }
 
-// hasConflict reports whether a UID of a folder names different messages on the two servers.
+// hasConflict reports whether the two servers use the same folder and UID for
+// different messages.
 func hasConflict(all copies) bool {
-	guids := map[place]string{}
+	guids := map[copyKey]string{}
 	for _, m := range all {
 		if known, exists := guids[m.slot()]; exists && known != m.GUID {
 			return true

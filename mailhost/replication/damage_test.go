@@ -11,9 +11,13 @@ import (
 	"mailraft/internal/mail"
 )
 
-// parseMailbox reads the messages of a server, such as "INBOX/1=x Expunged/4=y". A message with the letter of
-// another one and "*" is its duplicate from a later activation. With "+" instead, that delivery is not marked as repeated.
-// "$" at the end marks a deduplicated message.
+// parseMailbox parses one server's messages, written as FOLDER/UID=GUID, such
+// as "INBOX/1=x Expunged/4=y". A GUID can have these suffixes:
+//
+//   - "*": a duplicate, from a later activation, of the message with the same
+//     letter
+//   - "+": the same, but the delivery isn't marked as repeated
+//   - "$" (last): a deduplicated message
 func parseMailbox(s Side, text string) (all copies) {
 	for word := range strings.FieldsSeq(text) {
 		if strings.Contains(word, ">") { // a counter, for parseStatus
@@ -31,23 +35,25 @@ func parseMailbox(s Side, text string) (all copies) {
 	return all
 }
 
-// judgeCase is a mailbox at the last run and now, in the notation of parseMailbox. "INBOX>5" sets the UIDNext of a folder.
-type judgeCase struct {
-	was             string // on both servers; empty: synced
-	active, passive string // empty: as it was
+// evaluateCase describes a mailbox at the last sync and now, in parseMailbox's
+// notation. In addition, "INBOX>5" sets a folder's UIDNext.
+type evaluateCase struct {
+	was             string // on both servers; defaults to synced
+	active, passive string // if empty, the same as the was field
 	edit            func(*checkpoint)
-	want            string // what the active server has lost, what the passive one has lost, its own mail; "!" marks a server that is rolled back
+	want            string // "lost on active|lost on passive|only on passive"; "!" marks a rolled-back server
 }
 
-// At the last run, both servers had y in INBOX, and x in Old. The move of x had left a tombstone in Expunged.
+// synced is the default state at the last sync. Both servers had y in INBOX and
+// x in Old, and moving x had left a tombstone in Expunged.
 const synced = "INBOX/2=y Old/1=x Expunged/1=x"
 
-func isSuspended(r *checkpoint) { r.Phase = suspended }
-func needsMerge(r *checkpoint)  { r.NeedsMerge = true }
-func hasNoRun(r *checkpoint)    { *r = checkpoint{} }
-func hadGone(r *checkpoint)     { r.Former = []folder{{GUID: "Gone", UIDNext: 2}} }
+func isSuspended(r *checkpoint)      { r.Phase = suspended }
+func needsMerge(r *checkpoint)       { r.NeedsMerge = true }
+func hasNoCheckpoint(r *checkpoint)  { *r = checkpoint{} }
+func hasDeletedFolder(r *checkpoint) { r.Former = []folder{{GUID: "Gone", UIDNext: 2}} }
 
-var judgeCases = map[string]judgeCase{
+var evaluateCases = map[string]evaluateCase{
 	"new mail":            {active: synced + " INBOX/3=z", want: "||"},
 	"deleted":             {active: "Old/1=x Expunged/1=x Expunged/2=y", want: "||"},
 	"moved":               {active: "Old/1=x Old/2=y Expunged/1=x", want: "||"},
@@ -76,7 +82,7 @@ var judgeCases = map[string]judgeCase{
 		active: "Old/1=x Expunged/1=x Removed/0=y", passive: "Old/1=x Expunged/1=x Removed/1=y", edit: isSuspended, want: "y||"},
 	"doveadm has expunged it on the passive server": {passive: "Old/1=x Expunged/1=x Removed/1=y", want: "||"},
 	"removed before the last run":                   {passive: synced + " Removed/0=z", want: "||"},
-	"removed before the first run":                  {passive: synced + " Removed/1=z", edit: hasNoRun, want: "||"},
+	"removed before the first run":                  {passive: synced + " Removed/1=z", edit: hasNoCheckpoint, want: "||"},
 	"the active server has removed it":              {active: synced + " INBOX>4 Removed/1=z", want: "||"},
 	"a run has copied a move":                       {was: "INBOX/1=x", passive: "INBOX/1=x Removed/1=x", want: "||"},
 	"passive has removed a duplicate":               {passive: synced + " Expunged/2=z Removed/1=z", want: "||"},
@@ -99,14 +105,14 @@ var judgeCases = map[string]judgeCase{
 	"passive is rolled back":                     {passive: "INBOX/1=x INBOX>2 Old>1 Expunged>1", want: "|!yx|"},
 	"both are damaged":                           {active: "INBOX/2=y Expunged/1=x", passive: "INBOX/1=z INBOX>2 Old/1=x", want: "zx|!y|"},
 	"both are rolled back":                       {was: "INBOX/1=x INBOX>4", active: "INBOX/1=x INBOX>2", passive: "INBOX/1=x INBOX/2=y INBOX>3", want: "!y|!|"},
-	"a backup has a deleted folder":              {passive: synced + " Gone/1=v Gone/2=z", edit: hadGone, want: "|!|z"},
-	"a folder returns to the active one":         {active: synced + " Gone/1=v", edit: hadGone, want: "||"},
+	"a backup has a deleted folder":              {passive: synced + " Gone/1=v Gone/2=z", edit: hasDeletedFolder, want: "|!|z"},
+	"a folder returns to the active one":         {active: synced + " Gone/1=v", edit: hasDeletedFolder, want: "||"},
 	"own mail has a removed duplicate":           {active: synced + " Expunged/2=z*$", passive: synced + " INBOX/3=z", want: "||z"},
 	"own mail has a duplicate on its own server": {passive: synced + " INBOX/3=z INBOX/4=z*", want: "||zz*"},
 	"own mail has a later first delivery":        {active: synced + " INBOX/900=z+", passive: synced + " INBOX/3=z", want: "||z"},
 	"both have a message after a gap":            {active: synced + " New/1=v New/2=z", passive: synced + " New/2=z", want: "|v|"},
 	"two new folders were united":                {active: synced + " New/1=v", passive: synced + " New>3", want: "||"},
-	"a new folder has the UIDs of a deleted one": {passive: synced + " New/1=v", edit: hadGone, want: "||v"},
+	"a new folder has the UIDs of a deleted one": {passive: synced + " New/1=v", edit: hasDeletedFolder, want: "||v"},
 	"a removed copy beside a lost file":          {passive: "Old/1=x Expunged/1=x Removed/0=y", want: "|y|"},
 	"a removed copy beside a kept one":           {active: "Old/1=x Expunged/1=x", passive: synced + " Removed/1=y", want: "y||"},
 	"a removed copy of new mail":                 {active: synced + " New/1=z", passive: synced + " Removed/0=z Removed/1=z", want: "||"},
@@ -125,16 +131,16 @@ var judgeCases = map[string]judgeCase{
 		active: synced + " Expunged/2=z", passive: synced + " Expunged/2=z New/1=z", want: "||"},
 }
 
-func TestJudgeTellsLossFromDeletion(t *testing.T) {
-	for name, c := range judgeCases {
-		if got := c.judge(); got != c.want {
+func TestEvaluateDistinguishesLossFromDeletion(t *testing.T) {
+	for name, c := range evaluateCases {
+		if got := c.evaluate(); got != c.want {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
 	}
 }
 
-// judge returns the findings in the notation of want.
-func (c judgeCase) judge() string {
+// evaluate returns the findings in the same notation as want.
+func (c evaluateCase) evaluate() string {
 	wasText := cmp.Or(c.was, synced)
 	was := parseStatus(nil, wasText)
 	removed := folder{GUID: "Removed", UIDNext: 1}
@@ -148,7 +154,7 @@ func (c judgeCase) judge() string {
 	for s, text := range map[Side]string{Local: cmp.Or(c.active, wasText), Peer: cmp.Or(c.passive, wasText)} {
 		now[s], all = parseStatus(was, text), append(all, parseMailbox(s, text)...)
 	}
-	f := r.judge(now, all, Local)
+	f := r.evaluate(now, all, Local)
 
 	describe := func(isRolledBack bool, list copies) (text string) {
 		if isRolledBack {
@@ -159,10 +165,11 @@ func (c judgeCase) judge() string {
 		}
 		return text
 	}
-	return describe(f.isRolledBack[Local], f.lost[Local]) + "|" + describe(f.isRolledBack[Peer], f.lost[Peer]) + "|" + describe(false, f.own)
+	return describe(f.isRolledBack[Local], f.lost[Local]) + "|" + describe(f.isRolledBack[Peer], f.lost[Peer]) + "|" + describe(false, f.passiveOnly)
 }
 
-// parseStatus returns the counters of a mailbox that had the status was. A UIDNext of 0 removes a folder.
+// parseStatus returns the counters for the mailbox described by text, given its
+// previous status. A UIDNext of 0 removes a folder.
 func parseStatus(was status, text string) status {
 	now := status{}
 	for name, f := range was {
@@ -224,27 +231,27 @@ func TestConflictIsOneUIDForTwoMessages(t *testing.T) {
 	}
 }
 
-func TestBackupOfThePassiveServerBringsNoDeletedMailBack(t *testing.T) {
+func TestRestoringPassiveServerDoesNotResurrectDeletedMail(t *testing.T) {
 	was := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 3, Messages: 1}}
 	backup := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 2, Messages: 1}}
 	all := append(parseMailbox(Local, "INBOX/2=y"), parseMailbox(Peer, "INBOX/1=x")...)
 	r := checkpoint{Folders: folders{was, was}}
-	if f := r.judge(folders{was, backup}, all, Local); f.isDamaged(Local) || !f.isDamaged(Peer) {
+	if f := r.evaluate(folders{was, backup}, all, Local); f.isDamaged(Local) || !f.isDamaged(Peer) {
 		t.Errorf("want only the passive server damaged, got %+v", f)
 	}
 }
 
-func TestBackupOfThePassiveServerBringsNoDeletedFolderBack(t *testing.T) {
+func TestRestoringPassiveServerDoesNotResurrectDeletedFolder(t *testing.T) {
 	backup, now := status{"Old": {GUID: "Old", UIDNext: 2, Messages: 1}}, status{"INBOX": {GUID: "INBOX", UIDNext: 1}}
 	r := checkpoint{Folders: folders{backup, backup}}
-	r.rememberFormer(folders{now, now})
+	r.recordDeletedFolders(folders{now, now})
 	r.Folders = folders{now, now}
-	f := r.judge(folders{now, backup}, parseMailbox(Peer, "Old/1=x Old/2=z"), Local)
+	f := r.evaluate(folders{now, backup}, parseMailbox(Peer, "Old/1=x Old/2=z"), Local)
 	if f.isDamaged(Local) || !f.isDamaged(Peer) {
 		t.Errorf("want only the passive server damaged, got %+v", f)
 	}
-	if len(f.own) != 1 || f.own[0].GUID != "z" {
-		t.Errorf("the passive server's own mail is %+v, want only z, which came later", f.own)
+	if len(f.passiveOnly) != 1 || f.passiveOnly[0].GUID != "z" {
+		t.Errorf("the passive server's own mail is %+v, want only z, which came later", f.passiveOnly)
 	}
 }
 
@@ -252,27 +259,27 @@ func TestBackupOfThePassiveServerBringsNoDeletedFolderBack(t *testing.T) {
 func TestMailOfADeletedFolderIsRecoveredIfTheActiveServerIsDamaged(t *testing.T) {
 	was := status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: 2, Messages: 1}}
 	r := checkpoint{Folders: folders{was, was}, Former: []folder{{GUID: "Old", UIDNext: 2}}}
-	if f := r.judge(folders{}, parseMailbox(Peer, "Old/1=x"), Local); len(f.lost[Local]) != 1 {
+	if f := r.evaluate(folders{}, parseMailbox(Peer, "Old/1=x"), Local); len(f.lost[Local]) != 1 {
 		t.Errorf("the empty active server has lost %+v, want x", f.lost[Local])
 	}
 }
 
-// Otherwise a later loss of its mail would count as a deletion.
-func TestFolderThatHasReturnedIsNoLongerFormer(t *testing.T) {
+// Otherwise, losing its mail later would be mistaken for a deletion.
+func TestRestoredFolderIsNoLongerRecordedAsDeleted(t *testing.T) {
 	r, returned := checkpoint{Former: []folder{{GUID: "Old", UIDNext: 2}}}, status{"Old": {GUID: "Old", UIDNext: 2}}
-	if r.rememberFormer(folders{returned, returned}); len(r.Former) > 0 {
+	if r.recordDeletedFolders(folders{returned, returned}); len(r.Former) > 0 {
 		t.Errorf("former folders: %+v", r.Former)
 	}
 }
 
-func TestCheckpointKeepsOnlyTheLatestFormerFolders(t *testing.T) {
+func TestCheckpointKeepsOnlyTheLatestDeletedFolders(t *testing.T) {
 	var r checkpoint
-	for n := range formerMax + 2 {
+	for n := range maxFormer + 2 {
 		now := folders{{"Work": {GUID: fmt.Sprint(n), UIDNext: 1}}}
-		r.rememberFormer(now)
+		r.recordDeletedFolders(now)
 		r.Folders = now
 	}
-	if len(r.Former) != formerMax || r.Former[0].GUID != "1" {
+	if len(r.Former) != maxFormer || r.Former[0].GUID != "1" {
 		t.Errorf("former folders: %+v", r.Former)
 	}
 }
@@ -281,7 +288,7 @@ func TestLossIsFoundIfTheRunThatCopiedTheMessageLeftNoCheckpoint(t *testing.T) {
 	inbox := func(next number) status { return status{"INBOX": {Name: "INBOX", GUID: "INBOX", UIDNext: next}} }
 	r := checkpoint{Folders: folders{inbox(1), inbox(1)}}
 	for next, want := range map[number]bool{1: false, 2: true, uidBlock: false} {
-		if got := r.judge(folders{inbox(2), inbox(next)}, parseMailbox(Local, "INBOX/1=x"), Local).isDamaged(Peer); got != want {
+		if got := r.evaluate(folders{inbox(2), inbox(next)}, parseMailbox(Local, "INBOX/1=x"), Local).isDamaged(Peer); got != want {
 			t.Errorf("the passive server lacks UID 1, and has UIDNEXT %d: damaged is %t, want %t", next, got, want)
 		}
 	}
@@ -289,7 +296,7 @@ func TestLossIsFoundIfTheRunThatCopiedTheMessageLeftNoCheckpoint(t *testing.T) {
 
 func TestLossIsFoundWithoutACheckpoint(t *testing.T) {
 	all := append(parseMailbox(Local, "INBOX/1=x INBOX/2=y INBOX/3=z"), parseMailbox(Peer, "INBOX/2=y")...)
-	if f := new(checkpoint).judge(folders{}, all, Local); len(f.lost[Peer]) != 1 || f.lost[Peer][0].GUID != "x" {
+	if f := new(checkpoint).evaluate(folders{}, all, Local); len(f.lost[Peer]) != 1 || f.lost[Peer][0].GUID != "x" {
 		t.Errorf("the passive server has lost %+v, want only x", f.lost[Peer])
 	}
 }

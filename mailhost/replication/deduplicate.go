@@ -12,23 +12,28 @@ import (
 	"mailraft/mailhost/replication/duplicate"
 )
 
-// This file removes the duplicates that a failover causes: deliveries whose stamps have the same queue id. Package duplicate
-// decides which of them goes. That one gets mail.DuplicateKeyword, and moves to the folder for deleted mail.
+// A failover can cause a message to be delivered twice. This file finds such
+// duplicates by the queue ID in their stamps, and package duplicate decides
+// which delivery to remove. That one is tagged with mail.DuplicateKeyword and
+// moved to Expunged.
 
-// step is a duplicate.Step with the messages that its entries stand for.
+// step is a duplicate.Step with its entries resolved to messages. Taking it
+// removes loser, adds loser's flags to keeper, and moves keeper to folder if
+// that is set.
 type step struct {
 	loser, keeper copies
 	folder        string
 }
 
-// chooseStep returns the next step for the copies of one message, or the zero step.
+// chooseStep returns the next deduplication step for the copies of one message,
+// or the zero value if there is nothing to do.
 func chooseStep(all copies) step {
 	entries := make(duplicate.Entries, len(all))
 	for i, m := range all {
 		entries[i] = m.entry()
 		entries[i].Index = i
 	}
-	findCopies := func(chosen duplicate.Entries) (found copies) {
+	resolve := func(chosen duplicate.Entries) (found copies) {
 		for _, e := range chosen {
 			found = append(found, all[e.Index])
 		}
@@ -36,7 +41,7 @@ func chooseStep(all copies) step {
 	}
 
 	s := duplicate.ChooseStep(entries)
-	return step{loser: findCopies(s.Losers), keeper: findCopies(s.Keepers), folder: s.Folder}
+	return step{loser: resolve(s.Losers), keeper: resolve(s.Keepers), folder: s.Folder}
 }
 
 func (m message) entry() duplicate.Entry {
@@ -48,12 +53,12 @@ func (m message) entry() duplicate.Entry {
 
 func (m message) isVisible() bool { return m.entry().IsVisible() }
 
-// deduplicate removes the duplicates among the messages that some sides have received within a time, and returns these
-// messages as they are afterwards.
+// deduplicate removes duplicates among the messages that the given sides
+// received within age. It returns an up-to-date listing of those messages.
 func (a *account) deduplicate(ctx context.Context, sides []Side, age time.Duration) (copies, error) {
 	const (
-		maxSteps  = 10 // for one message; the next synchronization continues
-		batchSize = 20 // limits the memory for bodies, and the time in which a user can act unnoticed
+		maxSteps  = 10 // per message; the next sync picks up the rest
+		batchSize = 20 // bounds the memory used for bodies, and the window for races with the user
 	)
 
 	for pass := 0; ; pass++ {
@@ -66,7 +71,7 @@ func (a *account) deduplicate(ctx context.Context, sides []Side, age time.Durati
 		for batch := range slices.Chunk(findDuplicates(all), batchSize) {
 			steps, err := a.confirmSteps(ctx, batch)
 			if err == nil {
-				err = a.takeSteps(ctx, steps)
+				err = a.applySteps(ctx, steps)
 			}
 			if err != nil {
 				return nil, err
@@ -79,18 +84,20 @@ func (a *account) deduplicate(ctx context.Context, sides []Side, age time.Durati
 	}
 }
 
-// findDuplicates returns the copies of each message for which there is a step to take.
+// findDuplicates groups messages by queue ID and returns the groups that need a
+// deduplication step.
 func findDuplicates(all copies) (duplicates []copies) {
-	for _, same := range all.sortInto(func(m message) string { return m.stamp.ID.String() }) {
-		if !same[0].stamp.ID.IsZero() && len(chooseStep(same).loser) > 0 {
-			duplicates = append(duplicates, same)
+	for _, group := range all.groupBy(func(m message) string { return m.stamp.ID.String() }) {
+		if !group[0].stamp.ID.IsZero() && len(chooseStep(group).loser) > 0 {
+			duplicates = append(duplicates, group)
 		}
 	}
 	return duplicates
 }
 
-// confirmSteps returns the steps for the messages whose copies all have the same sender, subject and body.
-// It leaves a message out if a copy has left its folder, because the decision is then out of date.
+// confirmSteps returns a step for each group in batch whose copies all have the
+// same sender, subject and body. It skips a group if any copy has left its
+// folder, because the listing is then out of date.
 func (a *account) confirmSteps(ctx context.Context, batch []copies) (steps []step, err error) {
 	type content struct {
 		From    string `json:"hdr.from"`
@@ -103,27 +110,27 @@ func (a *account) confirmSteps(ctx context.Context, batch []copies) (steps []ste
 		content
 	}
 
-	// Read the content of all copies.
-	contents := [2]map[place]content{{}, {}}
+	contents := [2]map[copyKey]content{{}, {}}
 	for _, q := range buildQueries(slices.Concat(batch...)) {
 		rows, err := mailbox.Fetch[row](ctx, a.on(q.side), "mailbox-guid uid hdr.from hdr.subject body", q.Query, mailbox.LongListing)
 		if err != nil {
 			return nil, err
 		}
 		for _, r := range rows {
-			contents[q.side][place{folderGUID: r.FolderGUID, uid: r.UID}] = r.content
+			contents[q.side][copyKey{folderGUID: r.FolderGUID, uid: r.UID}] = r.content
 		}
 	}
 
-	// A stamp is only a header field, so equal stamps alone must not cost a message.
-	findContent := func(m message) (content, bool) {
+	// A stamp is just a header, so matching stamps alone aren't enough to
+	// justify removing a message.
+	contentOf := func(m message) (content, bool) {
 		c, exists := contents[m.side][m.slot()]
 		return c, exists
 	}
 	for _, all := range batch {
-		first, _ := findContent(all[0])
+		first, _ := contentOf(all[0])
 		differs := func(m message) bool {
-			c, exists := findContent(m)
+			c, exists := contentOf(m)
 			return !exists || c != first
 		}
 		if !all.has(differs) {
@@ -133,17 +140,18 @@ func (a *account) confirmSteps(ctx context.Context, batch []copies) (steps []ste
 	return steps, nil
 }
 
-// takeSteps takes steps for different messages. The order of the commands makes an interruption
-// harmless: the losers go last, and are marked before they go.
-func (a *account) takeSteps(ctx context.Context, steps []step) error {
-	// Group the keepers, so that one command serves many messages.
+// applySteps carries out steps, each of which must be for a different message.
+// It's safe to interrupt, because it updates the keepers first, then tags the
+// losers, and only then removes them.
+func (a *account) applySteps(ctx context.Context, steps []step) error {
+	// Group the keepers so that each command handles many messages.
 	var losers copies
 	byFlags, byFolder := map[string]copies{}, map[string]copies{}
 	for _, s := range steps {
 		a.Logger.Info("removing duplicate message", "mailbox", a.user, "id", s.loser[0].stamp.ID, "folder", s.loser[0].Folder)
 		losers = append(losers, s.loser...)
 		for _, m := range s.keeper {
-			if flags := s.findMissingFlags(m); flags != "" {
+			if flags := s.missingFlags(m); flags != "" {
 				byFlags[flags] = append(byFlags[flags], m)
 			}
 			if s.folder != "" {
@@ -168,8 +176,9 @@ func (a *account) takeSteps(ctx context.Context, steps []step) error {
 	return a.transfer(ctx, byMove, a.Expunged, buildQueries(losers)...)
 }
 
-// findMissingFlags returns the flags and keywords of the loser that a keeper lacks, separated by spaces.
-func (s step) findMissingFlags(keeper message) string {
+// missingFlags returns the loser's flags and keywords that keeper doesn't have,
+// separated by spaces.
+func (s step) missingFlags(keeper message) string {
 	var flags []string
 	for _, m := range s.loser {
 		flags = append(flags, strings.Fields(m.Flags)...)

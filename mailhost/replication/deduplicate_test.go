@@ -9,8 +9,10 @@ import (
 	"mailraft/internal/mail"
 )
 
-// parseCopies reads copies such as `ab 2r INBOX @250 \Seen`: the servers, the activation with "r" for a repeated
-// delivery, the folder, the time of saving, and flags. Activation N delivers at the time 100 * N.
+// parseCopies parses a comma-separated list of copies such as `ab 2r INBOX @250
+// \Seen`. The fields are the servers, the activation number ("r" marks a
+// repeated delivery), the folder, the save time and the flags. Activation N
+// delivers at time 100*N.
 func parseCopies(text string) (all copies) {
 	for i, one := range strings.Split(text, ",") {
 		words := strings.Fields(one)
@@ -31,7 +33,7 @@ func parseCopies(text string) (all copies) {
 	return all
 }
 
-// takeSteps takes all steps on a model of the servers.
+// takeSteps applies deduplication steps to a model of the servers until none are left.
 func takeSteps(t *testing.T, all copies) copies {
 	const now = 1000
 	for range 10 {
@@ -41,7 +43,7 @@ func takeSteps(t *testing.T, all copies) copies {
 		}
 		for i, m := range all {
 			if slices.Contains(s.keeper, m) {
-				m.Flags += " " + s.findMissingFlags(m)
+				m.Flags += " " + s.missingFlags(m)
 				if s.folder != "" {
 					m.Folder, m.Saved = s.folder, now
 				}
@@ -55,7 +57,8 @@ func takeSteps(t *testing.T, all copies) copies {
 	return nil
 }
 
-// The test tries all combinations of a few folders. Each move by IMAP leaves another tombstone in Expunged.
+// This test tries every combination of a few folders. Each IMAP move leaves
+// another tombstone in Expunged.
 func TestMessageThatIsVisibleOnBothServersStaysVisible(t *testing.T) {
 	list := func(delivery, moved string) (all []string) {
 		places := []string{"INBOX", "Junk", "Work" + moved, "Expunged" + moved, "Expunged" + moved}
@@ -82,7 +85,8 @@ func TestMessageThatIsVisibleOnBothServersStaysVisible(t *testing.T) {
 	}
 }
 
-// copyToBothSides is a synchronization of copies that the other server has never had.
+// copyToBothSides simulates a sync, treating each copy that's missing from a
+// server as new to it.
 func copyToBothSides(all copies) copies {
 	for _, m := range all {
 		m.side = 1 - m.side
@@ -95,7 +99,7 @@ func copyToBothSides(all copies) copies {
 
 func describeVisible(all copies) string {
 	var list []string
-	for _, m := range all.with(message.isVisible) {
+	for _, m := range all.filter(message.isVisible) {
 		list = append(list, strings.Join(strings.Fields(fmt.Sprint(m.stamp.Activation, " ", m.Folder, " ", m.Flags)), " "))
 	}
 	slices.Sort(list)
@@ -168,8 +172,9 @@ func TestUserKeepsOneDeliveryWithAllChanges(t *testing.T) {
 	}
 }
 
-// The user has seen both deliveries on b, and has deleted one. Server a still shows it, but will lose it.
-func TestDuplicateThatIsAboutToBeDeletedIsNoKeeper(t *testing.T) {
+// The user saw both deliveries on server b and deleted one. Server a still has
+// it, but only until the next sync.
+func TestDuplicatePendingDeletionIsNotTheOneKept(t *testing.T) {
 	for stored, survivor := range map[string]string{
 		`a 1 INBOX, b 1 Expunged @250, ab 2r INBOX`:       "2",
 		`ab 1 INBOX, a 2r INBOX, b 2r Expunged @250`:      "1",
@@ -178,7 +183,7 @@ func TestDuplicateThatIsAboutToBeDeletedIsNoKeeper(t *testing.T) {
 		`a 1 Archive @150, b 1 Expunged @250, b 2r INBOX`: "2",
 		`a 1 Archive @150, b 2r INBOX`:                    "2",
 	} {
-		visible := takeSteps(t, parseCopies(stored)).with(message.isVisible)
+		visible := takeSteps(t, parseCopies(stored)).filter(message.isVisible)
 		if !visible.has(func(m message) bool { return fmt.Sprint(m.stamp.Activation) == survivor && m.side == Peer }) {
 			t.Errorf("%s: delivery %s was deduplicated", stored, survivor)
 		}

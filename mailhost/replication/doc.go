@@ -1,38 +1,59 @@
-// Package replication makes the passive copy of one user's mailbox equal to the active one. It tells lost mail from deleted mail, so
-// that damage does not spread, and removes the second delivery of a message.
+// Package replication syncs one user's mailbox from the active Dovecot server
+// to the passive one. It distinguishes lost mail from deleted mail, so that
+// data loss isn't replicated, and it removes duplicate deliveries.
 //
-// A caller passes a [Request] to [Mailbox.Replicate], and gets a [Result]. The package does not decide when that is due, and knows
-// nothing about other users. It reads and changes mail only through Dovecot's own programs, so it does not depend on the mail format.
+// A [Site] holds what all mailboxes on a pair of servers share. [Site.Open]
+// returns a user's [Mailbox], and [Mailbox.Replicate] runs one job, taking a
+// [Request] and returning a [Result]. Package scheduler decides when to run
+// jobs and handles anything that involves more than one user. Mail is read and
+// modified only through Dovecot's tools, so any mailbox format works.
 //
-// # Words
+// Start with mailbox.go for the API, then read the rules at the top of sync.go.
+// DESIGN.md covers the invariants and known limits.
 //
-// The servers:
+// # Terminology
 //
-//   - Users work on the active server. The passive server has a copy of their mail, and takes over in a failover.
-//   - The boundary is the cluster of members, which decides which server is active.
-//   - An activation is the time from one such decision to the next. Activations have rising numbers.
+// Servers:
 //
-// The mail:
+//   - The active server serves users. The passive server keeps a replica and
+//     takes over in a failover.
+//   - The cluster, or boundary, is the group of mailraft members that decides
+//     which server is active.
+//   - An activation lasts from one such decision to the next. Activation
+//     numbers always increase.
 //
-//   - A mailbox is all mail of one user, in several folders. A copy is one message in one folder of one server.
-//   - A tombstone is the copy that Dovecot keeps of a message that leaves a folder. It is in Expunged if a user has deleted or
-//     moved the message, and in the hidden RemovedFolder if doveadm has removed it.
-//   - A stamp is the header field that our delivery adds. It has the queue id of the message, and the activation.
-//   - Duplicates are two deliveries of one message, as a failover can cause them (deduplicate.go).
+// Mail:
 //
-// The work:
+//   - A mailbox is all of one user's folders. A copy is one message in one
+//     folder on one server.
+//   - A tombstone is the copy that Dovecot keeps when a message leaves a
+//     folder. It goes to Expunged if the user deleted or moved the message, or
+//     to the hidden RemovedFolder if doveadm removed it.
+//   - A stamp is the header that mailraft adds on delivery. It contains the
+//     message's queue ID and the activation number.
+//   - Duplicates are two deliveries of the same message, typically caused by a
+//     failover (deduplicate.go).
 //
-//   - A job is the work for one Request (job.go). It applies the rules (sync.go).
-//   - A push copies the changes of the active mailbox to the passive one (push.go).
-//   - A merge copies in both directions, after the user has worked on both servers (merge.go).
-//   - A run is one "doveadm sync", for a push or a merge.
-//   - The checkpoint of a mailbox is a file with its state at its last verified push (checkpoint.go).
-//   - A fingerprint is a number that changes when the index files of a mailbox change (doveadm.Fingerprint).
-//   - A server claims a mailbox at the first use in an activation: it raises the UIDs, and leaves a marker file (marker.go).
+// Replication:
 //
-// The trouble:
+//   - A job handles one Request (job.go) by applying the sync rules (sync.go).
+//   - A push is a one-way "doveadm sync" to the passive server (push.go).
+//   - A merge is a two-way sync, needed when the mailbox was used on both
+//     servers (merge.go).
+//   - The checkpoint records the mailbox's state at its last verified push
+//     (checkpoint.go).
+//   - A fingerprint is a hash that changes when the mailbox's index files do
+//     (fingerprint.go).
+//   - A UID bump advances every folder's UIDNext when the mailbox is first used
+//     in an activation. It leaves a marker file in the user's home directory
+//     (marker.go).
 //
-//   - The passive server quarantines a message that has left the active one without a tombstone (quarantine.go).
-//   - A suspension leaves a mailbox alone until an administrator decides, because copying could destroy mail (sync.go, order.go).
-//   - A reseed archives a damaged passive mailbox, and copies everything again (reseed.go).
+// Repair:
+//
+//   - The passive server quarantines messages that vanish from the active
+//     server without a tombstone (quarantine.go).
+//   - If syncing could destroy mail, the mailbox is suspended until an
+//     administrator decides what to do (sync.go, admin.go).
+//   - A reseed archives a damaged passive mailbox and copies everything again
+//     (reseed.go).
 package replication

@@ -8,15 +8,19 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
-// This file lists all messages of both servers, so that the rules of damage.go can judge them.
+// This file lists every message on both servers and checks for lost mail using
+// the rules in damage.go. It's the slow path, for when the folder counters
+// aren't conclusive.
 
-// These are the values for opensAll of examine.
+// Values for examine's opensAll parameter.
 const openingFiles, trustingIndex = true, false
 
-// examine lists all messages of both servers, and judges them. With opensAll, it first opens each message.
+// examine lists all messages on both servers and compares them with the
+// checkpoint. If opensAll is set, it first makes Dovecot check every message
+// file instead of trusting its indexes.
 func (j *job) examine(ctx context.Context, f folders, opensAll bool) (found findings, err error) {
-	if f[j.passive].countMessages() == 0 && j.last.Folders[j.passive] == nil { // the first copy can destroy nothing
-		j.last.noteReading(j.Began)
+	if f[j.passive].countMessages() == 0 && j.last.Folders[j.passive] == nil { // an initial sync to an empty mailbox can't destroy anything
+		j.last.recordScan(j.Began)
 		return found, nil
 	}
 	if opensAll {
@@ -25,10 +29,11 @@ func (j *job) examine(ctx context.Context, f folders, opensAll bool) (found find
 		}
 	}
 
-	// Dates and stamps cost a look at each file, and matter only if a server lacks mail. So a large mailbox is first judged without them.
+	// Fetching dates and stamps touches every file, and we need them only if
+	// mail is missing. For a large mailbox, try without them first.
 	listings := []string{messageFields}
 	if j.isLarge {
-		listings = []string{placeFields, messageFields}
+		listings = []string{indexedFields, messageFields}
 	}
 
 	var all copies
@@ -40,26 +45,28 @@ func (j *job) examine(ctx context.Context, f folders, opensAll bool) (found find
 		if now, err = j.readFolders(ctx); err != nil {
 			return found, err
 		}
-		if found = j.last.judge(now, all, j.active); !found.lacksMail() {
+		if found = j.last.evaluate(now, all, j.active); !found.hasMissingMail() {
 			return found, nil
 		}
 	}
 
-	// A listing misses a message that the user moves meanwhile to a folder that it has passed. A second one finds its new copy.
-	if len(found.lost[j.active])+len(found.own) > 0 {
+	// A listing misses a message if the user moves it to a folder that has
+	// already been listed. List the active server again to find the new copy.
+	if len(found.lost[j.active])+len(found.passiveOnly) > 0 {
 		if all, now, err = j.listActiveAgain(ctx, all, now); err != nil {
 			return found, err
 		}
-		found = j.last.judge(now, all, j.active)
+		found = j.last.evaluate(now, all, j.active)
 	}
 
 	if !found.isRolledBack[j.active] {
-		found.lost[j.active] = j.leaveOutExpected(ctx, now, found.lost[j.active])
+		found.lost[j.active] = j.excludeExpectedLosses(ctx, now, found.lost[j.active])
 	}
 	return found, nil
 }
 
-// listActiveAgain adds a second listing of the active server to all, and returns the status afterwards. before is the status
+// listActiveAgain adds a second listing of the active server to all, and
+// returns the result with the updated folder status. before is the status read
 // between the two listings.
 func (j *job) listActiveAgain(ctx context.Context, all copies, before folders) (copies, folders, error) {
 	again, err := j.fetchEverything(ctx, []Side{j.active}, messageFields)
@@ -71,35 +78,37 @@ func (j *job) listActiveAgain(ctx context.Context, all copies, before folders) (
 		return nil, after, err
 	}
 
-	// A folder that is renamed can escape both listings, and leaves no copies.
+	// A folder that's being renamed can escape both listings, and a rename
+	// leaves no tombstones.
 	isSame := func(one, other folder) bool { return one.GUID == other.GUID }
 	if !maps.EqualFunc(before[j.active], after[j.active], isSame) {
 		return nil, after, errors.New("folders changed while their messages were being listed")
 	}
 
-	isListed := map[place]bool{}
+	isListed := map[copyKey]bool{}
 	for _, m := range again {
-		isListed[m.place()] = true
+		isListed[m.key()] = true
 	}
-	isListedAgain := func(m message) bool { return m.side == j.active && isListed[m.place()] }
+	isListedAgain := func(m message) bool { return m.side == j.active && isListed[m.key()] }
 	return append(all.without(isListedAgain), again...), after, nil
 }
 
-// openAllMessages makes both servers notice lost files. They then repair their indexes, so that the counters show the loss.
+// openAllMessages makes both servers check for missing message files. Dovecot
+// then repairs its indexes, so any loss shows up in the counters.
 func (j *job) openAllMessages(ctx context.Context) (err error) {
 	for _, s := range BothSides {
 		err = errors.Join(err, j.openMessages(ctx, s))
 	}
 
 	if err == nil {
-		j.last.noteReading(j.Began)
+		j.last.recordScan(j.Began)
 	}
 	return err
 }
 
-// openMessages makes one server look for the file of each message.
+// openMessages makes side s check that each message's file exists.
 func (a *account) openMessages(ctx context.Context, s Side) (err error) {
-	if a.Format == "maildir" { // it is enough that Dovecot reads the directories
+	if a.Format == "maildir" { // for Maildir, rereading the directories is enough
 		return a.on(s).Rescan(ctx)
 	}
 

@@ -7,13 +7,12 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
-// This file has the counters of folders, which "doveadm mailbox status" prints.
-
-// folders has the status of both sides.
+// folders holds a mailbox's status on both servers, indexed by Side.
 type folders [2]status
 
-// mapUIDNext returns the higher UIDNext of both sides for the GUID of each folder.
-func (f folders) mapUIDNext() map[string]number {
+// uidNextByGUID maps each folder's GUID to the higher of its UIDNext values on
+// the two servers.
+func (f folders) uidNextByGUID() map[string]number {
 	next := map[string]number{}
 	for _, ofSide := range f {
 		for _, one := range ofSide {
@@ -23,35 +22,38 @@ func (f folders) mapUIDNext() map[string]number {
 	return next
 }
 
-// status has the folders of one mailbox by their names.
+// status is a snapshot of a mailbox's folders on one server, keyed by name.
 type status map[string]folder
 
+// folder holds a folder's identity and counters, as reported by "doveadm
+// mailbox status".
 type folder struct {
 	Name          string `json:"mailbox"`
 	GUID          string `json:"GUID"`
 	UIDValidity   number `json:"UIDValidity"`
 	UIDNext       number `json:"UIDNext"`
 	Messages      number `json:"Messages"`
-	HighestModSeq number `json:"HighestModSeq"` // rises with each change of the folder (RFC 7162)
-	IsExpunged    bool   `json:"IsExpunged"`    // it is the folder for deleted mail, mail.ExpungedFolder
+	HighestModSeq number `json:"HighestModSeq"` // increases with every change to the folder (RFC 7162)
+	IsExpunged    bool   `json:"IsExpunged"`    // whether this is the deleted-mail folder, mail.ExpungedFolder
 }
 
-// number is a counter, or a time in seconds.
+// number is a counter or a Unix time in seconds.
 type number = mailbox.Number
 
-// listNames returns the names of the folders in a fixed order, so that a test can repeat a history command by command.
-func (now status) listNames() []string { return slices.Sorted(maps.Keys(now)) }
+// names returns the folder names. They are sorted so that tests can replay a
+// scenario with the same sequence of commands.
+func (now status) names() []string { return slices.Sorted(maps.Keys(now)) }
 
 func (now status) byGUID() map[string]folder {
-	found := map[string]folder{}
+	result := map[string]folder{}
 	for _, f := range now {
-		found[f.GUID] = f
+		result[f.GUID] = f
 	}
-	return found
+	return result
 }
 
-// findExpunged returns the folder for deleted mail, or the zero folder.
-func (now status) findExpunged() folder {
+// expunged returns the deleted-mail folder, or the zero value if there is none.
+func (now status) expunged() folder {
 	for _, f := range now {
 		if f.IsExpunged {
 			return f
@@ -67,10 +69,11 @@ func (now status) countMessages() (count number) {
 	return count
 }
 
-// countShown returns the number of messages that the user sees.
-func (now status) countShown() number { return now.countMessages() - now.findExpunged().Messages }
+// countVisible returns the number of messages outside Expunged.
+func (now status) countVisible() number { return now.countMessages() - now.expunged().Messages }
 
-// countGone returns a number that rises whenever a message leaves a folder. Each message has taken a UID.
+// countGone returns the number of used UIDs that have no message. It increases
+// whenever a message leaves a folder.
 func (now status) countGone() (count number) {
 	for _, f := range now {
 		count += f.UIDNext - 1 - f.Messages

@@ -8,40 +8,42 @@ import (
 	"mailraft/mailhost/statedir"
 )
 
-// job is the work for one Request, and ends with it. The rules in sync.go decide
-// which steps to run, such as a push (push.go), a merge (merge.go) or the
-// preparation of a first copy (firstcopy.go).
+// job holds the state for handling one Request. The rules in sync.go decide
+// which steps it runs, such as a push (push.go), a merge (merge.go) or
+// preparing for an initial sync (initialsync.go).
 type job struct {
 	account
 	Request
 	last   *checkpoint
-	result Result // the fields that the work sets on its way
+	result Result // partly filled in as the job runs; Replicate sets the rest
 
-	// Each attempt begins anew with these.
-	isRetry    bool    // an earlier attempt has failed
-	hidden     folders // the status of RemovedFolder and of the quarantine
-	subscribed string  // the subscriptions on the active server
+	// These fields are set again on each attempt.
+	isRetry    bool    // an earlier attempt failed
+	hidden     folders // status of RemovedFolder and the quarantine folders
+	subscribed string  // folder subscriptions on the active server
 }
 
 func (m *Mailbox) newJob(r Request) *job {
 	a := account{Site: m.site, user: m.user, activation: r.Activation, active: r.Active, passive: r.Active.Other(), meter: r.Meter}
-	a.noteSize(m.last.Folders)
+	a.recordSize(m.last.Folders)
 
 	return &job{account: a, Request: r, last: &m.last}
 }
 
-// run applies the rules, unless the mailbox is out of reach, and then draws the conclusions from their error.
+// run checks that the mailbox's disks are mounted, applies the sync rules, and
+// updates the checkpoint and result based on the outcome.
 func (j *job) run(ctx context.Context) error {
-	j.last.noteWatched(j.Through, j.PeerLocation)
+	j.last.recordObservations(j.Through, j.PeerLocation)
 
 	if err := j.checkMounts(ctx); err != nil {
-		return j.refuseOrder(ctx, j.markUnused(ctx, err))
+		return j.failAdminRequest(ctx, j.markUnused(ctx, err))
 	}
 	if err := j.finishRemoval(ctx); err != nil {
 		return err
 	}
 
-	// Record vanished files first, because the job may fail before it can compare anything, as on an empty disk.
+	// Record missing files up front, because the job may fail before it can
+	// compare anything, for example on an empty disk.
 	isRecorded := j.last.Passive == j.passive && j.last.Damage == Emptied
 	if j.HasVanished && !isRecorded {
 		j.last.markDamage(j.passive, Emptied)
@@ -53,41 +55,46 @@ func (j *job) run(ctx context.Context) error {
 	isCheck := j.hasKnownFingerprints()
 	err := j.markUnused(ctx, j.synchronize(ctx))
 
-	// If a mere check fails, the mailbox gets its fingerprints back. Dovecot cannot be asked about a disabled account, and nothing
-	// else shows that it is still complete.
-	isIntact := j.last.Damage == Undamaged && !j.last.isSuspended() && !j.last.IsUnclaimed
+	// If the job was only a routine check and it failed, restore the
+	// fingerprints. Dovecot can't be queried about a disabled account, so
+	// they're our only evidence that its mailbox is still in sync.
+	isIntact := j.last.Damage == Undamaged && !j.last.isSuspended() && !j.last.IsBumpMissing
 	hasCheckFailed := isCheck && err != nil
 	if hasCheckFailed && isIntact {
 		j.last.setFingerprints(j.Seen)
 	}
 
-	// A denial counts as the regular check, so that a disabled account is not due again at once.
+	// Count a denied user as checked, so that a disabled account isn't due
+	// again immediately.
 	if doveadm.HasExitCode(err, doveadm.ExitUnknownUser) {
 		j.result.IsLocated = true
 	}
-	if errors.Is(err, errDenied) { // such a name gets no mail
+	if errors.Is(err, errDenied) { // a denied user can't receive mail
 		j.result.IsVerified = true
 	}
 
-	if failure := errors.Join(j.noteUnreplicated(), j.checkRemoval(ctx, err)); failure != nil {
-		return failure
+	if recordErr := errors.Join(j.recordUnreplicated(), j.checkRemoval(ctx, err)); recordErr != nil {
+		return recordErr
 	}
 	return err
 }
 
-// hasKnownFingerprints reports whether both servers have the fingerprints with which their mailboxes were last known to be equal.
+// hasKnownFingerprints reports whether the request's fingerprints match those
+// recorded when the mailboxes were last known to be equal.
 func (j *job) hasKnownFingerprints() bool { return j.Seen.IsKnown() && j.Seen == j.last.Fingerprints }
 
-// noteUnreplicated records that the passive server has none of the mail. That stays true over a failover, until a push succeeds.
-func (j *job) noteUnreplicated() error {
-	lacksAll := j.last.Activation == 0 || j.last.Damage == Emptied
-	if !lacksAll || j.last.IsOnlyOn != [2]bool{} {
+// recordUnreplicated records that only the active server has the mail, if the
+// passive server never received it or has lost it all. The flag survives
+// failovers until a push succeeds.
+func (j *job) recordUnreplicated() error {
+	isMissingAll := j.last.Activation == 0 || j.last.Damage == Emptied
+	if !isMissingAll || j.last.IsOnlyOn != [2]bool{} {
 		return nil
 	}
 
-	j.last.noteOnlyOn(j.active)
+	j.last.markOnlyOn(j.active)
 	return j.save()
 }
 
-// save writes the checkpoint.
-func (j *job) save() error { return statedir.Store(j.Files, nameCheckpoint(j.user), j.last) }
+// save writes the checkpoint to disk.
+func (j *job) save() error { return statedir.Store(j.Files, checkpointFileName(j.user), j.last) }

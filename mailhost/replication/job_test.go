@@ -16,7 +16,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// scriptedServers answer each command with a function.
+// scriptedServers implements Servers by passing each command to a function.
 type scriptedServers func(Side, doveadm.Command) (string, error)
 
 func (answer scriptedServers) Execute(_ context.Context, s Side, c doveadm.Command) ([]byte, error) {
@@ -79,7 +79,7 @@ func TestDisabledAccountKeepsOnlyFingerprintsThatItStillHas(t *testing.T) {
 	}
 }
 
-func TestVanishedFilesAreRecordedAlsoIfTheJobFails(t *testing.T) {
+func TestVanishedFilesAreRecordedEvenIfTheJobFails(t *testing.T) {
 	m := newMailbox(t, failAlways(broken), checkpoint{Activation: 1})
 	m.Replicate(t.Context(), Request{Activation: 1, HasVanished: true, Meter: new(Meter)})
 
@@ -88,12 +88,12 @@ func TestVanishedFilesAreRecordedAlsoIfTheJobFails(t *testing.T) {
 	}
 }
 
-func TestOnlyALargeFirstCopyIsPostponed(t *testing.T) {
+func TestOnlyALargeInitialSyncIsPostponed(t *testing.T) {
 	for bytes, want := range map[int]error{bulkBytes: nil, bulkBytes + 1: errPostponed} {
 		servers := scriptedServers(func(Side, doveadm.Command) (string, error) { return fmt.Sprintf(`[{"vsize": %d}]`, bytes), nil })
 		j := newMailbox(t, servers, checkpoint{}).newJob(Request{MayPostpone: true, Meter: new(Meter)})
 
-		if err := j.measureFirstCopy(t.Context(), folders{Local: {"INBOX": {Messages: 1}}}); err != want {
+		if err := j.measureInitialSync(t.Context(), folders{Local: {"INBOX": {Messages: 1}}}); err != want {
 			t.Errorf("a copy of %d bytes ends with %v", bytes, err)
 		}
 		if got := j.Meter.Size.Load(); got != int64(bytes) {
@@ -118,7 +118,8 @@ func TestLongPushRenewsItsLease(t *testing.T) {
 	})
 }
 
-// Go cannot keep a field from the rest of its package, so this test reads the source.
+// Go can't hide a field from the rest of its package, so this test inspects the
+// source instead.
 func TestOnlyItsOwnMethodsChangeTheCheckpoint(t *testing.T) {
 	assignment := regexp.MustCompile(`\.last\.[\w.\[\]]+(, [\w.\[\]]+)*( [-+]?= |\+\+)`)
 	names, _ := filepath.Glob("*.go") // the pattern is valid
@@ -133,17 +134,17 @@ func TestOnlyItsOwnMethodsChangeTheCheckpoint(t *testing.T) {
 	}
 }
 
-func TestNameThatHasMovedIsCompleteOnlyUpToItsLastVerification(t *testing.T) {
+func TestMovedNameIsInSyncOnlyAsOfItsLastVerification(t *testing.T) {
 	servers := scriptedServers(func(_ Side, c doveadm.Command) (string, error) {
 		if c.Name == "mailbox path" {
 			return "/mail/bob", nil
 		}
 		return "", broken
 	})
-	m := newMailbox(t, servers, checkpoint{Activation: 1, NotedIn: 1, Locations: [2]doveadm.Location{Local: {Mail: "/mail/ann"}}})
+	m := newMailbox(t, servers, checkpoint{Activation: 1, RecordedIn: 1, Locations: [2]doveadm.Location{Local: {Mail: "/mail/ann"}}})
 
 	verifiedAt := time.Now().Add(-time.Minute)
-	request := Request{Activation: 1, LooksAtFiles: true, MustLocate: true, Through: time.Now(), VerifiedAt: verifiedAt, Meter: new(Meter)}
+	request := Request{Activation: 1, WatchesFiles: true, MustLocate: true, Through: time.Now(), VerifiedAt: verifiedAt, Meter: new(Meter)}
 	got := m.Replicate(t.Context(), request).Summary
 	if !got.Through.Equal(verifiedAt) {
 		t.Errorf("the name is complete until %v after its verification", got.Through.Sub(verifiedAt))

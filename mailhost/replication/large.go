@@ -6,31 +6,37 @@ import (
 	"time"
 )
 
-// A listing of all messages is the costly step of a job: it needs about 2 KB of memory for each message, and may make Dovecot read
-// each file. So a semaphore limits the listings of large mailboxes, and the daily readings have a jitter.
+// Listing all messages is the most expensive step of a job. It takes about 2 KB
+// of memory per message and may make Dovecot read every file. To limit the
+// load, a semaphore bounds concurrent listings of large mailboxes, and daily
+// scans are staggered.
 
 const (
-	// largeMailbox is the number of messages above which a listing needs the semaphore.
+	// largeMailbox is the message count above which a listing has to acquire
+	// the semaphore.
 	largeMailbox = 10_000
-	// listingsMax is more than one, so that a single mailbox that hangs does not hold up the others.
-	listingsMax = 2
+	// maxListings is the semaphore's capacity. It's more than one so that a
+	// single hung mailbox can't block the rest.
+	maxListings = 2
 
-	// readingInterval leaves room for the wait until the next hourly check, so that each mailbox is read once a day.
-	readingInterval = 23 * time.Hour
+	// scanInterval is an hour short of a day, so that each mailbox is still
+	// scanned daily after waiting for its next hourly check.
+	scanInterval = 23 * time.Hour
 )
 
-// noteSize sets isLarge from the status of the folders.
-func (a *account) noteSize(f folders) {
+// recordSize updates isLarge from the folder counters.
+func (a *account) recordSize(f folders) {
 	a.isLarge = max(f[Local].countMessages(), f[Peer].countMessages()) > largeMailbox
 }
 
-// beginListing waits until the messages of the mailbox may be held in memory. It is idempotent, and fails only if ctx ends.
+// beginListing waits for a listing slot if the mailbox is large. It's
+// idempotent, and fails only if ctx is canceled.
 func (a *account) beginListing(ctx context.Context) error {
 	if !a.isLarge || a.isListing {
 		return nil
 	}
 
-	a.listingsOnce.Do(func() { a.listings = make(chan struct{}, listingsMax) })
+	a.listingsOnce.Do(func() { a.listings = make(chan struct{}, maxListings) })
 	select {
 	case a.listings <- struct{}{}:
 		a.isListing = true
@@ -40,7 +46,7 @@ func (a *account) beginListing(ctx context.Context) error {
 	}
 }
 
-// endListing lets the next large mailbox be listed. It is idempotent.
+// endListing releases the listing slot, if one is held.
 func (a *account) endListing() {
 	if a.isListing {
 		<-a.listings
@@ -48,10 +54,12 @@ func (a *account) endListing() {
 	}
 }
 
-// isReadingDue reports whether Dovecot must be made to look at all files. It may believe its index until it needs one.
-// The name of the user sets the time, because all mailboxes have their first reading together.
-func (j *job) isReadingDue() bool {
-	offset := time.Duration(crc32.ChecksumIEEE([]byte(j.user))) * time.Second % readingInterval
-	dueAt := j.Began.Add(-offset).Truncate(readingInterval).Add(offset)
-	return j.last.ReadAt.Before(dueAt)
+// isScanDue reports whether it's time for the daily scan of all message files.
+// Without it, Dovecot may not notice that a file is missing until it's needed.
+// The schedule is offset by a hash of the username, because all mailboxes have
+// their first scan at the same time.
+func (j *job) isScanDue() bool {
+	offset := time.Duration(crc32.ChecksumIEEE([]byte(j.user))) * time.Second % scanInterval
+	dueAt := j.Began.Add(-offset).Truncate(scanInterval).Add(offset)
+	return j.last.ScannedAt.Before(dueAt)
 }

@@ -29,29 +29,29 @@ func TestOnlyLargeMailboxesWaitForTheirListing(t *testing.T) {
 		for range 8 {
 			go list(&account{Site: site, isLarge: true})
 		}
-		expect(listingsMax, "for nine large mailboxes")
+		expect(maxListings, "for nine large mailboxes")
 
 		go list(&account{Site: site})
-		expect(listingsMax+1, "with a small mailbox")
+		expect(maxListings+1, "with a small mailbox")
 
 		first.endListing()
 		first.endListing()
-		expect(listingsMax+2, "after one has ended")
+		expect(maxListings+2, "after one has ended")
 	})
 }
 
-func TestDailyReadingsAreSpreadOverTheDay(t *testing.T) {
+func TestDailyScansAreSpreadOverTheDay(t *testing.T) {
 	const users = 2300
 	copiedAt := time.Date(2027, 1, 1, 9, 0, 0, 0, time.UTC)
 
 	var byHour [23]int
 	for n := range users {
-		j := job{account: account{user: fmt.Sprintf("user%d@example.org", n)}, last: &checkpoint{ReadAt: copiedAt}}
+		j := job{account: account{user: fmt.Sprintf("user%d@example.org", n)}, last: &checkpoint{ScannedAt: copiedAt}}
 
 		readings := 0
 		for hour := range byHour {
-			if j.Began = copiedAt.Add(time.Duration(hour+1) * time.Hour); j.isReadingDue() {
-				j.last.noteReading(j.Began)
+			if j.Began = copiedAt.Add(time.Duration(hour+1) * time.Hour); j.isScanDue() {
+				j.last.recordScan(j.Began)
 				byHour[hour]++
 				readings++
 			}

@@ -10,22 +10,27 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// Two folders keep deleted mail: Expunged for the deletions of users, and RemovedFolder for those of doveadm.
+// This file enforces size and age limits on deleted mail, which is kept in
+// Expunged (if the user deleted it) or RemovedFolder (if doveadm did).
 //
-// Expunged and RemovedFolder do not count for the quota, because deleting mail must always work. Without a limit of their own,
-// one user could fill the disks of both servers there. So each of them may hold as much as the user's quota, and the
-// service deletes the oldest messages beyond that, before it copies anything.
+// Neither folder counts toward the quota, because deleting mail must always
+// work. To stop one user from filling both servers' disks, each folder is
+// separately limited to the size of the user's quota, and the oldest messages
+// beyond that are destroyed. Expunged is trimmed before a push, and
+// RemovedFolder after it.
 
-// keepTime is how long RemovedFolder keeps a message, and how long a mailbox that was archived stays.
-const keepTime = 7 * 24 * time.Hour
+// retention is how long we keep messages in RemovedFolder, and archived mailboxes.
+const retention = 7 * 24 * time.Hour
 
-// acceptedTime is how long a message stays after an administrator has accepted its loss.
-const acceptedTime = 30 * 24 * time.Hour
+// acceptedRetention is how long we keep a message after an administrator
+// accepts its loss.
+const acceptedRetention = 30 * 24 * time.Hour
 
-// limitDeletedMail limits the active server's Expunged if it has grown, and returns the status of the folders afterwards.
-func (j *job) limitDeletedMail(ctx context.Context, f folders) (folders, error) {
-	now := f[j.active].findExpunged()
-	if now.Messages == 0 || now.UIDNext == j.last.Folders[j.active].findExpunged().UIDNext {
+// trimExpunged trims the active server's Expunged to the quota if it has grown,
+// and returns the new folder status.
+func (j *job) trimExpunged(ctx context.Context, f folders) (folders, error) {
+	now := f[j.active].expunged()
+	if now.Messages == 0 || now.UIDNext == j.last.Folders[j.active].expunged().UIDNext {
 		return f, nil
 	}
 
@@ -34,7 +39,8 @@ func (j *job) limitDeletedMail(ctx context.Context, f folders) (folders, error) 
 		return f, err
 	}
 
-	// Without its tombstone in Expunged, a deletion that is not copied yet would look like a lost file. So such tombstones stay.
+	// Keep the tombstones of deletions that haven't been replicated yet.
+	// Without them, those deletions would look like lost files.
 	evidence, err := j.findDeletionEvidence(ctx)
 	if err != nil {
 		return f, err
@@ -46,11 +52,14 @@ func (j *job) limitDeletedMail(ctx context.Context, f folders) (folders, error) 
 	return j.readFolders(ctx)
 }
 
-// findDeletionEvidence returns, by GUID, the UIDs in the active server's Expunged without which a deletion would look like a loss. These
-// are the last new copies of the messages that the passive server has. So they need no more room than its mailbox.
+// findDeletionEvidence returns the tombstones in the active server's Expunged
+// that are needed to tell a deletion from a loss, as a map from message GUID to
+// UID. It picks the latest new tombstone of each message that the passive
+// server still has, so they can't take more space than the passive mailbox
+// does.
 func (j *job) findDeletionEvidence(ctx context.Context) (map[string]number, error) {
-	deleted, err := j.fetchFolders(ctx, []Side{j.active}, placeFields, j.Expunged)
-	onPassive, failure := j.fetchEverything(ctx, []Side{j.passive}, placeFields)
+	deleted, err := j.fetchFolders(ctx, []Side{j.active}, indexedFields, j.Expunged)
+	onPassive, passiveErr := j.fetchEverything(ctx, []Side{j.passive}, indexedFields)
 
 	isOnPassive, evidence := map[string]bool{}, map[string]number{}
 	for _, m := range onPassive {
@@ -61,21 +70,24 @@ func (j *job) findDeletionEvidence(ctx context.Context) (map[string]number, erro
 			evidence[m.GUID] = max(evidence[m.GUID], m.UID)
 		}
 	}
-	return evidence, errors.Join(err, failure)
+	return evidence, errors.Join(err, passiveErr)
 }
 
-// limitRemovedMail limits RemovedFolder on each server where it has grown, after a push was recorded.
-func (j *job) limitRemovedMail(ctx context.Context) error {
+// trimRemoved trims RemovedFolder to the quota on each server where it has
+// grown. Call it after recording a push.
+func (j *job) trimRemoved(ctx context.Context) error {
 	for _, s := range BothSides {
-		// j.last.Removed has the recorded status of RemovedFolder, and j.last.Limited its UIDNext when it was last limited.
-		if j.last.Removed[s].UIDNext == j.last.Limited[s] {
+		// Skip the folder if nothing has been added since it was last trimmed.
+		if j.last.Removed[s].UIDNext == j.last.TrimmedUIDNext[s] {
 			continue
 		}
 
 		excess, err := j.findOverQuota(ctx, s, removedPattern)
-		excess = excess.with(func(m message) bool { return m.isBefore(j.last.Removed[s]) }) // later tombstones are evidence
+		// Newer tombstones are still needed as evidence.
+		excess = excess.filter(func(m message) bool { return m.isBefore(j.last.Removed[s]) })
 
-		// Until the checkpoint is on the disk, these tombstones are the evidence for the last push.
+		// Save first. Until the checkpoint is on disk, these tombstones are the
+		// evidence for the last push.
 		if err == nil && len(excess) > 0 {
 			err = j.save()
 		}
@@ -85,26 +97,29 @@ func (j *job) limitRemovedMail(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		j.last.noteLimited(s)
+		j.last.recordTrim(s)
 	}
 	return nil
 }
 
-// deleteExpiredHiddenMail deletes, once a day, the hidden mail whose time is over, unless the mailbox is suspended.
+// deleteExpiredHiddenMail deletes removed mail, accepted losses and archived
+// mailboxes that are past their retention period. It runs at most once a day,
+// and not while the mailbox is suspended.
 func (j *job) deleteExpiredHiddenMail(ctx context.Context) error {
 	if j.last.isSuspended() || time.Since(j.last.ExpiredAt) < 24*time.Hour {
 		return nil
 	}
 
-	// Each reseed has moved a damaged mailbox to another directory. Prune deletes these old directories.
-	isArchiveExpired := j.last.Reseeds > 0 && time.Since(j.last.ReseededAt) > keepTime
+	// Each reseed leaves the damaged mailbox in an archive directory, which
+	// Prune deletes.
+	isArchiveExpired := j.last.Reseeds > 0 && time.Since(j.last.ReseededAt) > retention
 	for _, s := range BothSides {
 		var err error
 		if j.hidden[s][dovecot.RemovedFolder].Messages > 0 {
-			err = j.destroyOlder(ctx, s, removedPattern, keepTime)
+			err = j.destroyOlder(ctx, s, removedPattern, retention)
 		}
 		if err == nil && j.last.Accepted > 0 {
-			err = j.destroyOlder(ctx, s, acceptedPrefix+"*", acceptedTime)
+			err = j.destroyOlder(ctx, s, acceptedPrefix+"*", acceptedRetention)
 		}
 		if err == nil && isArchiveExpired {
 			err = j.on(s).Prune(ctx)
@@ -114,29 +129,31 @@ func (j *job) deleteExpiredHiddenMail(ctx context.Context) error {
 		}
 	}
 
-	j.last.noteExpiry(time.Now(), isArchiveExpired)
+	j.last.recordExpiry(time.Now(), isArchiveExpired)
 	return nil
 }
 
-// destroyOlder destroys the messages that have been in the folders of a pattern for longer than age.
+// destroyOlder permanently deletes messages that were saved more than age ago
+// in the folders that match pattern.
 func (j *job) destroyOlder(ctx context.Context, s Side, pattern string, age time.Duration) error {
 	return j.on(s).Destroy(ctx, mailbox.InFolders(pattern).SavedBefore(age))
 }
 
-// findOverQuota returns the oldest messages of a folder, without which the rest fits into the user's quota.
+// findOverQuota returns the oldest messages that would have to be removed for
+// the named folder to fit within the user's quota.
 func (j *job) findOverQuota(ctx context.Context, s Side, name string) (copies, error) {
 	if !j.HasQuota {
 		return nil, nil
 	}
-	room, err := j.on(s).ReadQuota(ctx)
-	if err != nil || room == mailbox.Unlimited {
+	available, err := j.on(s).ReadQuota(ctx)
+	if err != nil || available == mailbox.Unlimited {
 		return nil, err
 	}
 
-	// Fill the quota from the newest message backwards.
+	// Keep messages from the newest backward until the quota is used up.
 	all, err := j.fetchFolders(ctx, []Side{s}, sizedFields, name)
 	for i, m := range slices.Backward(all) {
-		if room -= m.Size; room < 0 {
+		if available -= m.Size; available < 0 {
 			return all[:i+1], nil
 		}
 	}

@@ -10,24 +10,33 @@ import (
 	"mailraft/mailhost/userfiles"
 )
 
-// The passive server lacks the last messages of the active one, so after a failover it would give out their UIDs again.
-// Mail programs would then take new mail for the mail in their cache (RFC 9051 §2.3.1.1). Therefore Dovecot runs our hook
-// before each login and delivery. At the first use of a mailbox in an activation, the hook claims it: it raises UIDNext and
-// HighestModSeq of all folders above anything that the other server can have used, and leaves a marker in the user's home.
+// The passive server may not have the active server's latest messages, so after
+// a failover it could reuse their UIDs. Mail clients would then mistake new
+// messages for ones in their cache (RFC 9051 §2.3.1.1).
 //
-// The hook needs no contact with the other server or the boundary, and a failover has no work to do for each mailbox.
-// The service only tells each server in advance which block of UIDs is its next one. The marker also shows the service that
-// a mailbox has been used.
+// To prevent this, Dovecot runs our hook before each login and delivery. The
+// first time a mailbox is used in an activation, the hook performs a UID bump:
+// it raises every folder's UIDNext and HighestModSeq above anything the other
+// server could have used. It then writes a marker file to the user's home
+// directory, which also tells the replication service that the mailbox has been
+// used on that server.
+//
+// The service tells each server in advance which block of UIDs to use next. The
+// hook therefore doesn't need to contact the other server or the cluster, and a
+// failover requires no per-mailbox work.
 
-// FirstBlock returns the first block of UIDs that a server may use in an activation. The blocks of the two servers
-// alternate, so that they never meet, and later activations have higher ones.
+// FirstBlock returns the number of the first UID block that side s may use in
+// an activation. The two servers use alternating blocks so that they never
+// collide, and later activations get higher blocks.
 func FirstBlock(activation uint64, s Side) uint64 { return 2*activation + uint64(s) }
 
-// findWaiver returns the waiver for a server, or "" unless it had all UIDs and modification sequences of the other one at the last push.
-func (c *checkpoint) findWaiver(user string, s Side) mailbox.Waiver {
+// bumpExemption returns an exemption that lets side s skip the UID bump for
+// this mailbox. It returns "" unless s had all of the other server's UIDs and
+// mod-sequences at the last push.
+func (c *checkpoint) bumpExemption(user string, s Side) mailbox.Exemption {
 	next, former := c.Folders[s], c.Folders[s.Other()]
-	wasDamaged := c.needsRepair() || c.Reseeds > 0 // both servers may then have lost UIDs that a mail program knows
-	if len(next) == 0 || !next.hasShapeOf(former) || wasDamaged {
+	wasDamaged := c.needsRepair() || c.Reseeds > 0 // if so, both servers may have lost UIDs that a client has seen
+	if len(next) == 0 || !next.hasSameCounters(former) || wasDamaged {
 		return ""
 	}
 
@@ -40,14 +49,14 @@ func (c *checkpoint) findWaiver(user string, s Side) mailbox.Waiver {
 			GUID: f.GUID, UIDValidity: f.UIDValidity, UIDNext: f.UIDNext, Messages: f.Messages, HighestModSeq: f.HighestModSeq,
 		})
 	}
-	return mailbox.NewWaiver(user, all)
+	return mailbox.NewExemption(user, all)
 }
 
-// marker is the content of the marker of a mailbox.
+// marker describes a mailbox's marker file on one server.
 type marker struct {
 	exists     bool
-	block      uint64 // the first block of the activation in which the mailbox was last used
-	isComplete bool   // all folders were raised
+	block      uint64 // first UID block of the activation in which the mailbox was last used
+	isComplete bool   // every folder was bumped
 }
 
 func (a *account) readMarker(ctx context.Context, s Side) (marker, error) {
@@ -56,11 +65,13 @@ func (a *account) readMarker(ctx context.Context, s Side) (marker, error) {
 		return marker{}, err
 	}
 
-	isComplete := found.State == userfiles.Done || found.State == userfiles.Empty // a damaged marker counts as incomplete
+	isComplete := found.State == userfiles.Done || found.State == userfiles.Empty // a corrupt marker counts as incomplete
 	return marker{exists: true, block: found.Block, isComplete: isComplete}, err
 }
 
-// releasePassive ends the user's sessions on the passive server, and removes its marker. A further use leaves a new one.
+// releasePassive disconnects the user from the passive server and removes the
+// marker there. Any further use will create a new one. It first confirms the
+// roles and saves the checkpoint.
 func (j *job) releasePassive(ctx context.Context) error {
 	if err := errors.Join(j.confirmRoles(ctx), j.save()); err != nil {
 		return err
@@ -68,9 +79,11 @@ func (j *job) releasePassive(ctx context.Context) error {
 	return j.on(j.passive).Release(ctx)
 }
 
-// noticeLateUse returns an error if the passive mailbox was first used between its status before and its release. The marker is gone
-// by now, so the raised UIDs would otherwise pass for damage. The next attempt merges the mailboxes.
-func (j *job) noticeLateUse(ctx context.Context, before status) error {
+// detectLateUse catches a first use of the passive mailbox that came after we
+// read its status (before), but ahead of releasePassive. If there was one, it
+// schedules a merge for the next attempt and returns an error. With the marker
+// gone, the bumped UIDs would otherwise look like damage.
+func (j *job) detectLateUse(ctx context.Context, before status) error {
 	if j.last.NeedsMerge {
 		return nil
 	}
@@ -79,25 +92,29 @@ func (j *job) noticeLateUse(ctx context.Context, before status) error {
 		return err
 	}
 
-	j.last.noteMergeDue(true)
+	j.last.setNeedsMerge(true)
 	return errors.Join(errors.New("the passive mailbox was used during the comparison"), j.save())
 }
 
-// strayUsesMax limits the merges in a row. Each follows a raise on the passive server, and passes it on to the active one.
-// A monitoring program that logs in each minute would use up all UIDs within a week.
-const strayUsesMax = 10
+// maxStrayUses limits consecutive merges caused by use of the passive server.
+// Each use bumps the UIDs there, and the merge passes the bump on to the active
+// server. A monitoring program that logs in every minute would exhaust the UIDs
+// within a week.
+const maxStrayUses = 10
 
-// readClaim records whether the active server has claimed the mailbox. isUsed says that it should have, even without a marker.
-func (j *job) readClaim(ctx context.Context, isUsed bool) error {
+// readBumpState reads the active server's marker and records whether the UIDs
+// were bumped. If isUsed is set, a bump is expected even if there is no marker.
+func (j *job) readBumpState(ctx context.Context, isUsed bool) error {
 	m, err := j.readMarker(ctx, j.active)
-	j.last.noteClaim(j.active, m, isUsed)
+	j.last.recordBumpState(j.active, m, isUsed)
 	return err
 }
 
-// checkClaim returns an error for "mailraft status" until the active server has claimed the mailbox.
-func (j *job) checkClaim(ctx context.Context) error {
-	const isUsed = true // an earlier job has seen the use
-	if err := j.readClaim(ctx, isUsed); err != nil || !j.last.IsUnclaimed {
+// checkUIDBump returns an error, which appears in "mailraft status", until the
+// active server has bumped the mailbox's UIDs.
+func (j *job) checkUIDBump(ctx context.Context) error {
+	const isUsed = true // an earlier job saw that the mailbox was used
+	if err := j.readBumpState(ctx, isUsed); err != nil || !j.last.IsBumpMissing {
 		return err
 	}
 	return errors.New("mail is replicated, but the active server has not bumped its UIDs, so mail clients may miss new mail; " +

@@ -37,7 +37,7 @@ func (j *job) checkMergeSafe(ctx context.Context, f folders) error {
 // suspends the mailbox if earlier attempts have kept adding copies. Counting
 // before the attempt also catches attempts that are killed.
 func (j *job) beginMergeAttempt(all copies) error {
-	j.last.noteMergeAttempt(countExtraCopies(all))
+	j.last.recordMergeAttempt(countExtraCopies(all))
 	if j.last.Merging.isMultiplying() {
 		return j.suspend(multiplyingReason)
 	}

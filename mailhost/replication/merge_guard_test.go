@@ -30,7 +30,7 @@ func TestOnlyRepeatedDuplicationSuspendsAMerge(t *testing.T) {
 	} {
 		var c checkpoint
 		for _, all := range tt.attempts {
-			c.noteMergeAttempt(countExtraCopies(all))
+			c.recordMergeAttempt(countExtraCopies(all))
 		}
 		if got := c.Merging.isMultiplying(); got != tt.want {
 			t.Errorf("%s: isMultiplying = %t, want %t", tt.name, got, tt.want)

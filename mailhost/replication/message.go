@@ -9,50 +9,54 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file has the listings of messages, which "doveadm fetch" prints.
-
-// message is a message in one folder of one server.
+// message is one copy of a message, in one folder on one server, as listed by
+// "doveadm fetch". Fields that weren't fetched are zero.
 type message struct {
 	Folder     string `json:"mailbox"`
 	FolderGUID string `json:"mailbox-guid"`
 	UID        number `json:"UID"`
 	GUID       string `json:"GUID"`
 	Flags      string `json:"Flags"`
-	Received   number `json:"date.received.unixtime"` // when it was delivered
-	Saved      number `json:"date.saved.unixtime"`    // when it came into this folder, or later
-	Stamps     string `json:"hdr.x-mailraft-id"`      // header fields with a queue id, one in each line
+	Received   number `json:"date.received.unixtime"` // delivery time
+	Saved      number `json:"date.saved.unixtime"`    // when it was added to this folder, or later
+	Stamps     string `json:"hdr.x-mailraft-id"`      // X-Mailraft-Id headers, one per line
 	Size       number `json:"size.physical"`          // in bytes
 
 	side       Side
-	stamp      mail.Stamp // the topmost of Stamps, which our delivery has added; zero if there is none
-	isExpunged bool       // it is in the folder for deleted mail, mail.ExpungedFolder
-	isRemoved  bool       // it is in RemovedFolder
-	origin     string     // of a message in RemovedFolder: the GUID of its former folder, if judge can tell
+	stamp      mail.Stamp // the topmost of Stamps, which our delivery added; zero if there is none
+	isExpunged bool       // in the deleted-mail folder, mail.ExpungedFolder
+	isRemoved  bool       // in RemovedFolder
+	origin     string     // for a message in RemovedFolder, its former folder's GUID, if evaluate could infer it
 }
 
-// The fields for "doveadm fetch". The index has all of placeFields.
+// Field lists for "doveadm fetch". indexedFields is cheap, because Dovecot can
+// serve it entirely from the index.
 const (
-	placeFields   = "mailbox mailbox-guid uid guid flags"
-	sizedFields   = placeFields + " size.physical"
-	messageFields = placeFields + " date.received.unixtime date.saved.unixtime hdr.x-mailraft-id"
+	indexedFields = "mailbox mailbox-guid uid guid flags"
+	sizedFields   = indexedFields + " size.physical"
+	messageFields = indexedFields + " date.received.unixtime date.saved.unixtime hdr.x-mailraft-id"
 )
 
-// place is equal for the copies of a message on both servers.
-type place struct {
+// copyKey identifies a copy by folder, UID and message GUID. A replicated copy
+// has the same key on both servers.
+type copyKey struct {
 	folderGUID string
 	uid        number
 	guid       string
 }
 
-func (m message) place() place { return place{folderGUID: m.FolderGUID, uid: m.UID, guid: m.GUID} }
+func (m message) key() copyKey { return copyKey{folderGUID: m.FolderGUID, uid: m.UID, guid: m.GUID} }
 
-// slot returns the folder and the UID alone, which a damaged server may have given to another message.
-func (m message) slot() place { return place{folderGUID: m.FolderGUID, uid: m.UID} }
+// slot returns a key with only the folder and UID. A damaged server may have a
+// different message in the same slot.
+func (m message) slot() copyKey { return copyKey{folderGUID: m.FolderGUID, uid: m.UID} }
 
-// isInFolder reports whether the message is in one of the user's folders, and not in one that keeps deleted mail.
+// isInFolder reports whether m is live mail in one of the user's folders,
+// rather than a tombstone.
 func (m message) isInFolder() bool { return !m.isExpunged && !m.isRemoved }
 
-// hasFlagsOf reports whether two copies have the same flags and keywords. \Recent belongs to a session (RFC 3501 §2.3.2).
+// hasFlagsOf reports whether m and o have the same flags and keywords. It
+// ignores \Recent, which is specific to a session (RFC 3501 §2.3.2).
 func (m message) hasFlagsOf(o message) bool {
 	sortFlags := func(flags string) []string {
 		return slices.Sorted(strings.FieldsSeq(strings.ReplaceAll(strings.ToLower(flags), `\recent`, "")))
@@ -62,13 +66,13 @@ func (m message) hasFlagsOf(o message) bool {
 
 func (m message) hasFlag(flag string) bool { return slices.Contains(strings.Fields(m.Flags), flag) }
 
-// copies is a list of stored messages.
+// copies is a message listing. It can span folders and servers.
 type copies []message
 
 func (c copies) has(f func(message) bool) bool       { return slices.ContainsFunc(c, f) }
 func (c copies) without(f func(message) bool) copies { return slices.DeleteFunc(slices.Clone(c), f) }
 
-func (c copies) with(f func(message) bool) (some copies) {
+func (c copies) filter(f func(message) bool) (some copies) {
 	for _, m := range c {
 		if f(m) {
 			some = append(some, m)
@@ -77,7 +81,8 @@ func (c copies) with(f func(message) bool) (some copies) {
 	return some
 }
 
-// join appends more to c. It does not copy a long listing if c is empty.
+// join appends more to c. If c is empty, it returns more itself to avoid
+// copying a long listing.
 func (c copies) join(more copies) copies {
 	if len(c) == 0 {
 		return more
@@ -85,11 +90,11 @@ func (c copies) join(more copies) copies {
 	return append(c, more...)
 }
 
-// sortInto yields the copies with each key, in the order of the keys.
-func (c copies) sortInto(findKey func(message) string) iter.Seq2[string, copies] {
+// groupBy groups the copies by key and yields the groups in key order.
+func (c copies) groupBy(keyOf func(message) string) iter.Seq2[string, copies] {
 	byKey := map[string]copies{}
 	for _, m := range c {
-		key := findKey(m)
+		key := keyOf(m)
 		byKey[key] = append(byKey[key], m)
 	}
 

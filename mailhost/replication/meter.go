@@ -5,47 +5,55 @@ import (
 	"time"
 )
 
-// A copy can take days, so a job has an idle timeout instead of a deadline. It makes progress while its commands end, or while
-// "doveadm sync" sends data.
+// A sync can take days, so jobs have an idle timeout instead of a deadline. A
+// job counts as making progress whenever a command finishes or "doveadm sync"
+// transfers data.
 
 const (
-	// StallTimeout is the stall after which the caller should cancel a job. doveadm gives up a little earlier.
+	// StallTimeout is the [Meter.StallDuration] at which the caller should
+	// cancel a job. doveadm's own idle timeout is set to expire a little
+	// earlier.
 	StallTimeout = 15 * time.Minute
-	// silencePerMessage allows for the work that shows no progress, such as a listing with a cold cache.
-	silencePerMessage = 20 * time.Millisecond
+	// gracePerMessage is the extra time allowed for work that shows no
+	// progress, such as a listing with a cold cache.
+	gracePerMessage = 20 * time.Millisecond
 )
 
-// Meter measures the jobs of one mailbox. It is safe for concurrent use.
+// Meter tracks the progress of one mailbox's jobs. It is safe for concurrent use.
 type Meter struct {
-	activeAt atomic.Int64 // the last progress, in Unix nanoseconds
-	messages atomic.Int64 // in the active mailbox
+	lastProgress atomic.Int64 // Unix time in nanoseconds
+	messages     atomic.Int64 // number of messages in the active mailbox
 
-	HasSent atomic.Bool // there was traffic since Begin
-	// Size and Copied count the bytes of a mailbox that is being seeded. They are zero until a job has measured it.
+	HasSent atomic.Bool // whether any data has been transferred since Begin
+	// Size and Copied are the total and transferred bytes of an initial sync.
+	// They're meaningful only once a job has measured the mailbox. Until then,
+	// Size is zero.
 	Size, Copied atomic.Int64
 }
 
-// Begin prepares the meter for the next job.
+// Begin resets the stall timer and HasSent. Call it before each job.
 func (m *Meter) Begin() {
-	m.noteProgress()
+	m.recordProgress()
 	m.HasSent.Store(false)
 }
 
-// CountTraffic records that a run has transferred some bytes.
+// CountTraffic records that a sync transferred the given number of bytes.
 func (m *Meter) CountTraffic(bytes int) {
-	m.noteProgress()
+	m.recordProgress()
 	m.HasSent.Store(true)
 	m.Copied.Add(int64(bytes))
 }
 
-// MeasureStall returns for how long progress has been overdue.
-func (m *Meter) MeasureStall() time.Duration {
-	return time.Since(time.Unix(0, m.activeAt.Load())) - m.allowSilence()
+// StallDuration returns the time since the job last made progress, minus a
+// grace period that grows with the mailbox's size. It can be negative.
+func (m *Meter) StallDuration() time.Duration {
+	return time.Since(time.Unix(0, m.lastProgress.Load())) - m.gracePeriod()
 }
 
-func (m *Meter) noteProgress() { m.activeAt.Store(time.Now().UnixNano()) }
+func (m *Meter) recordProgress() { m.lastProgress.Store(time.Now().UnixNano()) }
 
-// allowSilence returns for how long Dovecot may work on this mailbox without a sign of progress.
-func (m *Meter) allowSilence() time.Duration {
-	return time.Duration(m.messages.Load()) * silencePerMessage
+// gracePeriod returns how long Dovecot may work on this mailbox without showing
+// progress.
+func (m *Meter) gracePeriod() time.Duration {
+	return time.Duration(m.messages.Load()) * gracePerMessage
 }

@@ -7,35 +7,41 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// Cron jobs are the usual reason for changes to a passive mailbox, so every
-// message about such a change says how to keep them on the active server.
+// Nothing but replication should write to a passive mailbox. When something
+// else does, it's usually a cron job that runs doveadm on both servers, so our
+// warnings and errors explain how to restrict such jobs to the active server.
 
-// cronHint is short because reports to the boundary truncate long errors.
+// cronHint is appended to those warnings and errors. Keep it short, because
+// long errors are truncated when they're reported to the cluster.
 const cronHint = `guard cron jobs with "host is-active"`
 
-// warnOfPassiveWrite logs that mail has entered or left the passive mailbox,
-// unless a failover or an interrupted job explains it. now is its current status.
-func (j *job) warnOfPassiveWrite(now status) {
-	was := j.last.Folders[j.passive]
-	if was == nil || j.last.Activation != j.activation {
+// warnOnPassiveWrite logs a warning if the passive mailbox's message count has
+// changed since the last push, unless a failover, a pending repair or an
+// interrupted job explains it. current is the passive mailbox's status.
+func (j *job) warnOnPassiveWrite(current status) {
+	previous := j.last.Folders[j.passive]
+	if previous == nil || j.last.Activation != j.activation {
 		return
 	}
 	if j.isRetry || j.last.needsRepair() || j.last.Unfinished.isTo(j.passive) {
 		return
 	}
-	if now.countShown() != was.countShown() {
+	if current.countVisible() != previous.countVisible() {
 		j.Logger.Warn("mail was added or removed on the passive server; "+cronHint, "mailbox", j.user)
 	}
 }
 
-// isExpungedOnPassive reports whether doveadm has removed as many messages from
-// the passive mailbox as it had at the last push. A lost disk leaves no tombstones.
-func (j *job) isExpungedOnPassive() bool {
+// wasExpungedOnPassive reports whether the passive server's RemovedFolder has
+// gained at least as many tombstones as the mailbox had messages at the last
+// push. This distinguishes a mailbox emptied by "doveadm expunge" from a lost
+// disk, which leaves no tombstones.
+func (j *job) wasExpungedOnPassive() bool {
 	tombstones := j.hidden[j.passive][dovecot.RemovedFolder].countGainedSince(j.last.Removed[j.passive])
 	return tombstones >= j.last.Folders[j.passive].countMessages()
 }
 
-// suspendWithCronHint is like suspend, for a reason that a cron job may have caused.
+// suspendWithCronHint is like suspend, but appends cronHint to the error. Use
+// it for problems that a cron job could have caused.
 func (j *job) suspendWithCronHint(reason string) error {
 	err := j.suspend(reason)
 	if errors.As(err, new(suspendedError)) {

@@ -9,36 +9,44 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// A message can leave the active server without a tombstone. Its file may be lost, or a script may have deleted it
-// on purpose. Only a person can know which. So the passive server quarantines its copy, and the copying goes on. A wrong guess
-// then costs one warning. If many messages are missing, the mailbox is suspended instead: nothing is copied until an administrator decides.
+// When a message disappears from the active server without leaving a tombstone,
+// we can't tell whether its file was lost or a script deleted it on purpose.
+// The passive server therefore quarantines its copy for an admin to review, and
+// replication continues, so a false alarm only costs a warning. If many
+// messages are missing, we suspend replication of the mailbox instead.
 //
-// Mail is quarantined in the hidden namespace, beside RemovedFolder, in one folder for each folder that it comes from. The
-// name of such a folder has a prefix and the GUID of its origin. So the mail does not depend on a checkpoint, and returns to
-// the right folder also after the user has renamed that.
+// Quarantine folders are in the hidden namespace, next to RemovedFolder.
+// There's one per original folder, named with a prefix and that folder's GUID.
+// This lets us restore mail to the right place without a checkpoint, even if
+// the user has renamed the folder.
 
 const (
-	quarantinePrefix = dovecot.RemovedPrefix + "quarantine-" // neither expires nor is trimmed
-	acceptedPrefix   = dovecot.RemovedPrefix + "accepted-"   // an administrator has accepted the loss; it expires after acceptedTime
+	quarantinePrefix = dovecot.RemovedPrefix + "quarantine-" // awaiting review; never expired or trimmed
+	acceptedPrefix   = dovecot.RemovedPrefix + "accepted-"   // loss accepted by an admin; expires after acceptedRetention
 
-	// unknownOrigin takes the place of the GUID if nothing shows the folder. Such mail returns to INBOX.
+	// unknownOrigin replaces the GUID if the original folder is unknown. Such
+	// mail is restored to INBOX.
 	unknownOrigin = "unknown"
 )
 
-// A mass loss has more than quarantineMax messages, or more than quarantineMin that were most of the mailbox.
-const quarantineMin, quarantineMax = 10, 100
+// A loss is too large to quarantine if it exceeds maxQuarantine messages, or if
+// it exceeds both minQuarantine messages and half the mailbox.
+const minQuarantine, maxQuarantine = 10, 100
 
-// isMassLoss reports whether too many messages are missing to quarantine them. Earlier losses count too, because a
-// failing disk or a slow "rm -r" spreads its damage over many rounds.
+// isMassLoss reports whether too many messages are missing to quarantine them.
+// It adds those already in quarantine to lost, because a failing disk or a slow
+// "rm -r" can spread a loss over many jobs.
 func (j *job) isMassLoss(lost int) bool {
-	// j.last.Folders is the status at the last push, which no longer includes the messages that are quarantined already.
-	had := int(j.last.Folders[j.active].countShown()) + j.last.Quarantined
+	// The status at the last push excludes messages that were already
+	// quarantined, so add them back.
+	had := int(j.last.Folders[j.active].countVisible()) + j.last.Quarantined
 	missing := j.last.Quarantined + lost
-	isMost := missing > quarantineMin && missing > had/2
-	return missing > quarantineMax || isMost
+	isMost := missing > minQuarantine && missing > had/2
+	return missing > maxQuarantine || isMost
 }
 
-// quarantine hides messages of the passive server, so that the next push cannot remove them.
+// quarantine moves the passive server's copies of lost messages into
+// quarantine, where the next push can't remove them.
 func (j *job) quarantine(ctx context.Context, lost copies) error {
 	if err := j.confirmRoles(ctx); err != nil {
 		return err
@@ -53,18 +61,20 @@ func (j *job) quarantine(ctx context.Context, lost copies) error {
 	return nil
 }
 
-// hideMessages moves or copies messages into the hidden folders with a prefix on their own server.
+// hideMessages moves or copies each message to a hidden folder on the same
+// server. The folder's name is prefix followed by the original folder's GUID.
 func (a *account) hideMessages(ctx context.Context, how mailbox.Transfer, prefix string, messages copies) error {
-	for origin, some := range messages.sortInto(message.findOrigin) {
-		if err := a.transfer(ctx, how, prefix+origin, buildQueries(some)...); err != nil {
+	for origin, group := range messages.groupBy(message.originGUID) {
+		if err := a.transfer(ctx, how, prefix+origin, buildQueries(group)...); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// findOrigin returns the GUID of the user's folder to which a message belongs, or unknownOrigin.
-func (m message) findOrigin() string {
+// originGUID returns the GUID of the user folder that m is in or came from, or
+// unknownOrigin.
+func (m message) originGUID() string {
 	for _, prefix := range []string{quarantinePrefix, acceptedPrefix} {
 		if origin, isQuarantined := strings.CutPrefix(m.Folder, prefix); isQuarantined {
 			return origin
@@ -80,9 +90,10 @@ func (m message) findOrigin() string {
 	return unknownOrigin
 }
 
-// restoreTarget returns the folder to which a message returns. now is the status of both servers.
+// restoreTarget returns the name of the folder to restore m to, falling back to
+// INBOX. now is the current status of both servers.
 func (j *job) restoreTarget(m message, now folders) string {
-	origin := m.findOrigin()
+	origin := m.originGUID()
 	for _, known := range []status{now[j.active], now[j.passive], j.last.Folders[j.active]} {
 		for _, f := range known {
 			if f.GUID == origin {
@@ -91,14 +102,15 @@ func (j *job) restoreTarget(m message, now folders) string {
 		}
 	}
 
-	// j.last.Former remembers the names of folders that neither server has any more.
+	// The folder is gone from both servers, but the checkpoint may still have its name.
 	if i := slices.IndexFunc(j.last.Former, func(f folder) bool { return f.GUID == origin }); i >= 0 {
 		return j.last.Former[i].Name
 	}
 	return "INBOX"
 }
 
-// countQuarantined returns the number of messages that both servers have in the hidden folders with a prefix.
+// countQuarantined returns the total number of messages, on both servers, in
+// hidden folders whose names start with prefix.
 func (hidden folders) countQuarantined(prefix string) (count int) {
 	for _, ofSide := range hidden {
 		for name, f := range ofSide {
@@ -110,21 +122,26 @@ func (hidden folders) countQuarantined(prefix string) (count int) {
 	return count
 }
 
-// fetchQuarantined lists the hidden folders with a prefix. It asks both servers, because they may have changed their roles.
+// fetchQuarantined lists the messages in hidden folders whose names start with
+// prefix. It queries both servers, since they may have swapped roles after the
+// mail was quarantined.
 func (a *account) fetchQuarantined(ctx context.Context, prefix string) (copies, error) {
 	return a.fetchFolders(ctx, BothSides, messageFields, prefix+"*")
 }
 
-// restoreQuarantined returns the mail of the hidden folders with a prefix to the user, and returns the number of messages.
-// It can be repeated after a failure, because it skips the messages that the user has already.
+// restoreQuarantined returns mail to the user from the hidden folders whose
+// names start with prefix, and reports how many messages it restored. It's safe
+// to retry, because it skips messages that the user already has.
 func (j *job) restoreQuarantined(ctx context.Context, prefix string) (count int, err error) {
 	kept, err := j.fetchQuarantined(ctx, prefix)
 	if err != nil || len(kept) == 0 {
 		return 0, err
 	}
 
-	// An index can list a message whose file is lost. Its kept copy would then be destroyed without having returned. So no message
-	// counts as present unless Dovecot could open all files, even if the user then gets one twice.
+	// An index can list a message whose file is lost. If we trusted it, we'd
+	// destroy the quarantined copy without restoring it. Unless Dovecot can
+	// open every file, treat all messages as missing, even though that may
+	// create duplicates.
 	var present copies
 	if j.dropLostEntries(ctx) {
 		if present, err = j.fetchOwn(ctx, []Side{j.active}, messageFields); err != nil {
@@ -136,29 +153,31 @@ func (j *job) restoreQuarantined(ctx context.Context, prefix string) (count int,
 		return 0, err
 	}
 
-	// Destroy the kept copies only after the user has the mail again.
-	nameTarget := func(m message) string { return j.restoreTarget(m, now) }
-	missing := leaveOutPresent(kept, present.with(message.isInFolder), nameTarget)
-	if err := j.returnMail(ctx, missing, nameTarget); err != nil {
+	// Don't destroy the quarantined copies until the mail has been restored.
+	targetFolder := func(m message) string { return j.restoreTarget(m, now) }
+	missing := excludePresent(kept, present.filter(message.isInFolder), targetFolder)
+	if err := j.restoreMail(ctx, missing, targetFolder); err != nil {
 		return 0, err
 	}
 	return len(missing), j.destroy(ctx, kept)
 }
 
-// leaveOutPresent leaves out the kept messages that would be there twice: their folder has them again, or the Safety Net
-// has delivered them again. It also leaves out second copies of a kept message.
-func leaveOutPresent(kept, present copies, nameTarget func(message) string) (missing copies) {
-	type filing struct{ folder, guid string }
-	isFiled := map[filing]bool{}
+// excludePresent returns the messages in kept that can be restored without
+// creating duplicates. It omits those that are already in their target folder
+// or were resubmitted from the Safety Net, and returns at most one copy of a
+// message per target folder.
+func excludePresent(kept, present copies, targetFolder func(message) string) (missing copies) {
+	type folderEntry struct{ folder, guid string }
+	isFiled := map[folderEntry]bool{}
 	for _, m := range present {
-		isFiled[filing{folder: m.Folder, guid: m.GUID}] = true
+		isFiled[folderEntry{folder: m.Folder, guid: m.GUID}] = true
 	}
-	repeated := present.with(func(m message) bool { return m.stamp.Repeated })
+	repeated := present.filter(func(m message) bool { return m.stamp.Repeated })
 
 	for _, m := range kept {
-		target := filing{folder: nameTarget(m), guid: m.GUID}
-		isSentAgain := repeated.has(func(o message) bool { return o.stamp.ID == m.stamp.ID && o.GUID != m.GUID })
-		if !isFiled[target] && !isSentAgain {
+		target := folderEntry{folder: targetFolder(m), guid: m.GUID}
+		isResubmitted := repeated.has(func(o message) bool { return o.stamp.ID == m.stamp.ID && o.GUID != m.GUID })
+		if !isFiled[target] && !isResubmitted {
 			missing = append(missing, m)
 			isFiled[target] = true
 		}
@@ -166,38 +185,45 @@ func leaveOutPresent(kept, present copies, nameTarget func(message) string) (mis
 	return missing
 }
 
-// leaveOutExpected leaves out the lost messages of folders from which mail is expected to vanish without a tombstone.
-func (j *job) leaveOutExpected(ctx context.Context, f folders, lost copies) copies {
+// excludeExpectedLosses filters lost, dropping messages from folders where mail
+// can legitimately disappear without a tombstone.
+func (j *job) excludeExpectedLosses(ctx context.Context, f folders, lost copies) copies {
 	if len(lost) == 0 {
 		return nil
 	}
 
-	// Look at each folder that has lost mail.
 	cleaned := j.ListCleaned()
 	recorded := j.last.Folders[j.passive].byGUID()
-	removed := 0 // from such folders of the passive server, by a run that has failed
-	for _, name := range f[j.active].listNames() {
+	removed := 0 // messages that a failed sync removed from such folders on the passive server
+	for _, name := range f[j.active].names() {
 		guid := f[j.active][name].GUID
 		isInFolder := func(m message) bool { return m.FolderGUID == guid }
 		left := f[j.passive].byGUID()[guid].countLeftSince(recorded[guid])
 
-		isConcerned := left > 0 || lost.has(isInFolder)
-		if isConcerned && j.isLossExpected(ctx, name, cleaned) {
+		isAffected := left > 0 || lost.has(isInFolder)
+		if isAffected && j.isLossExpected(ctx, name, cleaned) {
 			lost = lost.without(isInFolder)
 			removed += int(left)
 		}
 	}
 
-	// RemovedFolder does not record where a message was, so only the number can show that it was in such a folder.
+	// RemovedFolder doesn't record where a message came from. We can only
+	// attribute its messages to those folders if the counts add up.
 	isRemoved := func(m message) bool { return m.isRemoved }
-	if len(lost.with(isRemoved)) <= removed {
+	if len(lost.filter(isRemoved)) <= removed {
 		return lost.without(isRemoved)
 	}
 	return lost
 }
 
-// isLossExpected reports whether mail may vanish from a folder without a tombstone. Sharing is no excuse in a suspended mailbox, because
-// the damage has probably hit that folder too, and the end of the suspension archives the passive mailbox.
+// isLossExpected reports whether mail can legitimately disappear from the named
+// folder without a tombstone. That applies to shared folders, and to those in
+// cleaned, which the site has declared that it empties itself (see
+// Site.ListCleaned).
+//
+// Shared folders aren't exempt while the mailbox is suspended. The damage has
+// probably affected them too, and lifting the suspension archives the passive
+// mailbox.
 func (j *job) isLossExpected(ctx context.Context, name string, cleaned []string) bool {
 	if slices.Contains(cleaned, name) {
 		return true
@@ -205,12 +231,13 @@ func (j *job) isLossExpected(ctx context.Context, name string, cleaned []string)
 	return !j.last.isSuspended() && j.isShared(ctx, name)
 }
 
-// isShared reports whether the user shares a folder with others. Dovecot keeps no copy if another user deletes mail there.
+// isShared reports whether the user shares the named folder. Dovecot leaves no
+// tombstone when another user deletes mail from it.
 func (a *account) isShared(ctx context.Context, name string) bool {
 	if !a.HasShared {
 		return false
 	}
 
-	isShared, _ := a.on(a.active).IsShared(ctx, name) // after an error, the messages count as lost
+	isShared, _ := a.on(a.active).IsShared(ctx, name) // on error, play it safe and treat the mail as lost
 	return isShared
 }

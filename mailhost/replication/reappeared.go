@@ -7,60 +7,68 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
-// If a delivery takes a UID that a merge has planned to use, "doveadm sync" renumbers the message: it copies the message within its
-// folder, and removes the original. In a Maildir the original file stays, and reappears with a further UID.
+// This file cleans up duplicates that a merge can create in a Maildir. If a
+// delivery takes a UID that the merge was going to use, "doveadm sync"
+// renumbers the message by copying it within its folder and removing the
+// original. The original file is left behind, however, and later reappears with
+// yet another UID.
 //
-// A user's COPY within one folder also makes two copies with one GUID, and those must stay. But only the renumbering leaves a
-// tombstone in RemovedFolder. So we remove one copy for each tombstone of the run that nothing else explains.
+// An IMAP COPY within a folder also produces two messages with the same GUID,
+// and we must keep those. Only renumbering leaves a tombstone in RemovedFolder,
+// so we remove one copy for each new tombstone that has no other explanation.
 
-// removeReappeared moves such duplicates to Expunged. before has the messages, and removed the status of the active server's
-// RemovedFolder, from before the run.
+// removeReappeared moves duplicates caused by renumbering to the active
+// server's Expunged folder. before lists the messages before the sync, and
+// removed is the status of the active server's RemovedFolder at that time.
 func (j *job) removeReappeared(ctx context.Context, before copies, removed folder) error {
 	active := []Side{j.active}
-	tombstones, err := j.fetchFolders(ctx, active, placeFields, removedPattern)
+	tombstones, err := j.fetchFolders(ctx, active, indexedFields, removedPattern)
 	tombstones = tombstones.without(func(m message) bool { return m.isBefore(removed) })
 	if err != nil || len(tombstones) == 0 {
 		return err
 	}
-	if path, err := j.on(j.active).FindPath(ctx, mailbox.MailPath, "INBOX"); err != nil || (doveadm.Location{Mail: path}).IsDbox() {
+	if path, err := j.on(j.active).LookupPath(ctx, mailbox.MailPath, "INBOX"); err != nil || (doveadm.Location{Mail: path}).IsDbox() {
 		return err
 	}
 
-	// The files reappear when Dovecot reads the directories.
+	// The leftover files only show up once Dovecot rescans its directories.
 	if err := j.on(j.active).Rescan(ctx); err != nil {
 		return err
 	}
-	after, err := j.fetchOwn(ctx, active, placeFields)
+	after, err := j.fetchOwn(ctx, active, indexedFields)
 	if err != nil {
 		return err
 	}
 
-	before = before.with(func(m message) bool { return m.side == j.active })
-	return j.takeSteps(ctx, findReappeared(before, after, tombstones))
+	before = before.filter(func(m message) bool { return m.side == j.active })
+	return j.applySteps(ctx, findReappeared(before, after, tombstones))
 }
 
-// findReappeared returns the steps that remove the duplicates, given the messages of one server and the tombstones of the run.
+// findReappeared returns the steps that remove the duplicates. before and after
+// list one server's messages before and after the sync, and tombstones lists
+// what the sync added to its RemovedFolder.
 func findReappeared(before, after, tombstones copies) (steps []step) {
-	renumbered := map[string]int{} // by GUID
+	renumbered := map[string]int{} // unexplained tombstones, by GUID
 	for _, m := range tombstones {
 		renumbered[m.GUID]++
 	}
 
-	// A copy that has left its place explains a tombstone, because the run has replicated its move or deletion.
-	isNew := map[place]bool{}
+	// Discount tombstones for messages that have left their old place. In those
+	// cases, the sync simply replicated a move or deletion.
+	isNew := map[copyKey]bool{}
 	for _, m := range after {
-		isNew[m.place()] = true
+		isNew[m.key()] = true
 	}
 	for _, m := range before {
-		if !isNew[m.place()] {
+		if !isNew[m.key()] {
 			renumbered[m.GUID]--
 		}
-		delete(isNew, m.place())
+		delete(isNew, m.key())
 	}
 
-	// Each renumbering has made two new copies, so at least half of them stay.
-	fresh := after.with(func(m message) bool { return isNew[m.place()] && m.isVisible() })
-	for _, same := range fresh.sortInto(func(m message) string { return m.FolderGUID + m.GUID }) {
+	// Each renumbering creates two new copies, so never remove more than half.
+	fresh := after.filter(func(m message) bool { return isNew[m.key()] && m.isVisible() })
+	for _, same := range fresh.groupBy(func(m message) string { return m.FolderGUID + m.GUID }) {
 		if count := min(renumbered[same[0].GUID], len(same)/2); count > 0 {
 			renumbered[same[0].GUID] -= count
 			steps = append(steps, step{keeper: same[:1], loser: same[len(same)-count:]})

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestOnlyCopiesThatARenumberingHasLeftAreRemoved(t *testing.T) {
+func TestOnlyRenumberingLeftoversAreRemoved(t *testing.T) {
 	inFolder := func(name string, uids ...number) (all copies) {
 		for _, uid := range uids {
 			all = append(all, message{Folder: name, FolderGUID: name, UID: uid, GUID: "x"})

@@ -11,54 +11,59 @@ import (
 	"mailraft/mailhost/userfiles"
 )
 
-// This file has each change of a checkpoint, besides those of its state (state.go). No method writes the file. The caller does that
-// before a step that relies on the change.
+// This file contains all updates to a checkpoint, apart from the state machine
+// in state.go. These methods only change the checkpoint in memory. The caller
+// must save it before doing anything that relies on the change.
 
-// verifiedPush describes a push that was verified.
+// verifiedPush holds the results of a push that passed verification.
 type verifiedPush struct {
-	activation uint64
-	active     Side
-	began      time.Time
-	folders    folders   // of the active server before the run, and of the passive one after it
-	removed    [2]folder // the status of RemovedFolder at the same times
-	subscribed string
-	syncState  string
-	hasMetMove bool // mail may have left a folder of the active server during the run
+	activation     uint64
+	active         Side
+	began          time.Time
+	folders        folders   // active server's status before the sync, passive server's after it
+	removed        [2]folder // status of each RemovedFolder at those same times
+	subscribed     string
+	syncState      string
+	overlappedMove bool // mail may have left a folder on the active server during the sync
 }
 
-// recordPush moves the checkpoint to a verified push.
+// recordPush advances the checkpoint to p.
 func (c *checkpoint) recordPush(p verifiedPush) {
-	// Count the messages that have come into the passive server's Expunged and RemovedFolder. Some of them are needless, and tidy looks
-	// for those once there are enough. A move leaves a message in both folders, so only the larger gain counts.
+	// Count the passive server's new tombstones, so that tidy can remove the
+	// redundant ones once enough have accumulated. A move leaves one in both
+	// Expunged and RemovedFolder, so only count the larger increase.
 	passive := p.active.Other()
-	expungedGain := p.folders[passive].findExpunged().countGainedSince(c.Folders[passive].findExpunged())
+	expungedGain := p.folders[passive].expunged().countGainedSince(c.Folders[passive].expunged())
 	removedGain := p.removed[passive].countGainedSince(c.Removed[passive])
 	c.Untidied += max(expungedGain, removedGain, 0)
 
 	for _, s := range BothSides {
-		// Dovecot makes the tombstone in Expunged before it removes the message. So a surplus tombstone may belong to a deletion that only
-		// the next run will see, and must still count as new then. Otherwise that deletion would look like a loss.
-		// A first copy has nothing to compare with, and all old tombstones would pass for such a surplus.
+		// Dovecot writes the tombstone before it removes the message, so a
+		// surplus tombstone may belong to a deletion that only the next sync
+		// will see. Don't advance past it, or that deletion would look like
+		// lost mail. Skip this for an initial sync, where there's no baseline
+		// and every old tombstone would look like a surplus.
 		hasSurplus := c.Folders[s] != nil && p.folders[s].countUnexplained(c.Folders[s]) < 0
 		if s == passive || !hasSurplus {
-			c.Deleted[s] = p.folders[s].findExpunged()
+			c.Deleted[s] = p.folders[s].expunged()
 		}
 	}
 
-	c.rememberFormer(p.folders)
+	c.recordDeletedFolders(p.folders)
 	c.Folders, c.Removed, c.Subscribed, c.SyncState = p.folders, p.removed, p.subscribed, p.syncState
 	c.Activation, c.Through = p.activation, p.began
-	if !p.hasMetMove {
+	if !p.overlappedMove {
 		c.Unfinished = unfinishedPush{}
 	}
 	c.Merging = mergeAttempts{}
-	c.noteVerified()
+	c.markVerified()
 }
 
 func (c *checkpoint) setStaleSubscriptions(isStale bool) { c.HasStaleSubscriptions = isStale }
 
-// noteMergeAttempt records the number of extra copies at the start of a merge attempt.
-func (c *checkpoint) noteMergeAttempt(extraCopies int) {
+// recordMergeAttempt counts a merge attempt, and tracks whether the number of
+// extra message copies has grown since the previous attempt started.
+func (c *checkpoint) recordMergeAttempt(extraCopies int) {
 	if c.Merging.Count > 0 && extraCopies > c.Merging.ExtraCopies {
 		c.Merging.Increases++
 	}
@@ -66,16 +71,18 @@ func (c *checkpoint) noteMergeAttempt(extraCopies int) {
 	c.Merging.ExtraCopies = extraCopies
 }
 
-// recordRest records that both servers still had the status of the last push, after a time and with some fingerprints.
-func (c *checkpoint) recordRest(active Side, through time.Time, f Fingerprints) {
+// recordUnchanged records that neither server has changed since the last push.
+// The mailbox is in sync as of through, and f holds its current fingerprints.
+func (c *checkpoint) recordUnchanged(active Side, through time.Time, f Fingerprints) {
 	c.Through, c.Fingerprints = through, f
-	c.Deleted[active] = c.Folders[active].findExpunged() // no deletion is under way, so all tombstones in Expunged are old
+	c.Deleted[active] = c.Folders[active].expunged() // no deletion is in progress, so every tombstone is old
 }
 
-// recordArchive forgets the last push after the passive mailbox was archived, so that the next one is a first copy. remaining is the
-// status of the active mailbox.
+// recordArchive records that the passive mailbox was archived. It clears the
+// last push, so the next one will be an initial sync. remaining is the status
+// of the active mailbox.
 func (c *checkpoint) recordArchive(remaining status, now time.Time) {
-	c.rememberFormer(folders{remaining})
+	c.recordDeletedFolders(folders{remaining})
 	c.Folders, c.Deleted, c.SyncState = folders{}, [2]folder{}, ""
 	c.Unfinished = unfinishedPush{}
 	c.advance(passiveReplaced)
@@ -83,46 +90,53 @@ func (c *checkpoint) recordArchive(remaining status, now time.Time) {
 	c.Reseeds++
 }
 
-// formerMax limits checkpoint.Former. A backup that has a folder beyond that needs an administrator.
-const formerMax = 100
+// maxFormer is the number of deleted folders that a checkpoint remembers. If a
+// restored backup brings back an older one, an admin has to intervene.
+const maxFormer = 100
 
-// rememberFormer updates Former from the present folders, before these replace Folders.
-func (c *checkpoint) rememberFormer(now folders) {
-	// Add all recorded folders first. Those that still exist are dropped again below.
-	present := now.mapUIDNext()
+// recordDeletedFolders updates the list of deleted folders, given the current
+// status of both servers. Call it before overwriting c.Folders.
+func (c *checkpoint) recordDeletedFolders(now folders) {
+	// Add every folder from the last push.
+	present := now.uidNextByGUID()
 	known := [2]map[string]folder{c.Folders[Local].byGUID(), c.Folders[Peer].byGUID()}
-	for guid, next := range c.Folders.mapUIDNext() {
+	for guid, next := range c.Folders.uidNextByGUID() {
 		c.Former = append(c.Former, folder{Name: cmp.Or(known[Local][guid].Name, known[Peer][guid].Name), GUID: guid, UIDNext: next})
 	}
 
-	// Keep only the folders that are gone, and only the latest of them.
+	// Then drop those that still exist, and keep the most recent of the rest.
 	former := slices.DeleteFunc(c.Former, func(f folder) bool { return present[f.GUID] > 0 })
-	c.Former = former[max(len(former)-formerMax, 0):]
+	c.Former = former[max(len(former)-maxFormer, 0):]
 }
 
-// forgetFolder drops a folder from the recorded status of a server, so that its lower counters after a reseed do not pass for damage.
-func (c *checkpoint) forgetFolder(s Side, guid string) {
-	c.Folders[s] = maps.Clone(c.Folders[s]) // the job may still use the old map
+// dropFolder removes a folder from server s's recorded status. Call it when
+// reseeding the folder, so that its lower counters aren't mistaken for damage.
+func (c *checkpoint) dropFolder(s Side, guid string) {
+	c.Folders[s] = maps.Clone(c.Folders[s]) // the job may still be using the old map
 	maps.DeleteFunc(c.Folders[s], func(_ string, f folder) bool { return f.GUID == guid })
-	c.forgetSyncState()
+	c.resetSyncState()
 }
 
-// forgetSyncState makes the next push compare everything.
-func (c *checkpoint) forgetSyncState() { c.SyncState = "" }
+// resetSyncState forces the next push to compare everything.
+func (c *checkpoint) resetSyncState() { c.SyncState = "" }
 
-// notePushing records that a push to a server is running. It continues an unfinished one.
-func (c *checkpoint) notePushing(to Side, now time.Time) {
+// recordPushRunning records that a push to the given server is in progress. If
+// an earlier push to that server is unfinished, its baseline is kept.
+func (c *checkpoint) recordPushRunning(to Side, now time.Time) {
 	if !c.Unfinished.isTo(to) {
-		c.Unfinished = unfinishedPush{To: to, Expunged: c.Folders[to].findExpunged(), Removed: c.Removed[to]}
+		c.Unfinished = unfinishedPush{To: to, Expunged: c.Folders[to].expunged(), Removed: c.Removed[to]}
 	}
 	c.Unfinished.SeenAt = now
 }
 
-// noteHidden records the counters of the hidden folders. own is the status of the user's folders, and was read later.
-func (c *checkpoint) noteHidden(hidden, own folders, passive Side) {
+// recordHidden records the hidden folders' counters. own is the status of the
+// user's folders, and must have been read after hidden.
+func (c *checkpoint) recordHidden(hidden, own folders, passive Side) {
 	c.Quarantined, c.Accepted = hidden.countQuarantined(quarantinePrefix), hidden.countQuarantined(acceptedPrefix)
 
-	// If no message has left the folders of a server, its new tombstones in RemovedFolder prove nothing. A backup has left them.
+	// If the user's folders are unchanged, new tombstones in RemovedFolder
+	// can't be evidence of a deletion. They were left by a backup, so skip past
+	// them.
 	for _, s := range BothSides {
 		if maps.Equal(own[s], c.Folders[s]) {
 			removed := hidden[s][dovecot.RemovedFolder]
@@ -134,57 +148,65 @@ func (c *checkpoint) noteHidden(hidden, own folders, passive Side) {
 	}
 }
 
-// noteActivation records the status of the passive server's RemovedFolder at the first job of an activation.
-func (c *checkpoint) noteActivation(activation uint64, removed folder) {
-	c.RemovedWhileActive, c.NotedIn = removed, activation
+// recordActivation is called by the first job in each activation. removed is
+// the status of the passive server's RemovedFolder at that point.
+func (c *checkpoint) recordActivation(activation uint64, removed folder) {
+	c.RemovedWhileActive, c.RecordedIn = removed, activation
 	c.FirstActivation = cmp.Or(c.FirstActivation, activation)
 }
 
-// The following methods concern the files of the mailbox.
+// Mailbox files and fingerprints.
 
-// noteWatched takes over the observations of the caller since the last job. See Request for the arguments.
-func (c *checkpoint) noteWatched(through time.Time, onPeer doveadm.Location) {
+// recordObservations stores what the scheduler has learned since the last job.
+// The arguments are Request.Through and Request.PeerLocation.
+func (c *checkpoint) recordObservations(through time.Time, onPeer doveadm.Location) {
 	c.Through = through
 	if c.Locations[Peer].Mail == "" {
 		c.Locations[Peer] = onPeer
-		c.IsAdopted = c.IsAdopted || onPeer.Mail != "" // only the checkpoint is lost
+		c.IsAdopted = c.IsAdopted || onPeer.Mail != "" // replicated before; we've just lost the checkpoint
 	}
 }
 
-func (c *checkpoint) setFingerprints(f Fingerprints)    { c.Fingerprints = f }
-func (c *checkpoint) noteIndexed(f doveadm.Fingerprint) { c.Indexed = f }
+func (c *checkpoint) setFingerprints(f Fingerprints)      { c.Fingerprints = f }
+func (c *checkpoint) recordIndexed(f doveadm.Fingerprint) { c.Indexed = f }
 
 func (c *checkpoint) setLocation(s Side, l doveadm.Location, files userfiles.Storage) {
 	c.Locations[s], c.Storage[s] = l, files
 }
 
-// noteMove records that the name leads to another mailbox. Since verifiedAt, the fingerprints may have watched the wrong one.
-func (c *checkpoint) noteMove(verifiedAt, now time.Time) {
+// recordRelocation records that the username now resolves to a different
+// mailbox. The fingerprints may have been tracking the wrong files since
+// verifiedAt, so the mailbox can't count as in sync past that time.
+func (c *checkpoint) recordRelocation(verifiedAt, now time.Time) {
 	c.MovedAt = now
 	if verifiedAt.Before(c.Through) {
 		c.Through = verifiedAt
 	}
 }
 
-// The following methods concern damage, and uses of the servers.
+// Damage, and use of the mailbox on each server.
 
-// markDamage records that the passive server lacks old mail, and so is complete up to no known time.
+// markDamage records that the passive server is missing old mail, and therefore
+// isn't in sync as of any known time.
 func (c *checkpoint) markDamage(passive Side, d Damage) {
-	c.noteDamage(passive, d)
+	c.recordDamage(passive, d)
 	c.Through = time.Time{}
 }
 
 func (c *checkpoint) addQuarantined(messages int) { c.Quarantined += messages }
 
-// noteDecision records that an administrator has ended a suspension. The passive mailbox goes away, so its earlier use needs no
-// merge, and no longer counts towards the next suspension.
-func (c *checkpoint) noteDecision() {
-	c.noteMergeDue(false)
+// recordDecision records that an admin has decided how to lift a suspension.
+// The passive mailbox is about to be replaced, so this cancels any pending
+// merge and resets the counters that lead to a suspension.
+func (c *checkpoint) recordDecision() {
+	c.setNeedsMerge(false)
 	c.StrayUses, c.Reseeds = 0, 0
 	c.Merging = mergeAttempts{}
 }
 
-// countStrayUse records that the passive mailbox was used, and returns the number of such uses in a row.
+// countStrayUse records a login or delivery on the passive server and returns
+// the number of consecutive ones. The count restarts after an hour without any,
+// or in a new activation.
 func (c *checkpoint) countStrayUse(activation uint64, now time.Time) int {
 	if now.Sub(c.StrayUsedAt) > time.Hour || c.Activation != activation {
 		c.StrayUses = 0
@@ -193,18 +215,20 @@ func (c *checkpoint) countStrayUse(activation uint64, now time.Time) int {
 	return c.StrayUses
 }
 
-// noteClaim records the marker of the active server. isUsed says that the server should have claimed the mailbox, even without one.
-func (c *checkpoint) noteClaim(active Side, m marker, isUsed bool) {
+// recordBumpState records whether the active server has bumped the mailbox's
+// UIDs, according to its marker m. isUsed means that a bump is expected even if
+// there's no marker for this activation.
+func (c *checkpoint) recordBumpState(active Side, m marker, isUsed bool) {
 	isCurrent := m.block >= FirstBlock(c.Activation, active)
 	if isCurrent && m.isComplete {
-		c.Claimed = c.Activation
+		c.BumpedIn = c.Activation
 	}
 
-	shouldBeClaimed := isUsed || isCurrent
-	c.IsUnclaimed = shouldBeClaimed && c.Claimed != c.Activation
+	isBumpExpected := isUsed || isCurrent
+	c.IsBumpMissing = isBumpExpected && c.BumpedIn != c.Activation
 }
 
-// The following methods concern the first copy, and a removed user.
+// Initial sync and removed users.
 
 func (c *checkpoint) setSeedSize(bytes int64) { c.SeedSize = bytes }
 func (c *checkpoint) beginAdoption()          { c.IsAdopting = true }
@@ -213,32 +237,37 @@ func (c *checkpoint) endAdoption()            { c.IsAdopting, c.IsAdopted = fals
 func (c *checkpoint) setLostAt(at time.Time) { c.LostAt = at }
 func (c *checkpoint) beginRemoval(r removal) { c.Removal = &r }
 
-// recordRemoval ends a removal. A later owner of the name begins with an empty checkpoint.
+// recordRemoval resets the checkpoint once a removed user's mailbox has been
+// archived, so that anyone who later gets the username starts from scratch.
 func (c *checkpoint) recordRemoval() {
 	*c = checkpoint{IsRemoved: true, Through: time.Unix(c.Removal.Stamp, 0), Locations: c.Locations}
 }
 
-// noteNewOwner records that Dovecot knows the name of a removed user again.
-func (c *checkpoint) noteNewOwner() { c.Removal, c.IsRemoved = nil, false }
+// recordNewOwner records that a removed user's name is in use again.
+func (c *checkpoint) recordNewOwner() { c.Removal, c.IsRemoved = nil, false }
 
-// The following methods concern the housekeeping.
+// Housekeeping.
 
-func (c *checkpoint) noteReading(at time.Time) { c.ReadAt = at }
-func (c *checkpoint) noteLimited(s Side)       { c.Limited[s] = c.Removed[s].UIDNext }
-func (c *checkpoint) noteTidied(left int)      { c.Untidied = number(left) }
+func (c *checkpoint) recordScan(at time.Time)  { c.ScannedAt = at }
+func (c *checkpoint) recordTrim(s Side)        { c.TrimmedUIDNext[s] = c.Removed[s].UIDNext }
+func (c *checkpoint) recordTidy(left int)      { c.Untidied = number(left) }
 func (c *checkpoint) addUnpurged(bytes number) { c.Unpurged += bytes }
-func (c *checkpoint) notePurge()               { c.Unpurged = 0 }
+func (c *checkpoint) recordPurge()             { c.Unpurged = 0 }
 
-// demandTidying makes the tidying of the passive server due, as if each of its messages had left a tombstone.
-func (c *checkpoint) demandTidying(passive Side) {
+// forceTidy makes tombstone cleanup due on the passive server, by acting as if
+// every message there had left a tombstone.
+func (c *checkpoint) forceTidy(passive Side) {
 	c.Untidied += c.Folders[passive].countMessages() + 1
 }
 
-// setStatus records a change of a folder that was our own work, so that the next job does not take it for a user's.
+// setStatus replaces server s's recorded status after a change that we made
+// ourselves, so that the next job doesn't attribute it to the user.
 func (c *checkpoint) setStatus(s Side, now status) { c.Folders[s] = now }
 
-// noteExpiry records that old hidden mail was deleted, and with hasPruned also the archived mailboxes.
-func (c *checkpoint) noteExpiry(now time.Time, hasPruned bool) {
+// recordExpiry records that expired mail was deleted from the hidden folders.
+// If hasPruned is set, the archived mailboxes were deleted too, which resets
+// the reseed count.
+func (c *checkpoint) recordExpiry(now time.Time, hasPruned bool) {
 	c.ExpiredAt = now
 	if hasPruned {
 		c.Reseeds = 0

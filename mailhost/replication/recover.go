@@ -9,11 +9,13 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
-// A recovery copies the mail that only the passive side of a suspended mailbox has to the active server. It changes the mailbox that
-// the user sees, so only an administrator can order it (order.go).
+// This file implements recovery, which copies mail that exists only on the
+// passive side of a suspended mailbox to the active server. That changes what
+// the user sees, so it only happens at an admin's request.
 
-// copyMissing copies the mail that only the passive server has to the active one. It returns the number of messages, and
-// the status of the folders afterwards.
+// copyMissing copies mail that exists only on the passive server to the active
+// one, repeating until none is left. It returns the number of messages copied
+// and the resulting folder status.
 func (j *job) copyMissing(ctx context.Context) (count int, f folders, err error) {
 	for range syncAttempts {
 		var missing copies
@@ -21,7 +23,7 @@ func (j *job) copyMissing(ctx context.Context) (count int, f folders, err error)
 			return count, f, err
 		}
 
-		if err := j.returnMail(ctx, missing, func(m message) string { return j.restoreTarget(m, f) }); err != nil {
+		if err := j.restoreMail(ctx, missing, func(m message) string { return j.restoreTarget(m, f) }); err != nil {
 			return count, f, err
 		}
 		count += len(missing)
@@ -29,10 +31,11 @@ func (j *job) copyMissing(ctx context.Context) (count int, f folders, err error)
 	return count, f, errors.New("the active server is still missing mail")
 }
 
-// findMissing returns the mail that only the passive server has, and the status of the folders before the comparison.
+// findMissing returns the mail that exists only on the passive server, along
+// with the folder status read just before the comparison.
 func (j *job) findMissing(ctx context.Context) (missing copies, f folders, err error) {
 	var found findings
-	for range syncAttempts { // Dovecot fails once if it must repair an index
+	for range syncAttempts { // Dovecot fails once when it has to repair an index
 		if f, err = j.readFolders(ctx); err == nil {
 			found, err = j.examine(ctx, f, openingFiles)
 		}
@@ -41,36 +44,39 @@ func (j *job) findMissing(ctx context.Context) (missing copies, f folders, err e
 		}
 	}
 
-	// The active server lacks two kinds of mail: new mail that only the passive one has got (own), and mail that it has lost.
-	return leaveOutCarried(append(found.own, found.lost[j.active]...), j.Prefix+carrierName), f, err
+	// Include both new mail that only ever reached the passive server, and mail
+	// that the active server has lost.
+	return excludeStaged(append(found.passiveOnly, found.lost[j.active]...), j.Prefix+stagingPrefix), f, err
 }
 
-// returnMail copies messages of either server into the folders of the active one that nameTarget returns. They get new UIDs.
-// The user had this mail, so no quota may refuse it.
-func (j *job) returnMail(ctx context.Context, messages copies, nameTarget func(message) string) error {
+// restoreMail copies messages from either server into the active server's
+// folders, as chosen by targetFolder. The copies get new UIDs. Quotas are
+// ignored, since the user had this mail before.
+func (j *job) restoreMail(ctx context.Context, messages copies, targetFolder func(message) string) error {
 	isOnActive := func(m message) bool { return m.side == j.active }
 
-	// A target can have an old index, whose entries would double our copies (revive.go).
-	for target := range messages.sortInto(nameTarget) {
+	// A target folder may have a leftover index, whose entries would make each
+	// restored message appear twice. See revive.go.
+	for target := range messages.groupBy(targetFolder) {
 		j.reviveFolder(ctx, target)
 	}
-	j.dropLostEntries(ctx) // if it fails, a second copy does less harm than none
+	j.dropLostEntries(ctx) // carry on if this fails: duplicates are better than missing mail
 
-	for target, some := range messages.sortInto(nameTarget) {
+	for target, group := range messages.groupBy(targetFolder) {
 		if err := j.confirmRoles(ctx); err != nil {
 			return err
 		}
 
-		// The copies get new UIDs, which must be above all that the other server has used.
-		if err := j.on(j.active).Claim(ctx); err != nil {
+		// The new UIDs must be higher than any that the other server has used.
+		if err := j.on(j.active).BumpUIDs(ctx); err != nil {
 			return err
 		}
 
-		if err := j.transfer(ctx, bySilentCopy, target, buildQueries(some.with(isOnActive))...); err != nil {
+		if err := j.transfer(ctx, bySilentCopy, target, buildQueries(group.filter(isOnActive))...); err != nil {
 			return err
 		}
-		if onPassive := some.without(isOnActive); len(onPassive) > 0 {
-			if err := j.carryOver(ctx, onPassive, target); err != nil {
+		if onPassive := group.without(isOnActive); len(onPassive) > 0 {
+			if err := j.copyToActive(ctx, onPassive, target); err != nil {
 				return err
 			}
 		}
@@ -78,35 +84,37 @@ func (j *job) returnMail(ctx context.Context, messages copies, nameTarget func(m
 	return nil
 }
 
-// carrierName begins the name of each temporary folder of carryOver.
-const carrierName = "Recovered-"
+// stagingPrefix starts the name of each temporary folder that copyToActive creates.
+const stagingPrefix = "Recovered-"
 
-// leaveOutCarried leaves out the second copies that a failed recovery has left in its temporary folders.
-func leaveOutCarried(missing copies, carrierPrefix string) copies {
-	isCarried := func(m message) bool { return strings.HasPrefix(m.Folder, carrierPrefix) }
+// excludeStaged filters out copies that a failed recovery left in its staging
+// folders, provided that the original is in missing too.
+func excludeStaged(missing copies, prefix string) copies {
+	isStaged := func(m message) bool { return strings.HasPrefix(m.Folder, prefix) }
 	hasOriginal := map[string]bool{} // by GUID
-	for _, m := range missing.without(isCarried) {
+	for _, m := range missing.without(isStaged) {
 		hasOriginal[m.GUID] = true
 	}
-	return missing.without(func(m message) bool { return isCarried(m) && hasOriginal[m.GUID] })
+	return missing.without(func(m message) bool { return isStaged(m) && hasOriginal[m.GUID] })
 }
 
-// carryOver copies messages of the passive server to a folder of the active one. doveadm can only synchronize whole folders,
-// so they travel in a temporary one.
-func (j *job) carryOver(ctx context.Context, messages copies, target string) error {
-	carrier := j.Prefix + carrierName + rand.Text()[:8]
+// copyToActive copies messages from the passive server to the target folder on
+// the active one. doveadm can only sync whole folders, so they go through a
+// temporary staging folder.
+func (j *job) copyToActive(ctx context.Context, messages copies, target string) error {
+	staging := j.Prefix + stagingPrefix + rand.Text()[:8]
 
-	// Fill the temporary folder, and synchronize only that one to the active server.
-	if err := j.transfer(ctx, bySilentCopy, carrier, buildQueries(messages)...); err != nil {
+	// Fill the staging folder, and sync just that folder to the active server.
+	if err := j.transfer(ctx, bySilentCopy, staging, buildQueries(messages)...); err != nil {
 		return err
 	}
-	if _, err := j.runSync(ctx, j.passive, mailbox.Run{IsOneWay: true, ComparesAll: true, OnlyFolder: carrier}); err != nil {
+	if _, err := j.runSync(ctx, j.passive, mailbox.SyncOptions{IsOneWay: true, ComparesAll: true, OnlyFolder: staging}); err != nil {
 		return err
 	}
 
-	// Empty it there into the target, and delete it.
-	if err := j.transfer(ctx, bySilentMove, target, query{Query: mailbox.InFolders(carrier).All(), side: j.active}); err != nil {
+	// On the active server, move its contents to the target and delete it.
+	if err := j.transfer(ctx, bySilentMove, target, query{Query: mailbox.InFolders(staging).All(), side: j.active}); err != nil {
 		return err
 	}
-	return j.on(j.active).DeleteIfEmpty(ctx, carrier)
+	return j.on(j.active).DeleteIfEmpty(ctx, staging)
 }

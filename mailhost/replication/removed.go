@@ -13,87 +13,102 @@ import (
 	"mailraft/mailhost/userfiles"
 )
 
-// An administrator who removes a user deletes the mail on the active server, but rarely on the passive one. A later owner of
-// the address would get that mail. So the service archives the passive mailbox, lists it, and deletes it after removedKeepTime.
+// When admins remove a user, they usually delete the mail on the active server
+// but not on the passive one, where it would go to whoever gets the address
+// next. To prevent that, we archive the passive mailbox, add it to RemovedFile
+// and delete it after removedRetention.
 //
-// The passive mailbox may be the last copy of that mail. So a user counts as removed only if all of this is true:
+// The passive mailbox may be the last copy of that mail, so a user only counts
+// as removed if all of the following hold:
 //
-//  1. Both servers deny the name.
-//  2. The mail is gone on the active server, which has had it.
-//  3. It has not vanished together with most other mailboxes, as it does with a disk.
-//  4. No name that is in use leads to the passive mailbox.
+//  1. Both servers report the user as unknown.
+//  2. The active server used to have the mail, and no longer does.
+//  3. The mail didn't disappear along with most other mailboxes, which would
+//     suggest a lost disk.
+//  4. No username that's still in use resolves to the passive mailbox.
 //
-// Dovecot tells nothing about a name that it denies. So the checkpoint has the directories, and the system user who may move them.
+// We can't query Dovecot about an unknown user, so the checkpoint stores the
+// mailbox's directories and the system user that's allowed to move them.
 
 const (
-	removedKeepTime = 30 * 24 * time.Hour
-	// RemovedFile lists the mailboxes that were archived.
+	removedRetention = 30 * 24 * time.Hour
+	// RemovedFile is the state file that lists removed users' archived mailboxes.
 	RemovedFile = "removed"
 )
 
-// RemovedMailbox is the passive mailbox of a removed user.
+// RemovedMailbox describes a removed user's archived mailbox.
 type RemovedMailbox struct {
 	User     string    `json:"User"`
-	Server   string    `json:"Server"` // the name of its host
-	Path     string    `json:"Path"`   // the directory that has its mail now
+	Server   string    `json:"Server"` // hostname of the server that has the archive
+	Path     string    `json:"Path"`   // archive directory on that server
 	DeleteAt time.Time `json:"DeleteAt"`
 }
 
-// removal has the facts that the service needs to archive a mailbox, and to delete it.
+// removal holds everything needed to archive a mailbox and later delete it.
 type removal struct {
 	RemovedMailbox
 	Storage    userfiles.Storage `json:"Storage"`
 	Side       Side              `json:"Side"`
-	Activation uint64            `json:"Activation"` // in which that side was passive
-	// Stamp is the start of the job that has seen the removal, in seconds; it ends the new name of each file.
+	Activation uint64            `json:"Activation"` // activation in which Side was passive
+	// Stamp is the Unix time, in seconds, at which the job that detected the
+	// removal started. It's appended to the names of the archived files.
 	Stamp int64 `json:"Stamp"`
 }
 
-// checkRemoval follows each job, and gets its error. It archives the passive mailbox if the user was removed.
+// checkRemoval archives the passive mailbox if the user has been removed. It
+// runs at the end of a job, and jobErr is that job's error.
 func (j *job) checkRemoval(ctx context.Context, jobErr error) error {
 	isDenied := errors.Is(jobErr, errDenied)
 
-	// IsRemoved means that the mailbox was archived earlier. That state ends as soon as a job is no longer denied by both servers.
+	// We archived this mailbox earlier, but the servers no longer both report
+	// the user as unknown. The name has been reused.
 	if j.last.IsRemoved && !isDenied {
-		j.last.noteNewOwner()
+		j.last.recordNewOwner()
 		return j.save()
 	}
 
 	switch {
 	case jobErr == nil:
-		// The mailbox works, so an earlier loss is over.
+		// The mailbox works, so any lost files are back.
 		return j.setLostAt(time.Time{})
-	case j.LacksMostMailboxes && j.last.LostAt.IsZero():
-		// A disk may be gone. The mailbox must not pass for a removed one until its files are back.
+	case j.IsMissingMostMailboxes && j.last.LostAt.IsZero():
+		// A disk may be missing. Don't treat the user as removed until the
+		// files have reappeared.
 		return j.setLostAt(time.Now())
 	case !isDenied || !j.mayBeRemoved():
 		return nil
 	}
 
-	// A failure proves nothing. It is not reported either, because a disabled account causes no warning.
+	// An error here proves nothing. Don't report it either, because the account
+	// may just be disabled, which shouldn't cause a warning.
 	isGone, err := j.isMailGone(ctx, j.active)
 	switch {
 	case err != nil:
 		return nil
 	case !isGone:
-		// The account is only disabled.
+		// The account is disabled, not removed.
 		return errors.Join(j.setLostAt(time.Time{}), j.checkDisabledAccountFiles(ctx))
 	case !j.last.LostAt.IsZero() || j.IsInUse():
-		// The mail has vanished with most other mailboxes, or another name still needs the passive files.
+		// Either the mail disappeared along with most other mailboxes, or
+		// another username still needs the passive files.
 		return nil
 	}
 	return j.beginRemoval(ctx)
 }
 
-// checkDisabledAccountFiles records that the passive server has lost the mail of a disabled account, which no job can copy again. After a
-// switch, that loss would pass for a removal, and the last copy would be deleted. hasVanished misses the loss if the service has no
-// earlier fingerprints, or if the active server has lost its indexes.
+// checkDisabledAccountFiles marks the passive mailbox as damaged if a disabled
+// account's mail is gone from that server. No job can copy it again while the
+// account is disabled. After a switchover, the loss would look like a removal,
+// and we'd delete the last copy.
+//
+// Request.HasVanished usually catches this, but not if there are no earlier
+// fingerprints or the active server has lost its indexes.
 func (j *job) checkDisabledAccountFiles(ctx context.Context) error {
 	if j.Seen[j.passive] != 0 {
 		return nil
 	}
 	if isGone, err := j.isMailGone(ctx, j.passive); err != nil || !isGone {
-		return nil // the next job asks again
+		return nil // the next job will check again
 	}
 
 	j.last.markDamage(j.passive, Emptied)
@@ -108,30 +123,36 @@ func (j *job) setLostAt(at time.Time) error {
 	return j.save()
 }
 
-// mayBeRemoved reports whether missing files could prove a removal.
+// mayBeRemoved reports whether missing files on the active server could be
+// taken as proof that the user was removed.
 func (j *job) mayBeRemoved() bool {
 	isLocated := j.last.Storage[Local].Owner != "" && j.last.Storage[Peer].Owner != ""
-	if !j.LooksAtFiles || !isLocated {
-		return false // we cannot look for the files
+	if !j.WatchesFiles || !isLocated {
+		return false // we can't check for the files
 	}
 	if j.hasKnownFingerprints() {
-		return false // the files are still there, so the account is only disabled
+		return false // the files are unchanged, so the account is just disabled
 	}
 
-	// If the mailbox is not known to be complete, the active server may have lost the files, or never got them, while it was
-	// passive. And a passive server that is not seeded may lack the volume that has the mailbox.
+	// Unless the mailbox was known to be in sync, the active server may have
+	// lost the files, or never received them, while it was passive. And a
+	// passive server that isn't seeded may be missing the volume that holds the
+	// mailbox.
 	return !j.last.Through.IsZero() && j.IsPassiveSeeded
 }
 
-// isMailGone reports whether the directory of the mailbox was deleted on a server. Our own commands create an empty one
-// while Dovecot still knows the user, for example from its cache.
+// isMailGone reports whether the mailbox's directory has been deleted on server
+// s. A directory that used to contain mail and is now empty also counts,
+// because our own commands recreate it for as long as Dovecot knows the user,
+// for example from its cache.
 func (j *job) isMailGone(ctx context.Context, s Side) (bool, error) {
 	content, err := j.on(s).Server.Inspect(ctx, j.last.Storage[s])
 	isEmptied := content == userfiles.HasNoMail && j.last.Folders[s].countMessages() > 0
 	return content == userfiles.IsMissing || isEmptied, err
 }
 
-// beginRemoval records the decision first, so that it holds even if the name gets a new owner before the files have moved.
+// beginRemoval archives the passive mailbox. It saves the decision first, so
+// that it still applies if the username is reused before the files are moved.
 func (j *job) beginRemoval(ctx context.Context) error {
 	if err := j.confirmRoles(ctx); err != nil {
 		return err
@@ -151,29 +172,32 @@ func (j *job) beginRemoval(ctx context.Context) error {
 	return j.finishRemoval(ctx)
 }
 
-// finishRemoval archives the mailbox, lists it, and begins a new checkpoint. It does nothing unless a removal is under way.
+// finishRemoval completes a pending removal, if there is one. It archives the
+// mailbox, adds it to RemovedFile and resets the checkpoint.
 func (j *job) finishRemoval(ctx context.Context) error {
 	if j.last.Removal == nil {
 		return nil
 	}
 	r := *j.last.Removal
 
-	// After a failover, the mailbox may have the only copy of a new owner's mail.
+	// There has been a failover since the decision. If the username was reused,
+	// this mailbox may hold the only copy of the new owner's mail.
 	if r.Activation != j.activation {
-		answer := j.on(r.Side).CheckUser(ctx)
-		if answer == nil {
+		lookupErr := j.on(r.Side).CheckUser(ctx)
+		if lookupErr == nil {
 			j.Logger.Warn("a removed username was reused, but its old mailbox may still exist", "mailbox", j.user)
-			j.last.noteNewOwner()
+			j.last.recordNewOwner()
 			return j.save()
 		}
-		if !doveadm.HasExitCode(answer, doveadm.ExitUnknownUser) {
-			return answer
+		if !doveadm.HasExitCode(lookupErr, doveadm.ExitUnknownUser) {
+			return lookupErr
 		}
 	}
 
-	// Either server may get the former owner's mail again from the Safety Net.
+	// Record the removal on both servers, since the Safety Net could resubmit
+	// the previous owner's mail to either one.
 	for _, s := range BothSides {
-		if err := j.on(s).NoteRemoval(ctx, r.Stamp); err != nil {
+		if err := j.on(s).RecordRemoval(ctx, r.Stamp); err != nil {
 			return fmt.Errorf("cannot record the user's removal: %w", err)
 		}
 	}
@@ -184,9 +208,9 @@ func (j *job) finishRemoval(ctx context.Context) error {
 	}
 
 	if r.Path != "" {
-		r.DeleteAt = time.Now().Add(removedKeepTime)
+		r.DeleteAt = time.Now().Add(removedRetention)
 		j.Logger.Warn("archived removed user's mailbox", "mailbox", j.user, "server", r.Server, "path", r.Path)
-		if err := j.changeRemoved(func(all []removal) []removal { return append(slices.DeleteFunc(all, r.isSame), r) }); err != nil {
+		if err := j.updateRemoved(func(all []removal) []removal { return append(slices.DeleteFunc(all, r.isSame), r) }); err != nil {
 			return err
 		}
 	}
@@ -197,23 +221,24 @@ func (j *job) finishRemoval(ctx context.Context) error {
 
 func (r removal) isSame(o removal) bool { return r.User == o.User && r.Stamp == o.Stamp }
 
-// changeRemoved rewrites RemovedFile.
-func (s *Site) changeRemoved(change func([]removal) []removal) error {
+// updateRemoved applies change to the list in RemovedFile and saves the result.
+func (s *Site) updateRemoved(change func([]removal) []removal) error {
 	s.removedMu.Lock()
 	defer s.removedMu.Unlock()
 	return statedir.Store(s.Files, RemovedFile, change(statedir.Load[[]removal](s.Files, RemovedFile)))
 }
 
-// DeleteRemoved deletes the mailboxes of removed users whose time is over. If that fails for one, it stays in the list.
+// DeleteRemoved deletes removed users' archived mailboxes once their DeleteAt
+// time has passed. Failures are logged, and are retried on the next call.
 func (s *Site) DeleteRemoved(ctx context.Context) {
 	for _, r := range statedir.Load[[]removal](s.Files, RemovedFile) {
 		if time.Now().Before(r.DeleteAt) {
 			continue
 		}
 
-		err := Reach(s.Servers, r.Side).Erase(ctx, r.Storage, r.Stamp)
+		err := ServerFor(s.Servers, r.Side).Erase(ctx, r.Storage, r.Stamp)
 		if err == nil {
-			err = s.changeRemoved(func(all []removal) []removal { return slices.DeleteFunc(all, r.isSame) })
+			err = s.updateRemoved(func(all []removal) []removal { return slices.DeleteFunc(all, r.isSame) })
 		}
 		if err != nil {
 			s.Logger.Warn("cannot delete removed user's mailbox, will retry", "server", r.Server, "path", r.Path, "error", err)
@@ -221,7 +246,7 @@ func (s *Site) DeleteRemoved(ctx context.Context) {
 	}
 }
 
-// ListRemoved returns the archived mailboxes of removed users, the oldest first.
+// ListRemoved returns the archived mailboxes recorded in dir, oldest first.
 func ListRemoved(dir statedir.Files) (list []RemovedMailbox) {
 	for _, r := range statedir.Load[[]removal](dir, RemovedFile) {
 		list = append(list, r.RemovedMailbox)

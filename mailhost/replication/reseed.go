@@ -6,21 +6,27 @@ import (
 	"time"
 )
 
-// This file repairs a passive mailbox that has lost mail, for example by a restored backup. "doveadm sync" cannot fill the holes,
-// because a folder never gives out a UID below its UIDNext. So the mailbox gets a reseed:
+// This file repairs a passive mailbox that has lost mail, for example because
+// it was restored from a backup. "doveadm sync" can't fill the gaps, since a
+// folder never assigns a UID below its UIDNEXT. Instead, we reseed the mailbox:
 //
-//  1. A job finds the damage, and notes it in the checkpoint (scheduleReseed).
-//  2. The scheduler reports the damage. The boundary then no longer relies on this mailbox.
-//  3. A later job moves the whole passive mailbox to another directory, where it stays for keepTime (archivePassive).
-//  4. The next push, which is "doveadm sync" from the active server to the passive one, copies everything.
+//  1. A job detects the damage and records it in the checkpoint
+//     (scheduleReseed).
+//  2. The scheduler reports it, and the cluster stops relying on this mailbox.
+//  3. A later job moves the whole passive mailbox to an archive directory,
+//     where it's kept for a week (archivePassive).
+//  4. The next push copies everything from the active server.
 //
-// Step 3 would discard mail that only the passive mailbox has. So if there is such mail, the mailbox is suspended instead, until an
-// administrator decides (order.go). A recovery then copies that mail to the active server before step 3 (recover.go).
+// Step 3 would discard any mail that exists only on the passive server. If
+// there is such mail, we suspend replication and wait for an admin, who can
+// have it copied to the active server first (see recover.go).
 
-// errReseedPending means that a damaged mailbox waits until the boundary has got a report about the damage.
+// errReseedPending means that the passive mailbox needs a reseed, which can't
+// start until the damage has been reported to the cluster.
 var errReseedPending = errors.New("the passive mailbox is damaged and will be reseeded")
 
-// logPassiveDamage logs the damage of the passive mailbox, because its reseed hides the damage.
+// logPassiveDamage logs what's wrong with the passive mailbox, before the
+// reseed removes the evidence.
 func (j *job) logPassiveDamage(found findings) {
 	lost := found.lost[j.passive]
 	fields := []any{"mailbox", j.user, "rolled_back", found.isRolledBack[j.passive], "missing", len(lost)}
@@ -30,23 +36,27 @@ func (j *job) logPassiveDamage(found findings) {
 	j.Logger.Info("found damaged mailbox on the passive server", fields...)
 }
 
-// reseedsMax limits the reseeds of a mailbox, whatever their cause, because each keeps the whole mailbox for a week.
-const reseedsMax = 3
+// maxReseeds is the number of times that a mailbox can be reseeded, for any
+// reason, before it's suspended. Each reseed keeps a full copy of the mailbox
+// on disk for a week.
+const maxReseeds = 3
 
-const overLimit = "the passive mailbox was reseeded too often and could fill the disk"
+const reseedLimitReason = "the passive mailbox was reseeded too often and could fill the disk"
 
-// reseedWithinLimit schedules a reseed, or suspends the mailbox after reseedsMax of them. Its error ends the job.
+// reseedWithinLimit schedules a reseed, or suspends the mailbox if it has
+// reached maxReseeds. It always returns an error, which should end the job.
 func (j *job) reseedWithinLimit(d Damage) error {
-	if j.last.Reseeds < reseedsMax {
+	if j.last.Reseeds < maxReseeds {
 		return j.scheduleReseed(d)
 	}
 
 	j.last.markDamage(j.passive, d)
-	j.last.noteOverLimit()
-	return j.suspendWithCronHint(overLimit)
+	j.last.markOverLimit()
+	return j.suspendWithCronHint(reseedLimitReason)
 }
 
-// scheduleReseed records that the mailbox needs a reseed. It returns errReseedPending, which ends the job.
+// scheduleReseed records that the mailbox needs a reseed. On success, it
+// returns errReseedPending to end the job.
 func (j *job) scheduleReseed(d Damage) error {
 	j.last.markDamage(j.passive, d)
 	j.last.advance(reseedScheduled)
@@ -56,7 +66,8 @@ func (j *job) scheduleReseed(d Damage) error {
 	return errReseedPending
 }
 
-// archivePassive ends the sessions in the passive mailbox, and moves it away. remaining is the status of the active one.
+// archivePassive disconnects any sessions on the passive mailbox and moves it
+// to an archive directory. remaining is the status of the active mailbox.
 func (j *job) archivePassive(ctx context.Context, remaining status) error {
 	if err := j.releasePassive(ctx); err != nil {
 		return err

@@ -11,28 +11,32 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
-// A push is "doveadm sync" from the active server to the passive one. The source of a passive folder is its original on the
-// active server.
+// This file reseeds individual folders, by deleting the passive copy so that
+// the next push recreates it from its source on the active server. This repairs
+// two problems that a push can't:
 //
-// doveadm takes a message for new mail of the passive server if it has missed the deletion on the active one, and gives the message
-// a new UID. The passive folder has then overtaken its source, which will give that UID to another message. No push can undo that.
-// So the service reseeds the folder: it deletes the passive folder, and the next push copies the source anew.
+//   - If doveadm misses a deletion on the active server, it treats the passive
+//     copy of the message as new mail and gives it a new UID. The passive
+//     folder has then overtaken its source, which will assign that UID to a
+//     different message.
+//   - Something, usually a cron job, has changed the folder on the passive
+//     server. A push can't bring back an expunged UID.
 //
-// The same repair works for a folder that was changed on the passive server,
-// usually by a cron job. A push can't restore an expunged UID there either.
-//
-// Invariant: a spare folder on the passive server has all mail of the deleted one until that push was verified. So the last report
-// stays true for a failover, and the rules for damage still see each message that only the passive server has.
+// Until the next push is verified, the passive server keeps all of the folder's
+// mail in a spare folder. That way, our last report to the cluster remains true
+// if there's a failover, and the damage rules can still see any mail that
+// exists only on the passive server.
 
-// spareName begins the name of each spare folder.
-const spareName = "Mailraft-spare-"
+// sparePrefix starts the name of each spare folder.
+const sparePrefix = "Mailraft-spare-"
 
-// reseedOvertaking reseeds the passive folders that have used more UIDs than their sources, and returns errDiffers if there are any.
-// f is the status after a push.
+// reseedOvertaking reseeds any passive folders whose UIDNEXT is ahead of their
+// source's, and returns errDiffers if it does. It does nothing if the passive
+// mailbox has been used. f is the status after a push.
 func (j *job) reseedOvertaking(ctx context.Context, f folders) error {
 	sources := f[j.active].byGUID()
 	var overtaking []folder
-	for _, name := range f[j.passive].listNames() {
+	for _, name := range f[j.passive].names() {
 		copied := f[j.passive][name]
 		source, exists := sources[copied.GUID]
 		hasOvertaken := exists && copied.UIDNext > source.UIDNext
@@ -55,18 +59,19 @@ func (j *job) reseedOvertaking(ctx context.Context, f folders) error {
 	return err
 }
 
-// reseedDiverged reseeds the passive folders whose messages still differ after a
-// push. It waits for a retry, which has just checked every message for damage and
-// pushed everything. If Expunged differs too, the whole mailbox must be reseeded.
+// reseedDiverged reseeds the passive folders whose messages still differ after
+// a push. It only acts on a retry, which has just checked every message for
+// damage and done a full push. It does nothing if Expunged differs too, since
+// that requires reseeding the whole mailbox.
 func (j *job) reseedDiverged(ctx context.Context, diverged status) error {
-	if !j.isRetry || len(diverged) == 0 || diverged.findExpunged().GUID != "" {
+	if !j.isRetry || len(diverged) == 0 || diverged.expunged().GUID != "" {
 		return nil
 	}
 	if isUsed, err := j.isPassiveUsed(ctx); err != nil || isUsed {
 		return err
 	}
 
-	names := diverged.listNames()
+	names := diverged.names()
 	j.Logger.Info("folders have diverged on the passive server; "+cronHint, "mailbox", j.user, "folders", names)
 	for _, name := range names {
 		if err := j.reseedFolder(ctx, diverged[name]); err != nil {
@@ -76,8 +81,10 @@ func (j *job) reseedDiverged(ctx context.Context, diverged status) error {
 	return nil
 }
 
-// isPassiveUsed reports whether the passive mailbox may have a user's changes, which need a merge rather than a reseed. A login or a
-// delivery leaves a marker file, and NeedsMerge remembers such a use after the service has removed the marker.
+// isPassiveUsed reports whether the passive mailbox may contain a user's
+// changes, which call for a merge rather than a reseed. A login or delivery
+// leaves a marker file, and NeedsMerge preserves that fact after we've removed
+// the marker.
 func (j *job) isPassiveUsed(ctx context.Context) (bool, error) {
 	if j.last.NeedsMerge {
 		return true, nil
@@ -86,8 +93,9 @@ func (j *job) isPassiveUsed(ctx context.Context) (bool, error) {
 	return m.exists, err
 }
 
-// reseedFolder copies the mail of a passive folder to a spare one, and deletes the folder.
-// f must not be Expunged, because the spare folder would show deleted mail.
+// reseedFolder copies the mail in passive folder f to a spare folder, then
+// deletes f. f must not be Expunged, or the spare folder would expose deleted
+// mail.
 func (j *job) reseedFolder(ctx context.Context, f folder) error {
 	if err := j.confirmRoles(ctx); err != nil {
 		return err
@@ -97,22 +105,23 @@ func (j *job) reseedFolder(ctx context.Context, f folder) error {
 	}
 	j.Logger.Info("reseeding folder on the passive server", "mailbox", j.user, "folder", f.Name)
 
-	spare := j.Prefix + spareName + rand.Text()[:8]
+	spare := j.Prefix + sparePrefix + rand.Text()[:8]
 	all := query{Query: mailbox.InFolder(f.Name, f.GUID).All(), side: j.passive}
 	if err := j.transfer(ctx, byCopyAboveQuota, spare, all); err != nil {
 		return err
 	}
 
-	j.last.forgetFolder(j.passive, f.GUID)
+	j.last.dropFolder(j.passive, f.GUID)
 	if err := errors.Join(j.save(), j.confirmRoles(ctx)); err != nil {
 		return err
 	}
-	if err := j.forgetFolder(ctx, f.Name); err != nil || f.Name != "INBOX" {
+	if err := j.resetPassiveFolder(ctx, f.Name); err != nil || f.Name != "INBOX" {
 		return err
 	}
 
-	// Dovecot recreates the inbox at once. If it had a different GUID after a
-	// failover, the merge would replace the original's, which looks like damage.
+	// Dovecot recreates the inbox immediately, so give it back its old GUID.
+	// Otherwise a merge after a failover would replace the original's GUID,
+	// which would look like damage.
 	if err := j.confirmRoles(ctx); err != nil {
 		return err
 	}
@@ -134,7 +143,7 @@ func (a *account) checkInheritedACL(ctx context.Context, name string) error {
 		return err
 	}
 
-	for _, parent := range all.listNames() {
+	for _, parent := range all.names() {
 		if parent != "INBOX" && !strings.HasPrefix(name, parent) {
 			continue
 		}
@@ -149,9 +158,12 @@ func (a *account) checkInheritedACL(ctx context.Context, name string) error {
 	return nil
 }
 
-// forgetFolder deletes a passive folder, so that the next push copies its source anew.
-func (a *account) forgetFolder(ctx context.Context, name string) error {
-	// Dovecot remembers the GUID of a deleted folder. It would never copy the source again, and a merge would delete the source.
+// resetPassiveFolder deletes a passive folder in such a way that the next push
+// copies it from scratch.
+func (a *account) resetPassiveFolder(ctx context.Context, name string) error {
+	// Change the GUID first. Dovecot remembers the GUIDs of deleted folders, so
+	// it would never copy the source again, and a merge would delete the
+	// source.
 	if err := a.on(a.passive).Update(ctx, name, mailbox.Change{GUID: newGUID()}); err != nil {
 		return err
 	}
@@ -168,13 +180,15 @@ func (a *account) forgetFolder(ctx context.Context, name string) error {
 	return a.on(a.passive).ResetInbox(ctx)
 }
 
-func (a *account) isSpare(name string) bool { return strings.HasPrefix(name, a.Prefix+spareName) }
+func (a *account) isSpare(name string) bool { return strings.HasPrefix(name, a.Prefix+sparePrefix) }
 
-// deleteSpares deletes the spare folders after a push was verified, and removes them from f, the status after that push. Their mail
-// goes to RemovedFolder. A spare folder that a failover has given to the user is on both servers, and stays.
-func (j *job) deleteSpares(ctx context.Context, f folders) error {
+// deleteSpareFolders deletes the spare folders after a verified push, which moves
+// their mail to RemovedFolder. It also removes them from f, the status after
+// that push. A spare folder that exists on both servers is kept, because a
+// failover has made it one of the user's folders.
+func (j *job) deleteSpareFolders(ctx context.Context, f folders) error {
 	sources := f[j.active].byGUID()
-	for _, name := range f[j.passive].listNames() {
+	for _, name := range f[j.passive].names() {
 		if _, hasSource := sources[f[j.passive][name].GUID]; hasSource || !j.isSpare(name) {
 			continue
 		}

@@ -1,22 +1,23 @@
 package replication
 
-// Side is one of the two servers of a pair.
+// Side identifies one of the two servers in a pair. It doesn't change when they
+// swap their active and passive roles.
 type Side int
 
-// The sides keep their names when the servers change their roles.
+// The two sides.
 const (
-	Local Side = iota // this process runs there
+	Local Side = iota // the server that this process runs on
 	Peer
 )
 
-// BothSides is for loops.
+// BothSides lists Local and Peer, in that order. It must not be modified.
 var BothSides = []Side{Local, Peer}
 
-// Other returns the other server.
+// Other returns the opposite side.
 func (s Side) Other() Side { return Local + Peer - s }
 
-// NameRole returns "active" or "passive", for a message.
-func (s Side) NameRole(active Side) string {
+// RoleName returns "active" or "passive", given the side that's active.
+func (s Side) RoleName(active Side) string {
 	if s == active {
 		return "active"
 	}

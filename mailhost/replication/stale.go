@@ -13,18 +13,20 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
-// doveadm cannot follow each change of the active server: a folder that was replaced or moved below its former name, or a deletion that
-// the log of the index has lost. This file makes these changes on the passive server itself.
+// This file applies changes to the passive server that "doveadm sync" can't
+// replicate: a folder that was deleted and recreated, a folder that was moved
+// beneath its own former name, or a deletion that's no longer in the index log.
 
-// deleteStaleFolders deletes the folders that only the passive server has, or that the user has deleted and created again. A
-// push fails to replace these. Their mail goes to RemovedFolder.
+// deleteStaleFolders deletes passive folders that no longer exist on the active
+// server, which moves their mail to RemovedFolder. This includes folders that
+// the user has deleted and recreated, which a push would fail to replace.
 func (a *account) deleteStaleFolders(ctx context.Context, f folders) error {
 	current := f[a.active].byGUID()
-	for _, name := range f[a.passive].listNames() {
+	for _, name := range f[a.passive].names() {
 		old := f[a.passive][name]
 		_, isCurrent := current[old.GUID]
 		_, isNameUsed := f[a.active][name]
-		isReplacedByPush := isNameUsed && old.UIDNext == 1 // it was never used
+		isReplacedByPush := isNameUsed && old.UIDNext == 1 // doveadm can replace a folder that was never used
 		isStale := !isCurrent && !isReplacedByPush
 		mustStay := name == "INBOX" || a.isSpare(name)
 		if !isStale || mustStay {
@@ -41,10 +43,11 @@ func (a *account) deleteStaleFolders(ctx context.Context, f folders) error {
 	return nil
 }
 
-// renameStrayFolders gives the passive folders the names that they have on the active server. doveadm cannot follow a folder that
-// the user has moved below its former name. It leaves a temporary name, which no later push corrects.
+// renameStrayFolders renames passive folders to match the active server. If the
+// user moves a folder beneath its own former name, such as from "a" to "a/b",
+// doveadm leaves it with a temporary name that no later push corrects.
 func (j *job) renameStrayFolders(ctx context.Context) error {
-	if j.last.NeedsMerge { // the user may have renamed the folder on the passive server
+	if j.last.NeedsMerge { // the user may have renamed it on the passive server
 		return nil
 	}
 	f, err := j.readFolders(ctx)
@@ -61,9 +64,10 @@ func (j *job) renameStrayFolders(ctx context.Context) error {
 		return canTakeName && name != "INBOX"
 	}
 
-	// A renaming takes subfolders along, and may move others out of the way. So a folder can need two passes.
+	// A rename also moves subfolders, and may move other folders out of the
+	// way, so allow two renames per folder.
 	for range 2 * len(passive) {
-		names := passive.listNames()
+		names := passive.names()
 		i := slices.IndexFunc(names, isStray)
 		if i < 0 {
 			break
@@ -79,13 +83,14 @@ func (j *job) renameStrayFolders(ctx context.Context) error {
 	return nil
 }
 
-// renameStray gives the passive copy of a folder the name of its source.
+// renameStray renames the passive copy of source to source.Name.
 func (j *job) renameStray(ctx context.Context, passive status, source folder) error {
 	rename := func() error {
 		if err := j.confirmRoles(ctx); err != nil {
 			return err
 		}
-		// doveadm may have left an empty directory with that name. If it stays in the way, the renaming reports that.
+		// doveadm may have left an empty directory with that name. If we can't
+		// delete it, Rename will report the conflict.
 		_ = j.on(j.passive).DeleteIfEmpty(ctx, source.Name)
 		return j.on(j.passive).Rename(ctx, passive.byGUID()[source.GUID].Name, source.Name)
 	}
@@ -94,12 +99,13 @@ func (j *job) renameStray(ctx context.Context, passive status, source folder) er
 		return err
 	}
 
-	// That directory stays as long as it has subfolders. They get temporary names, which makes them strays too.
+	// The directory can't be deleted while it has subfolders, so move them to
+	// temporary names. renameStrayFolders will then treat them as strays too.
 	isBelow := func(name string) bool {
 		return strings.HasPrefix(name, source.Name+"/") || strings.HasPrefix(name, source.Name+".")
 	}
 	for range len(passive) {
-		names := passive.listNames()
+		names := passive.names()
 		i := slices.IndexFunc(names, isBelow)
 		if i < 0 {
 			break
@@ -115,11 +121,14 @@ func (j *job) renameStray(ctx context.Context, passive status, source folder) er
 	return rename()
 }
 
-// removeStaleMessages moves the messages of the passive server to RemovedFolder that have left their folder on the active one.
-// doveadm knows of such a change only from the log of the index, which "doveadm force-resync" discards. It would then take the
-// messages for new mail of the passive server, and give other UIDs to the rest of their folder.
+// removeStaleMessages expunges passive messages that are no longer in the same
+// folder on the active server, which moves them to RemovedFolder.
+//
+// doveadm only learns about deletions from the index log, which "doveadm
+// force-resync" discards. It would then treat these messages as new mail on the
+// passive server, and renumber the rest of the folder.
 func (j *job) removeStaleMessages(ctx context.Context, passive status) error {
-	if j.last.NeedsMerge || passive.countMessages() == 0 { // a merge may have left new mail of the passive server behind
+	if j.last.NeedsMerge || passive.countMessages() == 0 { // an incomplete merge may have left new mail there
 		return nil
 	}
 	active, err := j.readStatus(ctx, j.active, j.Patterns...)
@@ -128,7 +137,7 @@ func (j *job) removeStaleMessages(ctx context.Context, passive status) error {
 	}
 
 	current := active.byGUID()
-	for _, name := range passive.listNames() {
+	for _, name := range passive.names() {
 		copied := passive[name]
 		source, exists := current[copied.GUID]
 		hasShrunk := exists && source.countLeftSince(copied) != 0
@@ -152,47 +161,53 @@ func (j *job) removeStaleMessages(ctx context.Context, passive status) error {
 	return nil
 }
 
-// findStaleMessages returns the messages of a passive folder whose UIDs have left its source on the active server.
+// findStaleMessages returns the messages in a passive folder (copied) whose
+// UIDs have been expunged from its counterpart on the active server (source).
 func (j *job) findStaleMessages(ctx context.Context, source, copied folder) (copies, error) {
 	if err := j.beginListing(ctx); err != nil {
 		return nil, err
 	}
 
-	onPassive, passiveErr := j.fetchFolders(ctx, []Side{j.passive}, placeFields, copied.Name)
-	onActive, activeErr := j.fetchFolders(ctx, []Side{j.active}, placeFields, source.Name)
+	onPassive, passiveErr := j.fetchFolders(ctx, []Side{j.passive}, indexedFields, copied.Name)
+	onActive, activeErr := j.fetchFolders(ctx, []Side{j.active}, indexedFields, source.Name)
 	now, err := j.readStatus(ctx, j.active, source.Name)
 	if err := errors.Join(passiveErr, activeErr, err); err != nil {
 		return nil, err
 	}
 	if now[source.Name].GUID != source.GUID {
-		return nil, nil // the user has renamed or deleted the folder, so its listing proves nothing
+		return nil, nil // the folder was just renamed or deleted, so the listing proves nothing
 	}
 
-	isPresent := map[place]bool{}
+	isPresent := map[copyKey]bool{}
 	for _, m := range onActive {
 		isPresent[m.slot()] = true
 	}
-	return onPassive.with(func(m message) bool { return m.isBefore(source) && !isPresent[m.slot()] }), nil
+	return onPassive.filter(func(m message) bool { return m.isBefore(source) && !isPresent[m.slot()] }), nil
 }
 
-// findReplaced returns the folders that have another GUID than those of the same name in an older status.
-func (now status) findReplaced(was status) (replaced []folder) {
+// replacedFolders returns the folders that have the same name as in prev, but a
+// different GUID.
+func (now status) replacedFolders(prev status) (replaced []folder) {
 	for name, f := range now {
-		if old, existed := was[name]; existed && old.GUID != f.GUID {
+		if old, existed := prev[name]; existed && old.GUID != f.GUID {
 			replaced = append(replaced, f)
 		}
 	}
 	return replaced
 }
 
-// reseedReplaced returns an error if the user has deleted a folder and created it again while a push began. Even a push in one
-// direction then gives the old UIDVALIDITY to the new folder, whose UIDs begin at 1. So that folder gets a new identity.
+// reseedReplaced handles folders that the user deleted and recreated just as a
+// push was starting. It gives each one a new GUID and UIDVALIDITY on the active
+// server, and returns an error if there were any. There are two symptoms:
 //
-// doveadm also gives the GUID of the new folder to a passive folder of that name, with all its old mail. The passive folder
-// has then used more UIDs than its source. This shows the case also if the user has renamed the old folder.
+//   - The new folder has the old UIDVALIDITY, even though its UIDs restart at 1.
+//     Even a one-way sync does this.
+//   - The passive folder's UIDNEXT is ahead of its source's, because doveadm
+//     gave the new GUID to the passive folder of the same name, old mail and
+//     all. This also catches the case where the user renamed the old folder.
 func (j *job) reseedReplaced(ctx context.Context, before status, after folders) (err error) {
 	existed, copied := before.byGUID(), after[j.passive].byGUID()
-	for _, name := range after[j.active].listNames() {
+	for _, name := range after[j.active].names() {
 		f := after[j.active][name]
 		old, isNameOld := before[name]
 		_, isOld := existed[f.GUID]

@@ -1,61 +1,66 @@
 package replication
 
-// This file has the state machine of one mailbox. DESIGN.md begins with its diagram. Other files read the state, but change it
-// only through these methods. The caller saves it before it acts on it.
+// This file implements the per-mailbox state machine, which is diagrammed in
+// DESIGN.md. Other files may read the state, but must change it through these
+// methods and save the checkpoint before acting on the change.
 
-// phase says what the replication of a mailbox waits for.
+// phase is a state in a mailbox's replication state machine.
 type phase string
 
 const (
-	replicating   phase = ""               // for nothing; a new mailbox begins here
-	reseedPending phase = "reseed-pending" // for a report to the boundary, which may still rely on the damaged passive mailbox
-	suspended     phase = "suspended"      // for an administrator, because a sync could destroy mail
-	resuming      phase = "resuming"       // it is still suspended, but the reseed that would end this is scheduled
+	replicating   phase = ""               // normal operation, and the initial phase
+	reseedPending phase = "reseed-pending" // waiting to report damage, as the cluster may still rely on the passive mailbox
+	suspended     phase = "suspended"      // waiting for an admin, because syncing could destroy mail
+	resuming      phase = "resuming"       // still suspended, but the reseed that should lift the suspension is scheduled
 )
 
-// mailboxState is the phase of a mailbox, with the facts that outlast a change of phase. For example, a merge is still due after a
-// suspension that ends by itself, and the passive mailbox lacks old mail until its reseed is verified.
+// mailboxState holds a mailbox's phase, along with facts that persist across
+// transitions. For example, a merge is still due after a suspension clears on
+// its own, and the passive mailbox is missing old mail until its reseed has
+// been verified.
 type mailboxState struct {
 	Phase      phase `json:"Phase"`
-	NeedsMerge bool  `json:"NeedsMerge"` // the passive mailbox has been used, and its marker may be gone already
+	NeedsMerge bool  `json:"NeedsMerge"` // the passive mailbox was used; its marker may already be gone
 
-	Passive     Side   `json:"Passive"` // the server that Damage and a scheduled reseed concern
+	Passive     Side   `json:"Passive"` // the server that Damage and any scheduled reseed apply to
 	Damage      Damage `json:"Damage"`
-	IsOverLimit bool   `json:"IsOverLimit"` // it is suspended because of reseedsMax
+	IsOverLimit bool   `json:"IsOverLimit"` // suspended for reaching maxReseeds
 
-	IsEmptied [2]bool `json:"IsEmptied"` // by server: it was active, and had lost all mail, at the last comparison
-	IsOnlyOn  [2]bool `json:"IsOnlyOn"`  // by server: the other one has never got the mail, or has lost it all
+	IsEmptied [2]bool `json:"IsEmptied"` // by side: was active and had lost all mail at the last comparison
+	IsOnlyOn  [2]bool `json:"IsOnlyOn"`  // by side: the other server never received the mail, or lost all of it
 }
 
-// Damage says how much of its old mail a mailbox or a server lacks.
+// Damage describes how much previously stored mail a mailbox or server is missing.
 type Damage int
 
-// The degrees of damage.
+// Damage levels, in increasing order of severity.
 const (
 	Undamaged  Damage = iota
-	RolledBack        // it lacks some
-	Emptied           // it lacks all, or it is new
+	RolledBack        // some mail is missing
+	Emptied           // all mail is missing, or the mailbox or server is new
 )
 
 func (s *mailboxState) isSuspended() bool { return s.Phase == suspended || s.Phase == resuming }
 func (s *mailboxState) needsReseed() bool { return s.Phase == reseedPending || s.Phase == resuming }
 
-// needsRepair reports whether an earlier job has found something that a plain push cannot repair.
+// needsRepair reports whether an earlier job found a problem that a plain push
+// can't fix.
 func (s *mailboxState) needsRepair() bool {
 	return s.Phase != replicating || s.Damage != Undamaged || s.NeedsMerge
 }
 
-// event is a cause for a change of phase.
+// event triggers a transition between phases.
 type event int
 
 const (
-	syncUnsafe      event = iota // a sync or a reseed would destroy mail
-	syncSafe                     // a comparison of all messages has found no such danger
-	reseedScheduled              // the passive mailbox is damaged, or an administrator has decided
-	passiveReplaced              // the passive mailbox was archived, or the other server has become passive
+	syncUnsafe      event = iota // a sync or reseed would destroy mail
+	syncSafe                     // a comparison of all messages found no such risk
+	reseedScheduled              // the passive mailbox is damaged, or an admin has made a decision
+	passiveReplaced              // the passive mailbox was archived, or the servers swapped roles
 )
 
-// transitions has the next phase for each event. A phase that is not listed stays.
+// transitions maps an event and the current phase to the next phase. Unlisted
+// combinations leave the phase unchanged.
 var transitions = map[event]map[phase]phase{
 	syncUnsafe:      {replicating: suspended, reseedPending: suspended, resuming: suspended},
 	syncSafe:        {suspended: replicating, resuming: reseedPending},
@@ -63,7 +68,7 @@ var transitions = map[event]map[phase]phase{
 	passiveReplaced: {reseedPending: replicating, resuming: suspended},
 }
 
-// advance is the only function that changes the phase.
+// advance applies e. All phase changes must go through it.
 func (s *mailboxState) advance(e event) {
 	if next, exists := transitions[e][s.Phase]; exists {
 		s.Phase = next
@@ -73,29 +78,33 @@ func (s *mailboxState) advance(e event) {
 	}
 }
 
-// followRoles forgets the damage of a server that has become active. The next comparison judges that server by other rules.
-func (s *mailboxState) followRoles(passive Side) {
+// updateRoles records which server is passive. If the roles have swapped, it
+// clears the damage recorded for the server that's now active, because the next
+// comparison evaluates that server by different rules.
+func (s *mailboxState) updateRoles(passive Side) {
 	if s.Passive != passive {
 		s.Passive, s.Damage = passive, Undamaged
 		s.advance(passiveReplaced)
 	}
 }
 
-// noteDamage raises the known damage of a passive server.
-func (s *mailboxState) noteDamage(passive Side, d Damage) {
+// recordDamage records damage on the passive server. It never lowers the level.
+func (s *mailboxState) recordDamage(passive Side, d Damage) {
 	s.Passive, s.Damage = passive, max(s.Damage, d)
 }
 
-// noteCompared remembers whether a comparison has found that the active server has lost all mail.
-func (s *mailboxState) noteCompared(active Side, isEmptied bool) {
+// recordComparison records whether the latest comparison found that the active
+// server has lost all its mail.
+func (s *mailboxState) recordComparison(active Side, isEmptied bool) {
 	s.IsEmptied[active], s.IsEmptied[active.Other()] = isEmptied, false
 }
 
-func (s *mailboxState) noteOnlyOn(server Side)  { s.IsOnlyOn[server] = true }
-func (s *mailboxState) noteOverLimit()          { s.IsOverLimit = true }
-func (s *mailboxState) noteMergeDue(isDue bool) { s.NeedsMerge = isDue }
+func (s *mailboxState) markOnlyOn(server Side)   { s.IsOnlyOn[server] = true }
+func (s *mailboxState) markOverLimit()           { s.IsOverLimit = true }
+func (s *mailboxState) setNeedsMerge(isDue bool) { s.NeedsMerge = isDue }
 
-// noteVerified ends all repairs, because a push has made the mailboxes equal.
-func (s *mailboxState) noteVerified() {
+// markVerified clears the damage and any pending merge, once a push has made
+// the mailboxes identical.
+func (s *mailboxState) markVerified() {
 	s.Damage, s.NeedsMerge, s.IsOnlyOn = Undamaged, false, [2]bool{}
 }

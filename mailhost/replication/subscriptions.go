@@ -11,9 +11,10 @@ import (
 // name. Clients that only show subscribed folders would lose the folder after a
 // switchover, so we compare subscriptions ourselves.
 
-// repairSubscriptions makes one attempt to give the passive server the active
-// server's subscriptions, and records whether any of the given folders is still
-// missing. No mail is at risk, so a failure doesn't fail the job.
+// repairSubscriptions makes one attempt to copy the active server's
+// subscriptions to the passive server, and records whether any folder in
+// existing is still missing its subscription. No mail is at risk, so a failure
+// doesn't fail the job.
 func (j *job) repairSubscriptions(ctx context.Context, existing status) {
 	exists := func(name string) bool { return existing[name].GUID != "" }
 

@@ -9,17 +9,19 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
-// "doveadm sync" can report success without having copied everything, and takes a lost file for a deletion. So each push is verified.
+// This file verifies each push. "doveadm sync" can report success without
+// having copied everything, and it treats a lost file as a deletion.
 
-// verifyPush returns the status of the folders after a push, or an error if the push must not be recorded. It compares all messages
-// if isComparisonDue is set, or if the counters differ.
+// verifyPush checks the outcome of a push and returns the new folder status. If
+// it returns an error, the push must not be recorded. It compares all messages
+// if isComparisonDue is set or the folder counters differ.
 func (j *job) verifyPush(ctx context.Context, before folders, isComparisonDue bool) (after folders, err error) {
 	active, passive := j.active, j.passive
 	if after, err = j.readFolders(ctx); err != nil {
 		return after, err
 	}
 
-	// Look for harm that the run itself can have done.
+	// Check for damage that the sync itself may have done.
 	if err := j.reseedReplaced(ctx, before[active], after); err != nil {
 		return after, err
 	}
@@ -30,55 +32,64 @@ func (j *job) verifyPush(ctx context.Context, before folders, isComparisonDue bo
 		return after, err
 	}
 
-	// The user goes on working, so the passive server may have the state from before the run, or from after it.
-	hasSameShape := after[passive].hasShapeOf(before[active]) || after[passive].hasShapeOf(after[active])
-	if isComparisonDue || !hasSameShape {
+	// The user may have changed the mailbox during the sync, so the passive
+	// server can match the active one's status from either before or after it.
+	countersMatch := after[passive].hasSameCounters(before[active]) || after[passive].hasSameCounters(after[active])
+	if isComparisonDue || !countersMatch {
 		return after, j.compareMessages(ctx, before[active], after)
 	}
 	return after, nil
 }
 
-// checkNothingVanished returns errVanished if the active server may have lost mail since its status before. The counters also
-// suggest a loss after each "doveadm expunge", so the rules for damage decide.
+// checkNothingVanished returns errVanished if mail may have been lost during
+// the push. before is the active server's status before the push. The counters
+// alone can't tell a loss from a "doveadm expunge", so if they don't add up, it
+// runs the damage rules.
 func (j *job) checkNothingVanished(ctx context.Context, before status, after folders) error {
 	if after[j.active].isBehind(before) {
 		return errVanished
 	}
 
-	// countUnexplained is positive if more messages have left the user's folders than Expunged has gained.
+	// Everything that left the user's folders is accounted for in Expunged.
 	if after[j.active].countUnexplained(before) <= 0 {
 		return nil
 	}
-	if j.last.NeedsMerge { // the merge is repeated, because it may have carried a loss in either direction
+	if j.last.NeedsMerge { // redo the merge, which may have spread a loss in either direction
 		return errVanished
 	}
 
 	found, err := j.examine(ctx, after, trustingIndex)
 	isDamaged := found.isDamaged(j.active) || found.isDamaged(j.passive)
-	if isDamaged || len(found.own) > 0 {
+	if isDamaged || len(found.passiveOnly) > 0 {
 		return errVanished
 	}
 	return err
 }
 
-// hasShapeOf reports whether two servers have the same folders, with the same numbers of messages and of used UIDs.
-func (now status) hasShapeOf(other status) bool {
+// hasSameCounters reports whether both statuses have the same folders, with the
+// same identities, message counts and UIDNEXT values. It ignores modification
+// sequences.
+func (now status) hasSameCounters(other status) bool {
 	return maps.EqualFunc(now, other, func(a, b folder) bool {
 		a.HighestModSeq = b.HighestModSeq
 		return a == b
 	})
 }
 
-// compareMessages lists all messages, and returns errDiffers unless the passive server has the state that the
-// active one had at the time of the status before. after is the status after the push.
+// compareMessages lists all messages, and returns errDiffers unless the passive
+// server has caught up with before, the active server's status before the push.
+// after is the status of both servers after the push. On a retry, it also
+// reseeds the folders that differ.
 func (j *job) compareMessages(ctx context.Context, before status, after folders) error {
-	all, err := j.fetchOwn(ctx, BothSides, placeFields)
+	all, err := j.fetchOwn(ctx, BothSides, indexedFields)
 	if err != nil {
 		return err
 	}
 
-	// The first message of each personal folder shows whether the user has a further namespace. Errors are ignored, because this query
-	// also opens virtual folders and shared inboxes, whose trouble must not stop the copying.
+	// Fetch the first message in every personal folder, to find out whether the
+	// user has mail in another namespace. Ignore errors: this query also opens
+	// virtual folders and shared inboxes, and a problem there shouldn't block
+	// replication.
 	samples, _ := mailbox.Fetch[message](ctx, j.on(j.active), "mailbox", mailbox.FirstOfEachFolder(), mailbox.ShortListing)
 
 	now, err := j.readStatus(ctx, j.active, j.Patterns...)
@@ -88,7 +99,7 @@ func (j *job) compareMessages(ctx context.Context, before status, after folders)
 
 	for _, m := range samples {
 		isOwn := now[m.Folder].GUID != "" || before[m.Folder].GUID != ""
-		if !isOwn && !j.IsForeign(m.Folder) { // no job would copy such a folder
+		if !isOwn && !j.IsForeign(m.Folder) { // this folder would never be replicated
 			return fmt.Errorf("folder %s is outside the INBOX namespace", m.Folder)
 		}
 	}
@@ -100,17 +111,20 @@ func (j *job) compareMessages(ctx context.Context, before status, after folders)
 	return errors.Join(fmt.Errorf("%w: %s", errDiffers, difference), j.reseedDiverged(ctx, diverged))
 }
 
-// findDifference describes something that a push should have copied, or returns "". before and now are the status of the
-// active server before the push and after the listing. Changes between these two times need not have arrived.
+// findDifference describes a change that the push should have replicated but
+// didn't, or returns "" if there is none. before is the active server's status
+// before the push, and now is its status after the listing in all was taken.
+// Changes made in between don't have to have been replicated.
 //
-// If only messages differ, diverged has the affected passive folders.
+// If the folders match but some messages don't, diverged contains the affected
+// passive folders.
 func findDifference(before, now, passive status, all copies, active Side) (difference string, diverged status) {
 	was, is, copied := before.byGUID(), now.byGUID(), passive.byGUID()
 
 	// Compare the folders.
 	for guid, f := range was {
 		c := copied[guid]
-		hasKeptName := is[guid].Name == f.Name // otherwise the user has renamed or deleted it meanwhile
+		hasKeptName := is[guid].Name == f.Name // false if the user has since renamed or deleted it
 		isSameFolder := c.Name == f.Name && c.UIDValidity == f.UIDValidity
 		isUpToDate := f.UIDNext <= c.UIDNext && c.UIDNext <= is[guid].UIDNext
 		isEqual := isSameFolder && isUpToDate
@@ -121,21 +135,23 @@ func findDifference(before, now, passive status, all copies, active Side) (diffe
 	}
 
 	// Compare the messages.
-	stored := [2]map[place]*message{{}, {}}
+	stored := [2]map[copyKey]*message{{}, {}}
 	for i, m := range all {
-		stored[m.side][m.place()] = &all[i]
+		stored[m.side][m.key()] = &all[i]
 	}
 
 	diverged = status{}
 	for _, m := range all {
-		other, isOnBoth := stored[m.side.Other()][m.place()]
+		other, isOnBoth := stored[m.side.Other()][m.key()]
 		old, isKnown := was[m.FolderGUID]
 
-		// A message is missing if it was there before the push, or if the passive folder has passed its UID.
+		// The passive server must have a message that existed before the push,
+		// or whose UID is below the passive folder's UIDNEXT.
 		shouldBeCopied := m.side == active && m.UID < max(old.UIDNext, copied[m.FolderGUID].UIDNext)
 		isMissing := shouldBeCopied && !isOnBoth
 
-		// In a folder that the user has not touched meanwhile, each difference counts.
+		// If the user hasn't touched the folder since the push began, both
+		// copies must match exactly.
 		isUnchanged := isKnown && old == is[m.FolderGUID]
 		isEqual := isOnBoth && m.hasFlagsOf(*other)
 		isStale := isUnchanged && !isEqual

@@ -1,12 +1,16 @@
-// Package selftest is a smoke test. It tries the steps of a failover on one Dovecot: it lists the users, delivers a stamped
-// message twice, finds one copy, and raises UIDs. Our hook never keeps mail from being stored, so without a rehearsal it
-// would fail in silence.
+// Package selftest checks that the mechanisms behind a failover work on the
+// local Dovecot. [Run] lists the users, delivers a stamped message twice, and
+// verifies that only one copy was stored and, on a pair, that UIDs were bumped.
+// Mail is still stored if mailraft's hook fails, so without this test a broken
+// hook would go unnoticed.
 //
-// The mailbox belongs to a made-up user, who has the system user and the fields of a real one, and a temporary directory.
-// The running Dovecot never learns of that user, so there is no login and no address. Instead, the rehearsal
-// starts Dovecot's program lmtp with the site's settings and our installed hook, and answers its lookups by itself.
+// The test uses a temporary mailbox belonging to a fake user, who has the same
+// system user and userdb fields as a real one. The running Dovecot never learns
+// about this user, so nobody can log in as it or send it mail. Instead, we run
+// Dovecot's lmtp binary directly, with the site's configuration and the
+// installed hook, and serve its userdb lookups ourselves. We also run the imap
+// binary to verify that all of its plugins load.
 //
-// It also starts IMAP, to verify that all of its plugins load.
-//
-// It does not try the ports, a login, the site's Sieve scripts, or plugins that may write to other places, such as quota.
+// The test doesn't cover network listeners, real logins, the site's Sieve
+// scripts, or plugins that might write outside the mailbox, such as quota.
 package selftest

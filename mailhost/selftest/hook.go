@@ -13,21 +13,21 @@ import (
 	"mailraft/mailhost/hook"
 )
 
-// A delivery tries the hook as root. At some sites, a login runs it as another system user, who may be unable to read its settings
-// or to look up users. This file tries that.
-
-// tryLogin runs the hook as each such system user.
-func (r *rehearsal) tryLogin(ctx context.Context) error {
+// tryLoginHook runs the hook as each system user that a login would run it as.
+// The delivery test only covers running it as root, and an unprivileged user
+// may be unable to read the hook's settings or look up users.
+func (r *testRun) tryLoginHook(ctx context.Context) error {
 	for _, owner := range r.HookSettings.ScriptOwners {
 		if out, err := r.runHook(ctx, owner, "", hook.OpConfirm, "/bin/true"); err != nil {
-			return explainLogin(owner, out, err)
+			return loginHookError(owner, out, err)
 		}
 	}
 	if !r.HookSettings.IsLoginUnprivileged || !r.IsPair {
 		return nil
 	}
 
-	// The first step asks the real user database about the real user. The others raise the made-up mailbox again.
+	// The first step looks up the real user in the real userdb. The other two
+	// repeat the UID bump on the test mailbox.
 	owner := r.user.owner + ":" + cmp.Or(r.user.fields["lmtp"]["gid"], r.MailGID, r.serviceGID)
 	for _, step := range []struct {
 		home string
@@ -35,20 +35,21 @@ func (r *rehearsal) tryLogin(ctx context.Context) error {
 		user string
 	}{{"", mailbox.OpMarker, r.user.model}, {r.root(), mailbox.OpRelease, r.user.name}, {r.root(), mailbox.OpClaim, r.user.name}} {
 		if out, err := r.runHook(ctx, owner, step.home, step.op, step.user); err != nil {
-			return explainLogin(r.user.owner, out, err)
+			return loginHookError(r.user.owner, out, err)
 		}
 	}
 	return nil
 }
 
-func explainLogin(owner, output string, err error) error {
+func loginHookError(owner, output string, err error) error {
 	return fmt.Errorf("self-test could not run the login hook: %s; fix this for system user %s",
-		findCause(debugLine.ReplaceAllString(cmp.Or(output, err.Error()), "")), owner)
+		extractCause(debugLine.ReplaceAllString(cmp.Or(output, err.Error()), "")), owner)
 }
 
-// runHook runs the hook as USER:GROUP, or as root if owner is empty. It returns its output and its errors. A home below the directory
-// of the rehearsal selects the made-up user.
-func (r *rehearsal) runHook(ctx context.Context, owner, home string, op mailbox.Operation, arg string) (string, error) {
+// runHook runs the hook as owner, given as USER:GROUP, or as root if owner is
+// empty. It returns the combined stdout and stderr. If home is inside the
+// self-test directory, the hook acts on the test user.
+func (r *testRun) runHook(ctx context.Context, owner, home string, op mailbox.Operation, arg string) (string, error) {
 	args := []string{r.Hook(), string(op), arg}
 	if owner != "" {
 		args = append([]string{"chroot", "--userspec=" + owner, "--groups=", "/"}, args...)
@@ -60,10 +61,10 @@ func (r *rehearsal) runHook(ctx context.Context, owner, home string, op mailbox.
 	return string(out), err
 }
 
-func (r *rehearsal) hookLog() string { return filepath.Join(r.Dir, hook.RehearsalLog) }
+func (r *testRun) hookLog() string { return filepath.Join(r.Dir, hook.SelfTestLog) }
 
-// readHookLog returns the errors of the hook in the deliveries.
-func (r *rehearsal) readHookLog() string {
-	text, _ := os.ReadFile(r.hookLog()) // without it, the error only names no cause
+// readHookLog returns the errors that the hook logged during the test deliveries.
+func (r *testRun) readHookLog() string {
+	text, _ := os.ReadFile(r.hookLog()) // the log only adds detail to an error
 	return string(text)
 }

@@ -18,12 +18,12 @@ import (
 // test user's own mail_plugins field then keeps plugins such as last_login from
 // acting on the session. Running the binary directly needs no password and
 // bypasses the post-login scripts.
-func (r *rehearsal) tryIMAP(ctx context.Context) error {
+func (r *testRun) tryIMAP(ctx context.Context) error {
 	if r.IMAPProgram == "" {
 		return nil
 	}
 
-	args := append(r.listOptions("imap"), "-o", "rawlog_dir=", "-k", "-u", r.user.name) // -k keeps the environment
+	args := append(r.dovecotOptions("imap"), "-o", "rawlog_dir=", "-k", "-u", r.user.name) // -k keeps the environment
 	cmd := exec.CommandContext(ctx, r.IMAPProgram, args...)
 	cmd.Env = []string{"PATH=/usr/bin:/bin", "RESTRICT_SETEXTRAGROUPS=" + strings.Join(r.IMAPGroups, ",")}
 	cmd.Dir, cmd.WaitDelay = r.Dir, time.Second
@@ -48,5 +48,5 @@ func (r *rehearsal) tryIMAP(ctx context.Context) error {
 	if cmd.ProcessState == nil {
 		log = err.Error()
 	}
-	return fmt.Errorf("%w: %s; check mail_plugins and the other IMAP settings", dovecot.ErrIMAPBroken, findCause(log))
+	return fmt.Errorf("%w: %s; check mail_plugins and the other IMAP settings", dovecot.ErrIMAPBroken, extractCause(log))
 }

@@ -16,44 +16,46 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// The running LMTP service asks the site's user database, which must not know the made-up user. So this file starts the same
-// program with the same rights, and talks to it by its standard input and output.
+// The running LMTP service uses the site's userdb, which must not contain the
+// test user. So we start our own lmtp process with the same privileges, and
+// talk to it over stdin and stdout.
 
-// deliverTwice delivers a message, and repeats it as a failover does. It returns the log of that program.
-func (r *rehearsal) deliverTwice(ctx context.Context) (log string, err error) {
+// deliverTwice delivers a message, then delivers it again as a resubmission
+// after a failover would. It returns the lmtp process's log output.
+func (r *testRun) deliverTwice(ctx context.Context) (log string, err error) {
 	cmd := exec.CommandContext(ctx, r.Program, "-k", "-c", r.Config) // -k keeps the environment
-	noLimit := "lmtp_user_concurrency_limit=unlimited"               // a limit would need the running Dovecot
+	noLimit := "lmtp_user_concurrency_limit=unlimited"               // enforcing a limit requires the running Dovecot
 	if r.Version == "2.3" {
 		noLimit = "lmtp_user_concurrency_limit=0"
 	}
 	settings := []string{
 		"auth_socket_path=" + r.socket(), "stats_writer_socket_path=", "lmtp_proxy=no", "lmtp_rawlog_dir=", noLimit,
-		"lmtp_save_to_detail_mailbox=no", // the hyphen in the user's name may be a delimiter
+		"lmtp_save_to_detail_mailbox=no", // the hyphen in the username might be a recipient delimiter
 	}
 	for _, setting := range settings {
 		cmd.Args = append(cmd.Args, "-o", setting)
 	}
 
-	// Start the program with the rights of the service.
-	var messages strings.Builder
-	cmd.Env = r.listRights()
-	cmd.Dir, cmd.Stderr, cmd.WaitDelay = r.Dir, &messages, time.Second
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}                                 // keeps root's terminal from LMTP
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) } // also ends its children
+	// Start lmtp with the same privileges as the real service.
+	var stderr strings.Builder
+	cmd.Env = r.serviceEnv()
+	cmd.Dir, cmd.Stderr, cmd.WaitDelay = r.Dir, &stderr, time.Second
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}                                 // detach from root's terminal
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) } // kill the whole process group
 	input, errInput := cmd.StdinPipe()
 	output, errOutput := cmd.StdoutPipe()
 	if err := cmp.Or(errInput, errOutput, cmd.Start()); err != nil {
 		return "", err
 	}
 
-	// Send the commands, up to the first failure.
+	// Send the commands, stopping at the first failure.
 	replies := textproto.NewReader(bufio.NewReader(output))
 	_, _, err = replies.ReadResponse(220)
-	for _, command := range r.listCommands() {
+	for _, command := range r.lmtpCommands() {
 		if err != nil {
 			break
 		}
-		fmt.Fprintf(input, "%s\r\n", command) // the reply shows a failure
+		fmt.Fprintf(input, "%s\r\n", command) // a write error shows up as a missing reply
 
 		var code int
 		var text string
@@ -64,15 +66,16 @@ func (r *rehearsal) deliverTwice(ctx context.Context) (log string, err error) {
 	}
 
 	input.Close()
-	_ = cmd.Wait() // the replies and the mailbox show the result
+	_ = cmd.Wait() // only the replies and the mailbox contents matter
 	if err != nil {
 		err = fmt.Errorf("LMTP replied %w", err)
 	}
-	return messages.String(), err
+	return stderr.String(), err
 }
 
-// listCommands returns the client's part of the session. Its sender is empty, so that Dovecot sends no reply or rejection.
-func (r *rehearsal) listCommands() []string {
+// lmtpCommands returns the client's side of the LMTP session. It uses the null
+// sender so that Dovecot won't send an auto-reply or rejection.
+func (r *testRun) lmtpCommands() []string {
 	commands := []string{"LHLO localhost"}
 	stamp := mail.Stamp{ID: mail.NewID(mail.At(time.Now()), 1, 1), Activation: 1}
 	for _, stamp.Repeated = range []bool{false, true} {
@@ -82,8 +85,9 @@ func (r *rehearsal) listCommands() []string {
 	return append(commands, "QUIT")
 }
 
-// listRights returns the environment by which Dovecot's master process would give the service lmtp its user and its groups.
-func (r *rehearsal) listRights() []string {
+// serviceEnv returns the environment that Dovecot's master process would use to
+// set the lmtp service's user and groups.
+func (r *testRun) serviceEnv() []string {
 	env := []string{"PATH=/usr/bin:/bin", "RESTRICT_SETEXTRAGROUPS=" + strings.Join(r.ExtraGroups, ",")}
 	if r.User == "" {
 		return env
@@ -91,8 +95,9 @@ func (r *rehearsal) listRights() []string {
 	return append(env, "RESTRICT_USER="+r.User, "RESTRICT_SETUID="+r.serviceUID, "RESTRICT_SETGID="+r.serviceGID)
 }
 
-// readServiceIDs finds the numbers of the user and the group of the service lmtp, unless it runs as root.
-func (r *rehearsal) readServiceIDs(ctx context.Context) error {
+// readServiceIDs looks up the lmtp service's numeric UID and GID. It does
+// nothing if the service runs as root.
+func (r *testRun) readServiceIDs(ctx context.Context) error {
 	if r.User == "" {
 		return nil
 	}

@@ -19,56 +19,62 @@ import (
 	"mailraft/mailhost/hook"
 )
 
-// A rehearsal needs a user, but must not add one to the site's user database. This file makes one up after the model of a real
-// user, creates its directory, and answers Dovecot's lookups on a socket in that directory.
+// The self-test needs a user, but must not add one to the site's userdb. This
+// file creates a fake user modeled on a real one, sets up a temporary directory
+// for it, and serves Dovecot's userdb lookups from a socket in that directory.
 
-// madeUpUser is the owner of the mailbox of a rehearsal.
-type madeUpUser struct {
+// A testUser is the fake user who owns the test mailbox.
+type testUser struct {
 	name   string
-	model  string                       // the real user that has lent its fields
-	owner  string                       // the system user, as a name or a number
-	fields map[string]map[string]string // of the model, by protocol
+	model  string                       // the real user whose userdb fields we copied
+	owner  string                       // system user that owns the mail, as a name or UID
+	fields map[string]map[string]string // the model's userdb fields, by protocol
 }
 
-// standInScript replaces each Sieve script of the site, because those may redirect or pipe mail. Like a rule for spam, it files
-// the message. So the mailbox gets a second copy if a script of the site runs before ours, or for discarded mail.
-const standInScript = `require "fileinto"; fileinto "INBOX";`
+// stubScript replaces each of the site's Sieve scripts, which might redirect or
+// pipe mail. It files the message, as a spam rule would. That way, we'll find a
+// second copy if a site script runs before ours, or runs even though ours
+// discarded the message.
+const stubScript = `require "fileinto"; fileinto "INBOX";`
 
-// root returns the directory that the made-up user can write. Only root can write the directory above.
-func (r *rehearsal) root() string { return filepath.Join(r.Dir, "files") }
+// root returns the directory that the test user can write to. Its parent is
+// writable only by the superuser.
+func (r *testRun) root() string { return filepath.Join(r.Dir, "files") }
 
-func (r *rehearsal) socket() string { return filepath.Join(r.Dir, hook.RehearsalSocket) }
+func (r *testRun) socket() string { return filepath.Join(r.Dir, hook.SelfTestSocket) }
 
-// chooseUser makes up the user after a model.
-func (r *rehearsal) chooseUser(ctx context.Context) error {
+// chooseUser picks a real user as a model and initializes r.user from it.
+func (r *testRun) chooseUser(ctx context.Context) error {
 	model, forLMTP, err := r.chooseModel(ctx)
 	if err != nil {
 		return err
 	}
-	forDoveadm, err := r.lookUp(ctx, model, "doveadm")
+	forDoveadm, err := r.lookupUser(ctx, model, "doveadm")
 	if err != nil {
 		return err
 	}
-	forIMAP, err := r.lookUp(ctx, model, "imap")
+	forIMAP, err := r.lookupUser(ctx, model, "imap")
 	if err != nil { // this user may be allowed to receive mail but not to use IMAP
 		forIMAP = forLMTP
 	}
 
-	r.user = madeUpUser{
+	r.user = testUser{
 		name:   "mailraft-rehearsal",
 		model:  model,
 		owner:  cmp.Or(forLMTP["uid"], r.MailUID, r.User, "root"),
 		fields: map[string]map[string]string{"lmtp": forLMTP, "doveadm": forDoveadm, "imap": forIMAP},
 	}
-	if _, domain, hasDomain := strings.Cut(model, "@"); hasDomain { // settings can depend on it
+	if _, domain, hasDomain := strings.Cut(model, "@"); hasDomain { // settings may depend on the domain
 		r.user.name += "@" + domain
 	}
 	return nil
 }
 
-// chooseModel returns the last user of a sample that has the most common system user, and its fields for LMTP. The list can
-// have disabled accounts. With Debian's settings, it also begins with system accounts that get no mail, such as nobody.
-func (r *rehearsal) chooseModel(ctx context.Context) (model string, fields map[string]string, err error) {
+// chooseModel samples the user list and returns the last user with the most
+// common UID, along with that user's userdb fields for LMTP. We can't just take
+// the first user: the list may include disabled accounts, and on Debian it
+// starts with system accounts that get no mail, such as nobody.
+func (r *testRun) chooseModel(ctx context.Context) (model string, fields map[string]string, err error) {
 	users, err := r.Server().ListUsers(ctx)
 	if err != nil {
 		return "", nil, err
@@ -76,14 +82,14 @@ func (r *rehearsal) chooseModel(ctx context.Context) (model string, fields map[s
 
 	countByUID := map[string]int{}
 	for _, user := range dovecot.SampleUsers(users) {
-		var own map[string]string
-		if own, err = r.lookUp(ctx, user, "lmtp"); err != nil {
+		var userFields map[string]string
+		if userFields, err = r.lookupUser(ctx, user, "lmtp"); err != nil {
 			continue
 		}
 
-		countByUID[own["uid"]]++
-		if model == "" || countByUID[own["uid"]] >= countByUID[fields["uid"]] {
-			model, fields = user, own
+		countByUID[userFields["uid"]]++
+		if model == "" || countByUID[userFields["uid"]] >= countByUID[fields["uid"]] {
+			model, fields = user, userFields
 		}
 	}
 
@@ -93,8 +99,9 @@ func (r *rehearsal) chooseModel(ctx context.Context) (model string, fields map[s
 	return model, fields, nil
 }
 
-// lookUp returns the fields of a real user. It does not open the mailbox.
-func (r *rehearsal) lookUp(ctx context.Context, user, protocol string) (map[string]string, error) {
+// lookupUser returns a real user's userdb fields for protocol, without opening
+// the mailbox.
+func (r *testRun) lookupUser(ctx context.Context, user, protocol string) (map[string]string, error) {
 	condition := "protocol=" + protocol
 	if r.Version == "2.3" {
 		condition = "service=" + protocol
@@ -113,14 +120,16 @@ func (r *rehearsal) lookUp(ctx context.Context, user, protocol string) (map[stri
 	return fields, err
 }
 
-// prepare creates the directory of the rehearsal, and begins to answer lookups. It first removes the files of a killed rehearsal.
-func (r *rehearsal) prepare(ctx context.Context) (cleanUp func(), err error) {
+// prepare takes the self-test lock, creates the test directory and starts
+// serving userdb lookups. It first removes any files left by a killed run. The
+// caller must call cleanUp when it's done.
+func (r *testRun) prepare(ctx context.Context) (cleanUp func(), err error) {
 	lock, err := r.lock(ctx)
 	if err != nil {
 		return nil, err
 	}
 	removeAll := func() {
-		_ = os.RemoveAll(r.Dir) // the next rehearsal tries again, and reports a failure
+		_ = os.RemoveAll(r.Dir) // the next run retries this and reports any error
 		lock.Close()
 	}
 
@@ -139,7 +148,8 @@ func (r *rehearsal) prepare(ctx context.Context) (cleanUp func(), err error) {
 		removeAll()
 	}
 
-	// The fields of the model can have secrets, so other system users must not reach the socket.
+	// The model's fields may include secrets, so keep other system users away
+	// from the socket.
 	_, err = doveadm.RunProgram(ctx, "chown", "-hR", "--", r.user.owner, r.root(), r.socket())
 	if err := errors.Join(err, os.Chmod(r.socket(), 0o600), os.Chmod(r.Dir, 0o755)); err != nil {
 		cleanUp()
@@ -150,37 +160,40 @@ func (r *rehearsal) prepare(ctx context.Context) (cleanUp func(), err error) {
 	return cleanUp, nil
 }
 
-// createFiles fills the directory while only root can enter it. It returns the reply to a lookup for each protocol.
-func (r *rehearsal) createFiles() (replies map[string]string, err error) {
+// createFiles recreates and populates the test directory, leaving it accessible
+// only to root. It returns the userdb reply for each protocol.
+func (r *testRun) createFiles() (replies map[string]string, err error) {
 	if err := errors.Join(os.RemoveAll(r.Dir), os.Mkdir(r.Dir, 0o700), os.Mkdir(r.root(), 0o700)); err != nil {
 		return nil, err
 	}
 
-	standIn := filepath.Join(r.root(), "site.sieve")
-	for path, text := range map[string]string{filepath.Join(r.Dir, hook.RoleFile): role, r.hookLog(): "", standIn: standInScript} {
+	stubPath := filepath.Join(r.root(), "site.sieve")
+	for path, text := range map[string]string{filepath.Join(r.Dir, hook.RoleFile): testRole, r.hookLog(): "", stubPath: stubScript} {
 		err = errors.Join(err, os.WriteFile(path, []byte(text), 0o644), os.Chmod(path, 0o644))
 	}
 
 	replies = map[string]string{}
-	for protocol, own := range r.user.fields {
-		fields, paths := r.Confine(protocol, own, r.root(), standIn)
+	for protocol, userFields := range r.user.fields {
+		fields, paths := r.Confine(protocol, userFields, r.root(), stubPath)
 		replies[protocol] = formatReply(r.user.name, fields)
 
 		err = errors.Join(err, os.MkdirAll(fields["home"], 0o700))
-		for _, path := range paths { // Dovecot would not create the directory of an mbox, such as /var/mail
+		for _, path := range paths { // Dovecot won't create an mbox's parent directory, such as /var/mail
 			err = errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700))
 		}
 	}
 	return replies, err
 }
 
-// formatReply returns a user in the format of Dovecot's master protocol.
+// formatReply encodes a user and its fields for a USER reply in Dovecot's auth
+// master protocol.
 func formatReply(user string, fields map[string]string) string {
 	escape := strings.NewReplacer("\x01", "\x011", "\t", "\x01t", "\r", "\x01r", "\n", "\x01n")
 
 	reply := user
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
-		// A user database gives numbers. A name comes from the settings, which still apply.
+		// A userdb reply must use numeric IDs. A name can only have come from
+		// Dovecot's settings, which still apply, so omit it.
 		isID := name == "uid" || name == "gid"
 		if _, err := strconv.Atoi(fields[name]); isID && err != nil {
 			continue
@@ -190,19 +203,21 @@ func formatReply(user string, fields map[string]string) string {
 	return reply
 }
 
-// serveLookups answers each lookup with the made-up user, until the listener is closed.
+// serveLookups responds to every userdb lookup with the test user, until
+// listener is closed.
 func serveLookups(listener net.Listener, replies map[string]string) {
 	for {
 		c, err := listener.Accept()
 		if err != nil {
 			return
 		}
-		go answerLookups(c, replies)
+		go serveLookupConn(c, replies)
 	}
 }
 
-// answerLookups serves one program of Dovecot. A request is a line such as "USER 1 anna service=lmtp", with tabs.
-func answerLookups(c net.Conn, replies map[string]string) {
+// serveLookupConn handles a connection from one Dovecot process. Each request
+// is a tab-separated line such as "USER 1 anna service=lmtp".
+func serveLookupConn(c net.Conn, replies map[string]string) {
 	defer c.Close()
 	fmt.Fprintf(c, "VERSION\t1\t2\nSPID\t%d\n", os.Getpid())
 

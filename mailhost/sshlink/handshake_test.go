@@ -17,7 +17,8 @@ func mustDeriveKey(t *testing.T, secret string) ssh.Signer {
 	return key
 }
 
-// connectEnds returns both ends of a connection. net.Pipe does not do, because both ends of SSH begin by writing.
+// connectEnds returns both ends of a TCP connection. net.Pipe would deadlock,
+// because both sides of an SSH handshake start by writing.
 func connectEnds(t *testing.T) (client, server net.Conn) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -35,18 +36,18 @@ func connectEnds(t *testing.T) (client, server net.Conn) {
 	return client, server
 }
 
-func TestClientRefusesAServerWithAnotherKey(t *testing.T) {
+func TestClientRejectsAServerWithAnotherKey(t *testing.T) {
 	own := mustDeriveKey(t, "ours")
 	impostor := &ssh.ServerConfig{NoClientAuth: true}
 	impostor.AddHostKey(mustDeriveKey(t, "theirs"))
 	client, server := connectEnds(t)
 	go func() { _, _, _, _ = ssh.NewServerConn(server, impostor) }()
-	if _, _, err := logIn(client, own); !errors.Is(err, ErrSecret) {
+	if _, _, err := clientHandshake(client, own); !errors.Is(err, ErrSecret) {
 		t.Errorf("the handshake returns %v, want %v", err, ErrSecret)
 	}
 }
 
-func TestServerRefusesAClientWithAnotherKey(t *testing.T) {
+func TestServerRejectsAClientWithAnotherKey(t *testing.T) {
 	own := mustDeriveKey(t, "ours")
 	impostor := &ssh.ClientConfig{
 		Auth:            []ssh.AuthMethod{ssh.PublicKeys(mustDeriveKey(t, "theirs"))},
@@ -54,7 +55,7 @@ func TestServerRefusesAClientWithAnotherKey(t *testing.T) {
 	}
 	client, server := connectEnds(t)
 	go func() { _, _, _, _ = ssh.NewClientConn(client, "", impostor) }()
-	if _, _, err := acceptClient(server, own); err == nil {
+	if _, _, err := serverHandshake(server, own); err == nil {
 		t.Error("the server accepts the client")
 	}
 }

@@ -1,9 +1,14 @@
-// Package sshlink is the one SSH server and client (RFC 4251) between the two servers of a pair. It carries remote procedure calls,
-// and forwards ports for "doveadm sync". Each service of net/rpc has a channel of its own, whose type is the name of the service.
+// Package sshlink implements the SSH connection (RFC 4251) between the two
+// servers of a pair. It carries net/rpc calls and forwards ports for "doveadm
+// sync". Each server runs a [Server], and uses [Config.Dial] to open a [Conn]
+// to the other. Every RPC service gets its own SSH channel, with the service
+// name as the channel type.
 //
-// The link gives root on the other server, so its key comes from the secret of the pair, which no member knows. The cluster port
-// cannot replace it, because the witness has the key of the CA. Neither can Dovecot's own TLS: it is off for all ports if a site
-// has "ssl = no", its certificates must name the addresses of the hosts, and doveadm has only one list of CAs.
+// The link grants root access to the other server, so its key is derived from
+// the pair's shared secret, which no member knows. We can't use the cluster
+// port, because the witness has the CA's key. Dovecot's own TLS won't do
+// either: "ssl = no" disables it on every port, its certificates would have to
+// name the hosts' addresses, and doveadm has only one list of trusted CAs.
 package sshlink
 
 import (
@@ -20,34 +25,38 @@ import (
 	"mailraft/internal/system"
 )
 
-// Port is the doveadm port of a server.
+// A Port identifies a server's doveadm listener.
 type Port struct {
-	Listen string // its address; empty: all addresses
+	Listen string // listen address; empty means all
 	Number int
 }
 
-// LinkNumber returns the port of the link, which follows the doveadm port.
+// LinkNumber returns the link's port number, which is the doveadm port plus one.
 func (p Port) LinkNumber() int { return p.Number + 1 }
 
-// Config is what one end of the link must know.
+// Config configures one end of the link.
 type Config struct {
-	Port   Port // of this host
+	Port   Port // this host's doveadm port
 	Secret string
-	// Addresses are those at which the server answers, in the form of Dovecot's setting "listen". Empty means all.
+	// Addresses lists the local addresses on which the server accepts
+	// connections, in the format of Dovecot's "listen" setting. Empty means
+	// all.
 	Addresses string
 }
 
-// Conn is a connection to the other server. It is safe for concurrent use.
+// A Conn is a connection to the other server. It is safe for concurrent use.
 type Conn struct {
 	tunnel
 	conn net.Conn
 
 	mu      sync.Mutex
-	clients map[string]*rpc.Client // by the name of the service
+	clients map[string]*rpc.Client // by service name
 }
 
-// Dial connects to the other server. peer is HOST:PORT of its doveadm port, or only HOST if both servers have the same port.
-// Dial returns ErrSecret if that server has another secret. ctx limits only the handshake.
+// Dial connects to the other server. peer is the host:port of its doveadm
+// listener, or just the host if both servers use the same port. The error wraps
+// [ErrSecret] if the secrets don't match. Once Dial has returned, canceling ctx
+// has no effect on the connection.
 func (c Config) Dial(ctx context.Context, peer string) (*Conn, error) {
 	key, err := deriveKey(c.Secret)
 	if err != nil {
@@ -57,7 +66,7 @@ func (c Config) Dial(ctx context.Context, peer string) (*Conn, error) {
 	port := c.Port
 	if host, number, err := net.SplitHostPort(peer); err == nil {
 		peer = host
-		port.Number, _ = strconv.Atoi(number) // the connection fails without a number
+		port.Number, _ = strconv.Atoi(number) // an invalid port makes the connection fail
 	}
 	conn, err := system.Dial(ctx, net.JoinHostPort(peer, strconv.Itoa(port.LinkNumber())), peerTimeout)
 	if err != nil {
@@ -65,12 +74,12 @@ func (c Config) Dial(ctx context.Context, peer string) (*Conn, error) {
 	}
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 
-	secured, channels, err := logIn(conn, key)
+	sshConn, channels, err := clientHandshake(conn, key)
 	if err != nil {
-		return nil, err // the handshake has closed conn
+		return nil, err // a failed handshake closes conn
 	}
 
-	t := tunnel{ssh: secured, own: c.Port, meters: new(sync.Map)}
+	t := tunnel{ssh: sshConn, doveadm: c.Port, meters: new(sync.Map)}
 	go func() {
 		for request := range channels {
 			t.connectDoveadm(request)
@@ -79,7 +88,7 @@ func (c Config) Dial(ctx context.Context, peer string) (*Conn, error) {
 	return &Conn{tunnel: t, conn: conn, clients: map[string]*rpc.Client{}}, nil
 }
 
-// Call calls a method on the other server, over a new connection.
+// Call dials peer, calls method and closes the connection.
 func (c Config) Call(ctx context.Context, peer, method string, request, reply any) error {
 	conn, err := c.Dial(ctx, peer)
 	if err != nil {
@@ -89,7 +98,9 @@ func (c Config) Call(ctx context.Context, peer, method string, request, reply an
 	return conn.Call(ctx, method, request, reply)
 }
 
-// Call calls a method on the other server. If ctx ends meanwhile, it closes the connection, because only that cancels a call.
+// Call calls method, given as "Service.Method", on the other server. An error
+// from the method itself is returned as an [rpc.ServerError]. Canceling ctx
+// closes the whole connection, since net/rpc has no other way to abort a call.
 func (c *Conn) Call(ctx context.Context, method string, request, reply any) error {
 	defer context.AfterFunc(ctx, func() { c.Close() })()
 
@@ -118,11 +129,12 @@ func (c *Conn) openClient(service string) (*rpc.Client, error) {
 	return c.clients[service], nil
 }
 
-// Close ends the connection and its calls. It discards a request that has not left this host yet. The kernel would otherwise
-// deliver it when a cut link heals, after the requests of a newer connection.
+// Close closes the connection and aborts any pending calls. It discards unsent
+// data. Otherwise the kernel could deliver an old request when a network
+// partition heals, after the requests from a newer connection.
 func (c *Conn) Close() error {
 	if tcp, isTCP := c.conn.(*net.TCPConn); isTCP {
-		_ = tcp.SetLinger(0) // fails only if the connection is closed already
+		_ = tcp.SetLinger(0) // only fails if already closed
 	}
 	return c.conn.Close()
 }

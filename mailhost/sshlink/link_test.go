@@ -18,7 +18,7 @@ func (echo) Repeat(word string, reply *string) error {
 	return nil
 }
 
-func TestLinkWaitsForItsPortAndFollowsTheSecret(t *testing.T) {
+func TestLinkWaitsForItsPortAndReloadsTheSecret(t *testing.T) {
 	reloadInterval = time.Millisecond
 	squatter, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -54,7 +54,7 @@ func TestLinkWaitsForItsPortAndFollowsTheSecret(t *testing.T) {
 	}
 }
 
-func TestLinkAnswersOnlyAtTheAddressesOfDovecot(t *testing.T) {
+func TestLinkRespondsOnlyOnDovecotsAddresses(t *testing.T) {
 	answersOnLoopback := map[string]bool{
 		"*, ::": true, "*": true, "192.0.2.11 127.0.0.1": true, "localhost": true,
 		"192.0.2.11, 127.0.0.2": false, "[::]": false,

@@ -19,38 +19,44 @@ import (
 	"golang.org/x/crypto/ssh"
 )
 
-// reloadInterval is the time after which the link follows a new secret or port, or tries a taken port again. Tests shorten it.
+// reloadInterval is how often the server checks for a new configuration, or
+// retries after failing to listen. Tests shorten it.
 var reloadInterval = 15 * time.Second
 
-// Server is the listening end of the link.
+// A Server is the listening end of the link.
 type Server struct {
 	Logger hclog.Logger
-	// ReadConfig is called regularly. If it fails, the server keeps its last settings.
+	// ReadConfig is polled for configuration changes. If it fails, the server
+	// keeps its current configuration.
 	ReadConfig func(context.Context) (Config, error)
-	// Methods has the services that all connections share.
+	// Methods serves the RPC services that are shared by all connections.
 	Methods *rpc.Server
-	// Subsystems has the services that need to know their connection, by name.
+	// Subsystems holds the handlers for services that need per-connection
+	// state, by service name. They take precedence over Methods.
 	Subsystems map[string]Subsystem
 }
 
-// Subsystem serves one channel, which the host with the address from has opened. ctx ends with the connection.
+// A Subsystem serves one SSH channel. from is the client's IP address, and ctx
+// is canceled when the connection closes.
 type Subsystem func(ctx context.Context, channel io.ReadWriteCloser, from string)
 
-// Serve answers the other server until ctx ends.
+// Serve accepts connections from the other server until ctx is canceled. When
+// the configuration changes, it closes all connections and listens again.
+// Errors are logged and retried.
 func (s Server) Serve(ctx context.Context) {
-	var open Config
+	var active Config
 	var hasWarned bool
 	stop := func() {}
 
 	for {
-		// open has the settings with which the port is open now. It is zero after a failure to listen, so that the next pass
-		// retries.
+		// active is the configuration that we're listening with. It's zero
+		// after a failed listen, so that the next iteration retries.
 		wanted, err := s.ReadConfig(ctx)
-		if err == nil && wanted != open {
+		if err == nil && wanted != active {
 			stop()
-			open = Config{}
+			active = Config{}
 			if stop, err = s.listen(wanted); err == nil {
-				open = wanted
+				active = wanted
 			}
 		}
 
@@ -69,7 +75,9 @@ func (s Server) Serve(ctx context.Context) {
 	}
 }
 
-// listen opens the port. The function that it returns, also with an error, closes the port, and waits for the subsystems.
+// listen starts accepting connections. The stop function closes the listener
+// and all connections, and waits for their subsystems to return. It's never
+// nil, even on error.
 func (s Server) listen(c Config) (stop func(), err error) {
 	key, err := deriveKey(c.Secret)
 	if err != nil {
@@ -84,18 +92,22 @@ func (s Server) listen(c Config) (stop func(), err error) {
 		return func() {}, err
 	}
 
-	// The number of handshakes has no limit, because strangers could use it up. Each ends after secretTimeout.
+	// Don't limit concurrent handshakes, or untrusted clients could use up the
+	// slots and lock out the other server. serverHandshakeTimeout bounds each
+	// one instead.
 	var running sync.WaitGroup
 	ctx, cancel := context.WithCancel(context.Background())
 	running.Go(func() {
 		for ctx.Err() == nil {
 			conn, err := listener.Accept()
 			if err != nil {
-				await.Sleep(ctx, 100*time.Millisecond) // the process may have run out of file descriptors
+				await.Sleep(ctx, 100*time.Millisecond) // we may be out of file descriptors
 				continue
 			}
 
-			// One socket serves all addresses, because some may not exist yet. The site's firewall may guard only those of Dovecot.
+			// Filter by local address, because the site's firewall may only
+			// protect the addresses that Dovecot listens on. We can't bind to
+			// them individually, since some may not exist yet.
 			local := conn.LocalAddr().(*net.TCPAddr).AddrPort().Addr().Unmap().WithZone("")
 			if !slices.ContainsFunc(networks, func(n netip.Prefix) bool { return n.Contains(local) }) {
 				conn.Close()
@@ -112,7 +124,8 @@ func (s Server) listen(c Config) (stop func(), err error) {
 	}, nil
 }
 
-// resolveAddresses returns the networks that Config.Addresses names.
+// resolveAddresses converts a Config.Addresses list to prefixes. A wildcard
+// address covers its entire address family.
 func resolveAddresses(list string) (networks []netip.Prefix, err error) {
 	normalizer := strings.NewReplacer("*", net.IPv4zero.String(), ",", " ", "[", "", "]", "")
 	for name := range strings.FieldsSeq(normalizer.Replace(cmp.Or(list, "*, ::"))) {
@@ -122,7 +135,7 @@ func resolveAddresses(list string) (networks []netip.Prefix, err error) {
 		}
 
 		for _, text := range addrs {
-			addr, _ := netip.ParseAddr(text) // the resolver has printed it
+			addr, _ := netip.ParseAddr(text) // the resolver only returns valid addresses
 			bits := addr.BitLen()
 			if addr.IsUnspecified() {
 				bits = 0
@@ -133,19 +146,20 @@ func resolveAddresses(list string) (networks []netip.Prefix, err error) {
 	return networks, nil
 }
 
-// serveClient serves the channels of one connection, if the client has the key.
-func (s Server) serveClient(ctx context.Context, conn net.Conn, key ssh.Signer, own Port) {
+// serveClient authenticates a client and serves its channels until the
+// connection closes or ctx is canceled.
+func (s Server) serveClient(ctx context.Context, conn net.Conn, key ssh.Signer, doveadmPort Port) {
 	var subsystems sync.WaitGroup
 	defer subsystems.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	context.AfterFunc(ctx, func() { conn.Close() })
 
-	secured, channels, err := acceptClient(conn, key)
+	sshConn, channels, err := serverHandshake(conn, key)
 	if err != nil {
-		return // a check of the port, or a client with another secret, which reports that itself
+		return // a port probe, or a client with the wrong secret, which will report the error
 	}
-	t := tunnel{ssh: secured, own: own, meters: new(sync.Map)}
+	t := tunnel{ssh: sshConn, doveadm: doveadmPort, meters: new(sync.Map)}
 	from, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
 
 	for request := range channels {
@@ -159,7 +173,7 @@ func (s Server) serveClient(ctx context.Context, conn net.Conn, key ssh.Signer, 
 		case err != nil:
 			return
 		case kind == forwardChannel:
-			go t.forwardForClient(channel)
+			go t.serveForward(channel)
 		case s.Subsystems[kind] != nil:
 			subsystems.Go(func() { s.Subsystems[kind](ctx, channel, from) })
 		default:
@@ -168,14 +182,16 @@ func (s Server) serveClient(ctx context.Context, conn net.Conn, key ssh.Signer, 
 	}
 }
 
-// ServeCalls serves the methods of a receiver on a stream until the client hangs up. It then calls cancel, and waits for the
-// running calls. net/rpc alone would never tell them that their client is gone.
+// ServeCalls serves receiver's RPC methods on stream. When the client
+// disconnects, it calls cancel and waits for any running calls to return. On
+// its own, net/rpc would never tell them that the client is gone.
 func ServeCalls(stream io.ReadWriteCloser, service string, receiver any, cancel context.CancelFunc) {
 	server := rpc.NewServer()
-	_ = server.RegisterName(service, receiver) // fails only for a type without methods
+	_ = server.RegisterName(service, receiver) // only fails if the type has no RPC methods
 	server.ServeConn(cancelingStream{ReadWriteCloser: stream, cancel: cancel})
 }
 
+// A cancelingStream calls cancel as soon as a read fails.
 type cancelingStream struct {
 	io.ReadWriteCloser
 	cancel context.CancelFunc

@@ -13,26 +13,29 @@ import (
 	"golang.org/x/crypto/ssh"
 )
 
-// "doveadm sync" needs a TCP port as its destination. So each run gets a port on loopback that leads to the doveadm port of the
-// other server, as with "ssh -L" and "ssh -R". A local user gains nothing by that port, because Dovecot asks for the secret.
+// "doveadm sync" needs a TCP port to connect to. For each run, we forward a
+// temporary loopback port to the other server's doveadm port, like "ssh -L" or
+// "ssh -R". Local users can't abuse the port, because Dovecot still requires
+// the shared secret.
 
-// These types of channels carry no calls.
+// Channel types for port forwarding. Any other type names an RPC service.
 const (
-	doveadmChannel = "doveadm" // leads to the doveadm port of the end that accepts it; its extra data is the forwarded port
-	forwardChannel = "forward" // the server sends a line with the address of a forwarded port, and the client one when it is done
+	doveadmChannel = "doveadm" // connects to the accepting end's doveadm port; extra data is the forwarded address
+	forwardChannel = "forward" // the server sends a line with the forwarded address; the client replies when done
 )
 
-// tunnel is either end of a connection.
+// A tunnel provides port forwarding for either end of an SSH connection.
 type tunnel struct {
-	ssh    ssh.Conn
-	own    Port
-	meters *sync.Map // has the Meter of each call of ForwardRemote, by the address of its port
+	ssh     ssh.Conn
+	doveadm Port
+	meters  *sync.Map // Meter for each active ForwardRemote call, by forwarded address
 }
 
-// Meter counts the traffic of a forwarded port, in bytes. It may be nil, and must be safe for concurrent use.
+// A Meter is called with the number of bytes relayed through a forwarded port,
+// in either direction. It may be nil, and must be safe for concurrent use.
 type Meter func(bytes int)
 
-// Write implements io.Writer.
+// Write implements io.Writer by counting data and discarding it.
 func (m Meter) Write(data []byte) (int, error) {
 	if m != nil {
 		m(len(data))
@@ -40,25 +43,29 @@ func (m Meter) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-// ForwardLocal calls use with a port on this host that leads to the other Dovecot, and returns its error.
-func (t tunnel) ForwardLocal(meter Meter, use func(addr string) error) error {
-	entrance, err := net.Listen("tcp", "127.0.0.1:0")
+// ForwardLocal forwards a loopback port on this host to the other server's
+// doveadm port, and calls fn with its address. When fn returns, it closes the
+// port and returns fn's error.
+func (t tunnel) ForwardLocal(meter Meter, fn func(addr string) error) error {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return err
 	}
-	defer entrance.Close()
+	defer listener.Close()
 
 	go func() {
-		for conn, err := entrance.Accept(); err == nil; conn, err = entrance.Accept() {
-			channel, _, err := t.ssh.OpenChannel(doveadmChannel, []byte(entrance.Addr().String()))
+		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
+			channel, _, err := t.ssh.OpenChannel(doveadmChannel, []byte(listener.Addr().String()))
 			go relay(conn, channel, meter, err)
 		}
 	}()
-	return use(entrance.Addr().String())
+	return fn(listener.Addr().String())
 }
 
-// ForwardRemote calls use with a port on the other server that leads to the Dovecot of this host, and returns its error.
-func (c *Conn) ForwardRemote(ctx context.Context, meter Meter, use func(addr string) error) error {
+// ForwardRemote forwards a loopback port on the other server to this host's
+// doveadm port, and calls fn with its address. When fn returns, it releases the
+// port and returns fn's error. Canceling ctx closes the whole connection.
+func (c *Conn) ForwardRemote(ctx context.Context, meter Meter, fn func(addr string) error) error {
 	defer context.AfterFunc(ctx, func() { c.Close() })()
 
 	var addr string
@@ -74,16 +81,18 @@ func (c *Conn) ForwardRemote(ctx context.Context, meter Meter, use func(addr str
 	defer fmt.Fprintln(channel, "done")
 	c.meters.Store(addr, meter)
 	defer c.meters.Delete(addr)
-	return use(addr)
+	return fn(addr)
 }
 
-// forwardForClient is the server's half of ForwardRemote.
-func (t tunnel) forwardForClient(channel ssh.Channel) {
-	defer channel.Close() // tells the client of a failure
+// serveForward is the server side of ForwardRemote.
+func (t tunnel) serveForward(channel ssh.Channel) {
+	defer channel.Close() // also signals a failure to the client
 	_ = t.ForwardLocal(nil, func(addr string) error {
 		fmt.Fprintln(channel, addr)
 
-		// If the connection breaks, doveadm may still be starting. It must not give the secret to the next owner of the port.
+		// If the connection breaks, hold on to the port for a while. doveadm
+		// may still be starting up, and must not send the secret to whoever
+		// binds the port next.
 		if _, err := fmt.Fscanln(channel, new(string)); err != nil {
 			time.Sleep(peerTimeout)
 		}
@@ -91,11 +100,12 @@ func (t tunnel) forwardForClient(channel ssh.Channel) {
 	})
 }
 
-// connectDoveadm connects a channel to the doveadm port of this host.
+// connectDoveadm accepts a channel and connects it to this host's doveadm port.
+// It rejects the channel if the port is unreachable.
 func (t tunnel) connectDoveadm(request ssh.NewChannel) {
-	// If the port has no address of its own, connect to the address at which the link ends on this host.
+	// If doveadm has no specific listen address, use the link's local address.
 	ownHost, _, _ := net.SplitHostPort(t.ssh.LocalAddr().String())
-	conn, err := net.DialTimeout("tcp", net.JoinHostPort(cmp.Or(t.own.Listen, ownHost), strconv.Itoa(t.own.Number)), peerTimeout)
+	conn, err := net.DialTimeout("tcp", net.JoinHostPort(cmp.Or(t.doveadm.Listen, ownHost), strconv.Itoa(t.doveadm.Number)), peerTimeout)
 	if err != nil {
 		_ = request.Reject(ssh.ConnectionFailed, err.Error())
 		return
@@ -107,7 +117,9 @@ func (t tunnel) connectDoveadm(request ssh.NewChannel) {
 	go relay(conn, channel, meter, err)
 }
 
-// relay copies in both directions until one of them ends. If the channel could not be opened, it tells doveadm why.
+// relay copies data both ways between conn and channel until either side
+// closes. If the channel failed to open, it writes openErr to conn instead, so
+// that doveadm can report it.
 func relay(conn net.Conn, channel ssh.Channel, meter Meter, openErr error) {
 	defer conn.Close()
 	if openErr != nil {
@@ -116,7 +128,7 @@ func relay(conn net.Conn, channel ssh.Channel, meter Meter, openErr error) {
 	}
 
 	go func() {
-		_, _ = io.Copy(channel, io.TeeReader(conn, meter)) // doveadm reports a broken connection
+		_, _ = io.Copy(channel, io.TeeReader(conn, meter)) // doveadm will report a broken connection
 		channel.Close()
 	}()
 	_, _ = io.Copy(conn, io.TeeReader(channel, meter))

@@ -7,9 +7,10 @@ import (
 	"mailraft/internal/files"
 )
 
-// Buffer wraps Files and keeps writes in memory while the disk is full. It
-// deletes the outdated file, so that a restart finds the cautious zero value
-// rather than stale state. It is safe for concurrent use.
+// A Buffer wraps [Files] and keeps writes in memory while the disk is full,
+// until [Buffer.Flush] saves them. It deletes the outdated file from disk, so
+// that a restart finds the safe zero value rather than stale state. It is safe
+// for concurrent use.
 type Buffer struct {
 	Disk    Files
 	Durable []string // files that must not be lost; writing them fails on a full disk

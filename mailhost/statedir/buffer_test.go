@@ -10,7 +10,7 @@ type fullDisk struct{ Dir }
 
 func (fullDisk) Write(string, []byte) error { return syscall.ENOSPC }
 
-func TestBufferBridgesAFullDisk(t *testing.T) {
+func TestBufferKeepsStateInMemoryWhileTheDiskIsFull(t *testing.T) {
 	dir := Dir(t.TempDir())
 	b := &Buffer{Disk: fullDisk{dir}, Durable: []string{"durable"}}
 	if err := errors.Join(Store(dir, "state", 1), Store(dir, "durable", 1), Store(b, "state", 2)); err != nil {

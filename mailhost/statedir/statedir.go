@@ -1,6 +1,9 @@
-// Package statedir keeps the small JSON files in which the service of a pair remembers things over a restart.
+// Package statedir stores the small JSON files that hold the replication
+// service's state across restarts. [Load] and [Store] read and write values in
+// a [Files], which is usually a [Dir] or a [Buffer] around one.
 //
-// A file that is missing or damaged reads as the zero value. So each caller must choose a format whose zero value is the careful one.
+// A missing or corrupt file reads as the zero value, so callers must design
+// their formats so that the zero value is the safe choice.
 package statedir
 
 import (
@@ -11,16 +14,17 @@ import (
 	"mailraft/internal/files"
 )
 
-// Files is a directory, or a model of one.
+// Files is a directory of state files. Tests can substitute an in-memory
+// implementation.
 type Files interface {
 	Read(name string) ([]byte, error)
-	// Write replaces a file in one step that survives a crash.
+	// Write atomically and durably replaces the named file.
 	Write(name string, text []byte) error
-	// Remove succeeds also if the file is missing.
+	// Remove deletes the named file. It succeeds if the file doesn't exist.
 	Remove(name string) error
 }
 
-// Dir is the path of a directory. It implements Files.
+// Dir implements [Files] for the directory at the given path.
 type Dir string
 
 // Join returns the path of a file in the directory.
@@ -35,11 +39,14 @@ func (d Dir) Write(name string, text []byte) error { return files.WriteFile(d.Jo
 // Remove implements Files.
 func (d Dir) Remove(name string) error { return os.RemoveAll(d.Join(name)) }
 
-// Load reads a file. It returns the zero value if the file is missing or damaged, and logs the damage.
+// Load decodes the named file. It returns the zero value if the file is missing
+// or corrupt, and logs any corruption.
 func Load[T any](dir Files, name string) T { return files.ReadState[T](dir.Read, name) }
 
-// Store replaces a file by a value, which may have only numbers, strings and times.
+// Store replaces the named file with the JSON encoding of value. Encoding
+// errors aren't checked, so value must consist only of numbers, strings and
+// times.
 func Store(dir Files, name string, value any) error {
-	text, _ := json.Marshal(value) // such values cannot fail
+	text, _ := json.Marshal(value) // can't fail for such values
 	return dir.Write(name, text)
 }

@@ -1,6 +1,9 @@
-// Package userfiles reads and changes the files of one mail user that doveadm has no command for: our marker in the home directory,
-// the archives of a mailbox, and a few files of a Maildir.
+// Package userfiles reads and modifies a mail user's files directly, for
+// operations that doveadm has no command for. It manages the [Marker] that
+// records a UID bump (marker.go), archives and deletes a mailbox's [Storage]
+// (storage.go), and edits a few of Dovecot's per-folder files (folder.go).
 //
-// The user controls these files, and can replace each by a link. So the caller must have only the rights of their owner: see package
-// hook. The package knows no user database, and gets all paths from its caller.
+// The user controls these files and could replace any of them with a link, so
+// callers must run with only the owner's privileges (see package hook). This
+// package doesn't consult the user database; the caller supplies all paths.
 package userfiles

@@ -12,9 +12,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file changes the files of single folders behind Dovecot's back, where doveadm has no command for that.
+// This file modifies individual folders' files directly, bypassing Dovecot, in
+// cases where doveadm has no suitable command.
 
-// Rescan makes Dovecot read all directories of a Maildir again. It may miss a lost file in new/ while cur/ has not changed.
+// Rescan forces Dovecot to reread every folder in a Maildir by touching each
+// cur/ directory. Dovecot can otherwise overlook a file lost from new/ as long
+// as cur/ is unchanged. Rescan does nothing if the Maildir doesn't exist.
 func Rescan(maildir string) error {
 	if !isDirectory(maildir) {
 		return nil
@@ -22,7 +25,7 @@ func Rescan(maildir string) error {
 
 	return walk(maildir, func(path string, entry fs.DirEntry, err error) error {
 		switch {
-		case err != nil: // the user may delete a folder meanwhile
+		case err != nil: // the user may delete a folder during the walk
 			return ignoreMissing(err)
 		case !entry.IsDir():
 			return nil
@@ -38,7 +41,9 @@ func Rescan(maildir string) error {
 	})
 }
 
-// ResetInbox makes Dovecot forget the UIDs in the empty inbox of a Maildir. It gets the directories of its control and index files.
+// ResetInbox makes Dovecot discard the UIDs of an empty Maildir INBOX by
+// deleting its UID list and indexes. control and index are the directories that
+// hold those files.
 func ResetInbox(control, index string) error {
 	entries, err := os.ReadDir(index)
 	err = ignoreMissing(err)
@@ -50,17 +55,19 @@ func ResetInbox(control, index string) error {
 	return errors.Join(err, ignoreMissing(os.Remove(filepath.Join(control, "dovecot-uidlist"))))
 }
 
-// IsLink reports whether the directory of a folder is a symbolic link.
+// IsLink reports whether dir is a symbolic link.
 func IsLink(dir string) bool {
 	info, err := os.Lstat(dir)
 	return err == nil && info.Mode()&fs.ModeSymlink != 0
 }
 
-// DenyAccess gives the folder in a directory an ACL that takes all rights from everyone, unless it has that rule already.
+// DenyAccess replaces the ACL of the folder in dir with one that denies all
+// rights to everyone. It does nothing if the ACL already includes that rule or
+// dir doesn't exist.
 func DenyAccess(dir string) error {
 	const rule = "-anyone lrwstipekxa"
 	path := filepath.Join(dir, "dovecot-acl")
-	old, _ := readRegularFile(path) // it is usually missing
+	old, _ := readRegularFile(path) // usually doesn't exist
 	if !isDirectory(dir) || slices.Contains(strings.Split(old, "\n"), rule) {
 		return nil
 	}

@@ -8,23 +8,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// lockFile serializes claims and replication within a home. We can't lock the
-// directory itself, since any account that can read it could hold that lock.
+// lockFile serializes UID bumps and replication within a home directory. We
+// can't lock the directory itself, since any account that can read it could
+// hold that lock.
 const lockFile = MarkerFile + ".lock"
 
-// OpenLock opens the lock file of a home for flock. It returns fs.ErrNotExist if
-// there is none, in which case no claim is running.
+// OpenLock opens a home directory's lock file for use with flock. It returns
+// [fs.ErrNotExist] if there is none, in which case no UID bump is in progress.
 func OpenLock(home string) (*os.File, error) { return openLock(home, 0) }
 
 // CreateLock is like OpenLock, but creates the file and the home if necessary.
 // It briefly changes the umask, so no other goroutine may be creating files.
 func CreateLock(home string) (*os.File, error) {
-	_ = makeHome(filepath.Clean(home)) // a failure shows in the next step
+	_ = makeHome(filepath.Clean(home)) // if this fails, so will openLock
 	return openLock(home, os.O_CREATE)
 }
 
 func openLock(home string, flag int) (*os.File, error) {
-	// After a "chmod -R", another account may have the file open, so fixing its mode isn't enough.
+	// After a "chmod -R", another account may have the file open, so fixing its
+	// mode isn't enough.
 	path := filepath.Join(home, lockFile)
 	if info, err := os.Lstat(path); err == nil && info.Mode()&^0o700 != 0 {
 		_ = os.Remove(path) // an exposed lock is still better than none

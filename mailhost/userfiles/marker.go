@@ -15,41 +15,46 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A server claims a mailbox at its first use in an activation: it raises the UIDs of all folders. The marker records that claim.
-// It is in the home directory, so that a restored mailbox has its old marker.
+// The first time a mailbox is used in an activation, the server bumps the UIDs
+// in all of its folders so that none are reused after a failover. The marker
+// file records that bump. It's kept in the home directory, so that restoring a
+// mailbox from a backup also restores its old marker.
 
-// MarkerFile is the name of the marker. Its time of modification is the start of the last delivery.
+// MarkerFile is the marker's filename within the home directory. The file's
+// modification time is the start of the last delivery.
 const MarkerFile = "mailraft-used"
 
-// markerMax limits the size of a marker in bytes. That is enough for 30,000 folders.
-const markerMax = 1 << 20
+// maxMarkerSize is the maximum size of a marker in bytes, enough for 30,000 folders.
+const maxMarkerSize = 1 << 20
 
-// Marker is the content of MarkerFile. The zero value stands for a missing or damaged one.
+// Marker is the content of [MarkerFile]. The zero value represents a missing or
+// corrupt marker.
 type Marker struct {
-	Block  uint64 // the first block of UIDs of the activation in which the mailbox was last used
-	State  ClaimState
-	Raised []string // the GUIDs of the folders that are raised already, while the state is Begun
+	Block  uint64 // first UID block of the activation in which the mailbox was last used
+	State  BumpState
+	Raised []string // GUIDs of the folders bumped so far, while State is Begun
 }
 
-// ClaimState says how far a claim has come.
-type ClaimState string
+// BumpState is the progress of a UID bump.
+type BumpState string
 
-// The states of a claim.
+// Values for Marker.State.
 const (
-	Begun ClaimState = "begun"
-	Done  ClaimState = "done"
-	Empty ClaimState = "empty" // the mailbox had no folder, and may still get some from the other server
+	Begun BumpState = "begun"
+	Done  BumpState = "done"
+	Empty BumpState = "empty" // the mailbox had no folders, but may still receive some from the other server
 )
 
-// Covers reports whether all folders were raised to a block, or beyond.
+// Covers reports whether every folder has been bumped to block or higher.
 func (m Marker) Covers(block uint64) bool { return m.Block >= block && m.State == Done }
 
-// String returns the line of the file, without its end.
+// String formats m as it's stored in the file, without the trailing newline.
 func (m Marker) String() string {
 	return strings.TrimSpace(fmt.Sprint(m.Block, " ", m.State, " ", strings.Join(m.Raised, " ")))
 }
 
-// ParseMarker returns the zero value if the text is no marker.
+// ParseMarker parses the format produced by [Marker.String]. It returns the
+// zero value if text is malformed.
 func ParseMarker(text string) Marker {
 	words := strings.Fields(text)
 	if len(words) < 2 {
@@ -60,26 +65,29 @@ func ParseMarker(text string) Marker {
 	if err != nil {
 		return Marker{}
 	}
-	return Marker{Block: block, State: ClaimState(words[1]), Raised: words[2:]}
+	return Marker{Block: block, State: BumpState(words[1]), Raised: words[2:]}
 }
 
-// ReadMarker returns the marker in a home directory. The error is fs.ErrNotExist if there is none.
+// ReadMarker reads the marker in home. It returns [fs.ErrNotExist] if the
+// marker is missing or isn't a regular file.
 func ReadMarker(home string) (Marker, error) {
 	text, err := readRegularFile(filepath.Join(home, MarkerFile))
 	return ParseMarker(text), err
 }
 
-// WriteMarker replaces the marker in one step, because logins read it without a lock.
-// It keeps the time, so that a login does not pass for a delivery.
+// WriteMarker replaces the marker atomically, because logins read it without
+// locking. It preserves the modification time, so that a login isn't mistaken
+// for a delivery.
 func WriteMarker(home string, m Marker) error {
-	return replaceFile(filepath.Join(home, MarkerFile), m.String()+"\n", cmp.Or(FindLastDelivery(home), never))
+	return replaceFile(filepath.Join(home, MarkerFile), m.String()+"\n", cmp.Or(LastDelivery(home), never))
 }
 
-// never is the time of a marker that no delivery has touched.
+// never is the modification time of a marker that no delivery has touched.
 var never = time.Unix(0, 0)
 
-// FindLastDelivery returns when TouchMarker was last called, or the zero time.
-func FindLastDelivery(home string) time.Time {
+// LastDelivery returns when [TouchMarker] was last called for home, or the zero
+// time if there's no marker or it was never touched.
+func LastDelivery(home string) time.Time {
 	info, err := os.Lstat(filepath.Join(home, MarkerFile))
 	if err != nil || info.ModTime().Equal(never) {
 		return time.Time{}
@@ -87,7 +95,7 @@ func FindLastDelivery(home string) time.Time {
 	return info.ModTime()
 }
 
-// TouchMarker records that a delivery begins, if there is a marker.
+// TouchMarker records the start of a delivery. It does nothing if there is no marker.
 func TouchMarker(home string) error {
 	return ignoreMissing(unix.Lutimes(filepath.Join(home, MarkerFile), nil))
 }
@@ -97,18 +105,21 @@ func RemoveMarker(home string) error {
 	return ignoreMissing(os.Remove(filepath.Join(home, MarkerFile)))
 }
 
-// preparedFile spares the logins on a single server the look for the folder for deleted mail.
+// preparedFile indicates that the deleted-mail folder exists, so that logins on
+// a single server can skip checking for it.
 const preparedFile = "mailraft-locked"
 
-// IsPrepared reports whether MarkPrepared has succeeded for a home directory.
+// IsPrepared reports whether [MarkPrepared] has succeeded for home.
 func IsPrepared(home string) bool { return exists(filepath.Join(home, preparedFile)) }
 
-// MarkPrepared records that the mailbox has its folder for deleted mail. It does nothing if the home directory is missing.
+// MarkPrepared records that the mailbox's deleted-mail folder has been created.
+// It does nothing if home doesn't exist.
 func MarkPrepared(home string) error {
 	return ignoreMissing(replaceFile(filepath.Join(home, preparedFile), "", time.Now()))
 }
 
-// readRegularFile returns the start of a file. A link, a directory or a pipe in its place counts as missing.
+// readRegularFile reads up to maxMarkerSize bytes from a file. It treats a
+// symbolic link, directory or pipe as missing.
 func readRegularFile(path string) (string, error) {
 	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if errors.Is(err, unix.ELOOP) {
@@ -122,14 +133,16 @@ func readRegularFile(path string) (string, error) {
 	if info, err := file.Stat(); err != nil || !info.Mode().IsRegular() {
 		return "", fs.ErrNotExist
 	}
-	text, err := io.ReadAll(io.LimitReader(file, markerMax))
+	text, err := io.ReadAll(io.LimitReader(file, maxMarkerSize))
 	return string(text), err
 }
 
-// replaceFile writes a private file without following a link in its place. It does not sync, because a lost file only causes work.
+// replaceFile atomically replaces path with a private file, without following
+// symbolic links. It skips fsync, because losing the file only causes extra
+// work.
 func replaceFile(path, text string, modified time.Time) error {
 	temporary := path + ".new"
-	_ = os.Remove(temporary) // a crash may have left it; if it stays, the next step fails
+	_ = os.Remove(temporary) // may be left over from a crash; if this fails, so will OpenFile
 	file, err := os.OpenFile(temporary, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
@@ -144,7 +157,7 @@ func replaceFile(path, text string, modified time.Time) error {
 	return os.Rename(temporary, path)
 }
 
-// exists reports whether a path leads to a file or a directory that the caller can reach.
+// exists reports whether path exists and is accessible, following symbolic links.
 func exists(path string) bool {
 	_, err := os.Stat(path)
 	return err == nil

@@ -17,7 +17,7 @@ func TestMarkerIsReadAsItWasWritten(t *testing.T) {
 	}
 }
 
-func TestOnlyAFinishedClaimCoversABlock(t *testing.T) {
+func TestOnlyAFinishedBumpCoversABlock(t *testing.T) {
 	for text, want := range map[string]bool{
 		"4 done": true, "6 done": true, "2 done": false, "4 begun a1": false, "4 empty": false, "4": false, "-4 done": false, "": false,
 	} {
@@ -54,14 +54,14 @@ func TestMarkerIsNotWrittenThroughALink(t *testing.T) {
 func TestOnlyADeliverySetsTheTimeOfTheMarker(t *testing.T) {
 	tr := newTree(t)
 	tr.must(WriteMarker(tr.root, Marker{Block: 4, State: Done}))
-	if got := FindLastDelivery(tr.root); !got.IsZero() {
+	if got := LastDelivery(tr.root); !got.IsZero() {
 		t.Errorf("a claim counts as a delivery at %v", got)
 	}
 
 	tr.must(TouchMarker(tr.root))
-	want := FindLastDelivery(tr.root)
+	want := LastDelivery(tr.root)
 	tr.must(WriteMarker(tr.root, Marker{Block: 6, State: Done}))
-	if got := FindLastDelivery(tr.root); got.IsZero() || !got.Equal(want) {
+	if got := LastDelivery(tr.root); got.IsZero() || !got.Equal(want) {
 		t.Errorf("after the next claim, the delivery was at %v, want %v", got, want)
 	}
 }

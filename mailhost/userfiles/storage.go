@@ -13,30 +13,35 @@ import (
 	"time"
 )
 
-// The synchronization never deletes a mailbox. It renames its directories, and deletes these archives after some time:
+// Replication never deletes a mailbox outright. It archives the mailbox by
+// renaming its directories, and deletes the archives later:
 //
-//	NAME.mailraft-TIME           a damaged mailbox of the passive server, before its reseed (Archive, Prune)
-//	NAME.mailraft-former-TIME    the passive mailbox of a removed user (Retire, Erase)
+//	NAME.mailraft-TIME         a damaged passive mailbox, before a reseed (Archive, Prune)
+//	NAME.mailraft-former-TIME  a removed user's passive mailbox (Retire, Erase)
 //
-// Invariant: only a file whose whole name has one of these forms is deleted. So an administrator keeps an archive by renaming it.
+// Only names that match these forms exactly are ever deleted, so an
+// administrator can keep an archive by renaming it.
 
-// archiveKeepTime is how long Prune leaves an archive alone.
-const archiveKeepTime = 7 * 24 * time.Hour
+// archiveRetention is how long Prune keeps an archive.
+const archiveRetention = 7 * 24 * time.Hour
 
-// removedDir is the directory in a home that has the folders which only doveadm knows, with quarantined mail.
+// removedDir is the subdirectory of a home that holds the hidden folders,
+// including quarantined mail. Only doveadm can see them.
 const removedDir = "mailraft-removed"
 
-// Storage is the place where one server keeps the files of a user.
+// Storage describes where one server keeps a user's files.
 type Storage struct {
 	Owner string   `json:"Owner"` // UID:GID; empty if the storage is unknown
-	Home  string   `json:"Home"`  // has the Sieve scripts, and the mail that doveadm has removed
-	Paths []string `json:"Paths"` // of the mail, the indexes and the control files of INBOX, with the mail first
+	Home  string   `json:"Home"`  // holds Sieve scripts, and mail that doveadm has removed
+	Paths []string `json:"Paths"` // INBOX's mail, index and control directories; the mail directory comes first
 }
 
-// inboxSuffix matches the part of the path of INBOX that follows the directory of the folder list, in each format.
+// inboxSuffix matches the part of INBOX's path below the mailbox's root
+// directory, in any mailbox format.
 var inboxSuffix = regexp.MustCompile(`^/(mailboxes/INBOX(/[^/]+)?|\.?INBOX)$`)
 
-// TrimInbox returns the directory of the folder list for a directory of INBOX.
+// TrimInbox converts one of INBOX's directories to the mailbox root that holds
+// the folder list. It returns dir unchanged if it has no INBOX suffix.
 func TrimInbox(dir string) string {
 	for _, part := range []string{"/mailboxes/", "/"} {
 		if i := strings.LastIndex(dir, part); i >= 0 && inboxSuffix.MatchString(dir[i:]) {
@@ -46,9 +51,11 @@ func TrimInbox(dir string) string {
 	return dir
 }
 
-// ListDirectories returns the directories of the mailbox, and some further ones. Each comes once, and after its parents.
-func (s Storage) ListDirectories(further ...string) (all []string) {
-	for _, path := range slices.Concat(s.Paths, further) {
+// Directories returns the root directories of s.Paths and extra, without
+// duplicates and with parents before their children. It omits relative paths
+// and "/".
+func (s Storage) Directories(extra ...string) (all []string) {
+	for _, path := range slices.Concat(s.Paths, extra) {
 		if dir := filepath.Clean(TrimInbox(path)); filepath.IsAbs(dir) && dir != "/" {
 			all = append(all, dir)
 		}
@@ -57,14 +64,15 @@ func (s Storage) ListDirectories(further ...string) (all []string) {
 	return slices.Compact(all)
 }
 
-// Archive renames the directories of the mailbox, after it has pruned their old archives.
+// Archive prunes expired archives, then renames each of the mailbox's
+// directories to NAME.mailraft-TIME, where TIME is now in Unix seconds.
 func (s Storage) Archive(now time.Time) error {
 	if err := s.Prune(now); err != nil {
 		return err
 	}
 
-	for _, dir := range s.ListDirectories() {
-		if !exists(dir) { // it may have moved with its parent
+	for _, dir := range s.Directories() {
+		if !exists(dir) { // it may have been renamed along with its parent
 			continue
 		}
 
@@ -73,7 +81,8 @@ func (s Storage) Archive(now time.Time) error {
 			return err
 		}
 
-		// If that was the home too, the hidden folders stay, because they can have mail that must not expire.
+		// If dir was also the home, move the hidden folders back. They may hold
+		// mail that must not expire with the archive.
 		if hidden := filepath.Join(archive, removedDir); isDirectory(hidden) {
 			if err := errors.Join(os.MkdirAll(dir, 0o700), os.Rename(hidden, filepath.Join(dir, removedDir))); err != nil {
 				return err
@@ -83,20 +92,24 @@ func (s Storage) Archive(now time.Time) error {
 	return nil
 }
 
-// Prune deletes the archives of the mailbox that are older than a week.
+// Prune deletes the archives created by [Storage.Archive] that are at least a
+// week old. It keeps any that still contain the hidden folders because
+// archiving was interrupted.
 func (s Storage) Prune(now time.Time) (err error) {
-	for _, dir := range s.ListDirectories() {
+	for _, dir := range s.Directories() {
 		err = errors.Join(err, pruneArchives(dir, now))
 	}
 	return err
 }
 
-// archiveTime matches the time in the name of an archive. A date that an administrator has typed is shorter, or lies in the future.
+// archiveTime matches the Unix time in an archive's name. A date typed by an
+// administrator is safe from pruning: it's either too short to match or parses
+// as a time in the future.
 var archiveTime = regexp.MustCompile(`^[1-9][0-9]{9}$`)
 
 func pruneArchives(dir string, now time.Time) error {
 	parent, name := filepath.Split(dir)
-	entries, _ := os.ReadDir(parent) // an owner who may not list the parent cannot find the archives
+	entries, _ := os.ReadDir(parent) // if the owner can't list the parent, there's nothing we can prune
 
 	for _, entry := range entries {
 		suffix, isArchive := strings.CutPrefix(entry.Name(), name+".mailraft-")
@@ -104,9 +117,9 @@ func pruneArchives(dir string, now time.Time) error {
 			continue
 		}
 
-		seconds, _ := strconv.ParseInt(suffix, 10, 64) // it has ten digits
+		seconds, _ := strconv.ParseInt(suffix, 10, 64) // can't fail on ten digits
 		path := filepath.Join(parent, entry.Name())
-		isExpired := now.Sub(time.Unix(seconds, 0)) >= archiveKeepTime
+		isExpired := now.Sub(time.Unix(seconds, 0)) >= archiveRetention
 		wasInterrupted := isDirectory(filepath.Join(path, removedDir))
 		if isExpired && isDirectory(path) && !wasInterrupted {
 			if err := removeAll(path); err != nil {
@@ -117,24 +130,26 @@ func pruneArchives(dir string, now time.Time) error {
 	return nil
 }
 
-// Content says whether a storage has mail.
+// Content indicates whether a [Storage] contains mail.
 type Content string
 
-// The results of Inspect.
+// Results of [Storage.Inspect].
 const (
 	HasMail   Content = "mail"
-	HasNoMail Content = "empty"   // it has only the files that Dovecot writes into an empty mailbox
-	IsMissing Content = "missing" // the directory of the mail does not exist
+	HasNoMail Content = "empty"   // only the files that Dovecot creates in an empty mailbox
+	IsMissing Content = "missing" // the mail directory doesn't exist
 )
 
-// Inspect looks for mail. It returns an error if it cannot read a directory, because that proves nothing.
+// Inspect checks whether the storage contains any mail. If a directory can't be
+// read, it returns HasMail with the error, since mail can't be ruled out.
+// s.Paths must not be empty.
 func (s Storage) Inspect() (Content, error) {
 	if isMissing(TrimInbox(s.Paths[0])) {
 		return IsMissing, nil
 	}
 
 	content := HasNoMail
-	for _, dir := range s.listAllDirectories() {
+	for _, dir := range s.allDirectories() {
 		if isMissing(dir) {
 			continue
 		}
@@ -153,57 +168,62 @@ func (s Storage) Inspect() (Content, error) {
 	return content, nil
 }
 
-// controlFile matches the names of the files that Dovecot and this package write into an empty mailbox.
+// controlFile matches the names of files that Dovecot and this package create
+// even in an empty mailbox.
 var controlFile = regexp.MustCompile(`^(dovecot|maildir|subscriptions$|` + MarkerFile + `)`)
 
-func (s Storage) listAllDirectories() []string {
-	return s.ListDirectories(filepath.Join(s.Home, removedDir))
+func (s Storage) allDirectories() []string {
+	return s.Directories(filepath.Join(s.Home, removedDir))
 }
 
-func nameRetired(path string, stamp int64) string {
+func retiredName(path string, stamp int64) string {
 	return fmt.Sprint(path, ".mailraft-former-", stamp)
 }
 
-// Retire renames the directories and the Sieve scripts of a removed user. stamp is the time in their new names, in seconds.
-// Repeating it with the same stamp only finishes the work. It returns the archive with the mail, or "" if there was none.
+// Retire archives a removed user's directories and Sieve scripts by renaming
+// them to NAME.mailraft-former-TIME, where TIME is stamp, in Unix seconds. It
+// also removes the marker. If it's interrupted, calling it again with the same
+// stamp finishes the job. It returns the path of the archive that holds the
+// mail, or "" if there is none.
 func (s Storage) Retire(stamp int64) (archive string, err error) {
-	for _, dir := range s.listAllDirectories() {
-		if retired := nameRetired(dir, stamp); !exists(retired) && !isMissing(dir) {
+	for _, dir := range s.allDirectories() {
+		if retired := retiredName(dir, stamp); !exists(retired) && !isMissing(dir) {
 			if err := os.Rename(dir, retired); err != nil {
 				return "", err
 			}
 		}
 	}
 
-	// The scripts may forward mail to the former owner.
+	// The scripts could forward a new user's mail to the username's previous owner.
 	err = s.visitScripts(func(path string) error {
 		if !isScript(path) {
 			return nil
 		}
-		return os.Rename(path, nameRetired(path, stamp))
+		return os.Rename(path, retiredName(path, stamp))
 	})
 	if err := errors.Join(err, RemoveMarker(s.Home)); err != nil {
 		return "", err
 	}
 
 	for _, dir := range []string{TrimInbox(s.Paths[0]), filepath.Join(s.Home, removedDir)} {
-		if retired := nameRetired(filepath.Clean(dir), stamp); exists(retired) {
+		if retired := retiredName(filepath.Clean(dir), stamp); exists(retired) {
 			return retired, nil
 		}
 	}
 	return "", nil
 }
 
-// Erase deletes the files that Retire has renamed with the same stamp, and the expired archives of the mailbox.
+// Erase deletes everything that [Storage.Retire] renamed with the same stamp,
+// along with the mailbox's expired archives.
 func (s Storage) Erase(stamp int64, now time.Time) error {
-	for _, dir := range s.listAllDirectories() {
-		if err := errors.Join(removeAll(nameRetired(dir, stamp)), pruneArchives(dir, now)); err != nil {
+	for _, dir := range s.allDirectories() {
+		if err := errors.Join(removeAll(retiredName(dir, stamp)), pruneArchives(dir, now)); err != nil {
 			return err
 		}
 	}
 
 	return s.visitScripts(func(path string) error {
-		if original, isRetired := strings.CutSuffix(path, nameRetired("", stamp)); !isRetired || !isScript(original) {
+		if original, isRetired := strings.CutSuffix(path, retiredName("", stamp)); !isRetired || !isScript(original) {
 			return nil
 		}
 		return os.Remove(path)
@@ -214,8 +234,9 @@ func isScript(path string) bool {
 	return slices.Contains([]string{".sieve", ".svbin"}, filepath.Ext(path))
 }
 
-// visitScripts calls visit for each file or link that may be a Sieve script: those in the home, and in its directories.
-// It leaves out archives, and directories that the owner cannot read.
+// visitScripts calls visit for each file or link that could be a Sieve script,
+// meaning those in the home or its immediate subdirectories. It skips archives
+// and unreadable directories.
 func (s Storage) visitScripts(visit func(path string) error) error {
 	if !isDirectory(s.Home) {
 		return nil
@@ -237,16 +258,18 @@ func (s Storage) visitScripts(visit func(path string) error) error {
 	})
 }
 
-// walk is like filepath.WalkDir, but follows a link in the place of dir itself.
+// walk is like filepath.WalkDir, but follows dir itself if it's a symbolic link.
 func walk(dir string, visit fs.WalkDirFunc) error { return filepath.WalkDir(dir+"/", visit) }
 
-// removeAll is like os.RemoveAll, which would wait for ever if the user had put a pipe in the place of the parent directory.
+// removeAll is like os.RemoveAll, but doesn't block forever if the user has
+// replaced the parent directory with a named pipe.
 func removeAll(path string) error {
 	parent, name := filepath.Split(path)
-	return os.RemoveAll(parent + "./" + name) // only a directory has the entry "."
+	return os.RemoveAll(parent + "./" + name) // "./" fails unless parent is a directory
 }
 
-// isMissing reports whether a file is known not to exist. It is false if the file cannot be reached.
+// isMissing reports whether path definitely doesn't exist. It returns false for
+// other errors, such as permission denied.
 func isMissing(path string) bool {
 	_, err := os.Lstat(path)
 	return errors.Is(err, fs.ErrNotExist)

@@ -15,7 +15,7 @@ import (
 
 var now = time.Unix(1_800_000_000, 0)
 
-// The names of an archive that has expired, and of one that has not.
+// Name suffixes for an expired archive and an unexpired one.
 const expired, recent = ".mailraft-1799000000", ".mailraft-1799900000"
 
 // tree is a temporary directory.
@@ -24,7 +24,8 @@ type tree struct {
 	root string
 }
 
-// newTree creates files. "A -> B" is a symbolic link, and a name that ends in a slash is a directory.
+// newTree creates a tree containing the named files. "A -> B" creates a
+// symlink, and a trailing slash creates a directory.
 func newTree(t *testing.T, names ...string) tree {
 	tr := tree{t: t, root: t.TempDir()}
 	for _, name := range names {
@@ -57,7 +58,7 @@ func (tr tree) storage(home string, paths ...string) Storage {
 	return s
 }
 
-// expect compares all files and links.
+// expect checks that the tree contains exactly the given files and symlinks.
 func (tr tree) expect(want ...string) {
 	tr.t.Helper()
 	var got []string
@@ -89,8 +90,8 @@ func TestFolderListIsFoundInEachFormat(t *testing.T) {
 	}
 }
 
-func TestNeitherTheRootNorARelativePathIsADirectoryOfAMailbox(t *testing.T) {
-	if got := (Storage{Paths: []string{"", "/", "/INBOX", "Maildir", "/srv/.."}}).ListDirectories(); got != nil {
+func TestDirectoriesExcludeRootAndRelativePaths(t *testing.T) {
+	if got := (Storage{Paths: []string{"", "/", "/INBOX", "Maildir", "/srv/.."}}).Directories(); got != nil {
 		t.Errorf("got %q", got)
 	}
 }
@@ -107,7 +108,7 @@ func TestArchiveRenamesEachDirectoryOnce(t *testing.T) {
 	}
 }
 
-func TestArchiveOfAHomeLeavesTheQuarantine(t *testing.T) {
+func TestArchiveOfAHomeKeepsTheQuarantineInPlace(t *testing.T) {
 	tr := newTree(t, "ann/cur/1", "ann/mailraft-removed/cur/2")
 	tr.must(tr.storage("ann", "ann").Archive(now))
 	tr.expect("ann.mailraft-1800000000/cur/1", "ann/mailraft-removed/cur/2")
@@ -134,7 +135,7 @@ func TestPruneDeletesOnlyExpiredArchivesWithExactlyOurName(t *testing.T) {
 	tr.expect(kept...)
 }
 
-func TestPruneTakesNoNameForAPattern(t *testing.T) {
+func TestPruneDoesNotTreatNamesAsGlobs(t *testing.T) {
 	tr := newTree(t, "a*"+expired+"/1", "ann"+expired+"/1")
 	tr.must(tr.storage("a*", "a*").Prune(now))
 	tr.expect("ann" + expired + "/1")
@@ -147,7 +148,7 @@ func TestPruneFollowsNoLink(t *testing.T) {
 	tr.expect("ann/Maildir/cur/live", "bob/cur/1")
 }
 
-func TestInspectTellsMailFromControlFiles(t *testing.T) {
+func TestInspectDistinguishesMailFromControlFiles(t *testing.T) {
 	for _, c := range []struct {
 		files []string
 		want  Content

@@ -11,53 +11,62 @@ import (
 	"mailraft/admin/api"
 )
 
-// A restart of a program looks like a fault for some seconds, and a broken disk can block a check for ever. This file runs
-// each check in its own goroutine, lets a finding count only when it is seen again, and turns a hanging check into a finding.
+// This file schedules the checks and debounces their findings. A program that's
+// restarting looks broken for a few seconds, so a finding is only reported once
+// a later run confirms it. A failed disk can block a check forever, so each
+// check has its own goroutine, and a hang becomes a finding in itself.
 
 const (
 	checkTimeout     = 50 * time.Second
 	slowCheckTimeout = 10 * time.Minute
-	// startPatience is long enough to see a fault twice, and so short that the members do not take a restart for silence.
-	startPatience = 40 * time.Second
+	// startupTimeout limits how long the first report waits for the checks.
+	// It's long enough to confirm a finding, but short enough that the members
+	// don't consider a restarting watchdog silent.
+	startupTimeout = 40 * time.Second
 )
 
-// check is one thing that the service tries again and again.
+// check is a periodic health check, along with the state of its findings.
 type check struct {
-	kind     api.FindingKind // of the finding if the check hangs
-	run      func(context.Context, turn) []api.Finding
+	kind     api.FindingKind // kind of finding to report if the check hangs
+	run      func(context.Context, runInfo) []api.Finding
 	timeout  time.Duration
-	isUrgent bool // it runs as often as the reports are sent, and its findings count at once
+	isUrgent bool // runs every reportInterval, and its findings need no confirmation
 	forced   chan struct{}
 
-	isSlow     bool          // the first report does not wait for it
-	hasVerdict chan struct{} // closed when a run has found nothing, or a finding that counts
+	isSlow     bool          // the first report doesn't wait for this check
+	hasVerdict chan struct{} // closed once a run has passed or produced a confirmed finding
 
-	firstSeen map[api.FindingKind]time.Time // has the findings of the last run
-	confirmed []api.Finding                 // guarded by Watchdog.mu
+	firstSeen map[api.FindingKind]time.Time // when each of the last run's findings first appeared
+	confirmed []api.Finding                 // findings to report; guarded by Watchdog.mu
 }
 
-// turn tells a check why it runs.
-type turn struct {
-	number      int  // of earlier runs
-	isForced    bool // the administrator has reloaded the service
-	isSuspect   bool // the last run has found something
-	isConfirmed bool // the reports have a finding of this check
+// runInfo gives a check the context for its current run.
+type runInfo struct {
+	number      int  // number of previous runs
+	isForced    bool // triggered by an admin reloading the service
+	isSuspect   bool // the previous run had findings, confirmed or not
+	isConfirmed bool // this check has a confirmed finding
 }
 
-// isThorough reports whether a check must try all its ports, instead of taking turns.
-func (t turn) isThorough() bool { return t.number == 0 || t.isForced || t.isSuspect }
+// isThorough reports whether this run should check everything, rather than skip
+// some of the work as routine runs do.
+func (t runInfo) isThorough() bool { return t.number == 0 || t.isForced || t.isSuspect }
 
-func newCheck(kind api.FindingKind, run func(context.Context, turn) []api.Finding) *check {
+// newCheck returns a check that calls run, and reports a finding of the given
+// kind if it hangs.
+func newCheck(kind api.FindingKind, run func(context.Context, runInfo) []api.Finding) *check {
 	return &check{kind: kind, run: run, timeout: checkTimeout, forced: make(chan struct{}, 1), hasVerdict: make(chan struct{})}
 }
 
-func newSlowCheck(kind api.FindingKind, run func(context.Context, turn) []api.Finding) *check {
+// newSlowCheck is like newCheck, but the check has a longer timeout and doesn't
+// delay the first report.
+func newSlowCheck(kind api.FindingKind, run func(context.Context, runInfo) []api.Finding) *check {
 	c := newCheck(kind, run)
 	c.timeout, c.isSlow = slowCheckTimeout, true
 	return c
 }
 
-// force lets the check run as soon as it can.
+// force schedules c to run as soon as possible. It doesn't block.
 func (c *check) force() {
 	select {
 	case c.forced <- struct{}{}:
@@ -65,10 +74,10 @@ func (c *check) force() {
 	}
 }
 
-// repeat runs a check until the context ends.
-func (w *Watchdog) repeat(ctx context.Context, c *check) {
+// runCheckLoop runs c periodically until ctx is done.
+func (w *Watchdog) runCheckLoop(ctx context.Context, c *check) {
 	announceVerdict := sync.OnceFunc(func() { close(c.hasVerdict) })
-	for t := (turn{}); ; t.number++ {
+	for t := (runInfo{}); ; t.number++ {
 		began := time.Now()
 		found := w.runOnce(ctx, c, t)
 		if ctx.Err() != nil {
@@ -80,15 +89,17 @@ func (w *Watchdog) repeat(ctx context.Context, c *check) {
 			announceVerdict()
 		}
 
-		// A certificate can be about to expire for two weeks, and quick probes would fill the logs meanwhile.
+		// We normally recheck sooner after a finding, but not for an expiring
+		// certificate. That warning can last two weeks, and the extra probes
+		// would fill the logs.
 		isOnlyExpiry := len(found) == 1 && found[0].Kind == api.FindingCertificateExpiring
 		isOnlyWarning := isOnlyExpiry && t.isConfirmed
-		pause := w.Every - time.Since(began)
+		delay := w.Interval - time.Since(began)
 		switch {
 		case c.isUrgent:
-			pause = min(w.Every, reportEvery)
+			delay = min(w.Interval, reportInterval)
 		case t.isSuspect && !isOnlyWarning:
-			pause = w.retryPause()
+			delay = w.retryDelay()
 		}
 
 		select {
@@ -96,16 +107,18 @@ func (w *Watchdog) repeat(ctx context.Context, c *check) {
 			return
 		case <-c.forced:
 			t.isForced = true
-		case <-time.After(pause):
+		case <-time.After(delay):
 			t.isForced = false
 		}
 	}
 }
 
-// awaitVerdicts waits for the first results of the checks. An earlier report would tell the members that all faults have
-// ended, and a service that crashes again and again would send no other.
+// awaitVerdicts waits up to startupTimeout for every check, except the slow
+// ones, to pass or confirm a finding. Reporting any earlier would tell the
+// members that all problems were resolved, and a watchdog in a crash loop would
+// never correct that.
 func (w *Watchdog) awaitVerdicts(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, startPatience)
+	ctx, cancel := context.WithTimeout(ctx, startupTimeout)
 	defer cancel()
 
 	for _, c := range w.checks {
@@ -119,10 +132,15 @@ func (w *Watchdog) awaitVerdicts(ctx context.Context) {
 	}
 }
 
-// retryPause returns the time after which a failed check is repeated. A restart of a program must fit into it.
-func (w *Watchdog) retryPause() time.Duration { return max(w.Every/3, min(w.Every, 10*time.Second)) }
+// retryDelay returns how long to wait before rerunning a failed check. It must
+// be long enough for a program to restart.
+func (w *Watchdog) retryDelay() time.Duration {
+	return max(w.Interval/3, min(w.Interval, 10*time.Second))
+}
 
-func (w *Watchdog) runOnce(ctx context.Context, c *check, t turn) []api.Finding {
+// runOnce runs c and returns at most one finding of each kind. A timeout is
+// returned as a finding.
+func (w *Watchdog) runOnce(ctx context.Context, c *check, t runInfo) []api.Finding {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 
@@ -133,7 +151,9 @@ func (w *Watchdog) runOnce(ctx context.Context, c *check, t turn) []api.Finding 
 	return mergeKinds(found)
 }
 
-// confirm records the findings of a run, and returns those that count.
+// confirm records the findings from a run that started at began, and returns
+// the ones that should be reported. It logs problems as they're confirmed and
+// resolved.
 func (w *Watchdog) confirm(c *check, found []api.Finding, began time.Time) (confirmed []api.Finding) {
 	firstSeen := map[api.FindingKind]time.Time{}
 	for _, f := range found {
@@ -143,8 +163,8 @@ func (w *Watchdog) confirm(c *check, found []api.Finding, began time.Time) (conf
 		}
 		firstSeen[f.Kind] = first
 
-		// A finding counts once it has lasted longer than a restart of a program would.
-		if c.isUrgent || began.Sub(first) >= w.retryPause() {
+		// Confirm a finding once it has lasted too long to be a restart.
+		if c.isUrgent || began.Sub(first) >= w.retryDelay() {
 			confirmed = append(confirmed, f)
 		}
 	}
@@ -153,7 +173,8 @@ func (w *Watchdog) confirm(c *check, found []api.Finding, began time.Time) (conf
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	// A fault that only changes its kind must not look repaired meanwhile.
+	// If a problem has merely changed kind, keep reporting the old finding
+	// until the new one is confirmed. Otherwise it would briefly look resolved.
 	if len(found) > 0 && len(confirmed) == 0 {
 		return c.confirmed
 	}
@@ -176,22 +197,28 @@ func hasKind(findings []api.Finding, kind api.FindingKind) bool {
 	return slices.ContainsFunc(findings, func(f api.Finding) bool { return f.Kind == kind })
 }
 
-// newFinding returns a list with one finding.
+// newFinding returns a slice containing a single finding, with its detail
+// formatted as by fmt.Sprintf.
 func newFinding(kind api.FindingKind, format string, args ...any) []api.Finding {
 	return []api.Finding{{Kind: kind, Detail: fmt.Sprintf(format, args...)}}
 }
 
-var errNoAnswer = errors.New("no response in time")
+var errNoResponse = errors.New("no response in time")
 
-// guard has the keys of the calls that await has started, and that have not returned yet.
+// guard tracks the keys of the calls that await has started and that are still
+// running. The zero value is ready to use.
 type guard struct{ running sync.Map }
 
-// await returns the result of a call, or errNoAnswer when the context ends. No signal interrupts a system call on a broken
-// disk. So it starts no further call with the same key until that one has returned, because the threads would pile up.
+// await runs call in a new goroutine and returns its result, or errNoResponse
+// if ctx is done first.
+//
+// A system call on a failed disk can't be interrupted, so call may never
+// return. To keep blocked threads from piling up, await fails immediately with
+// errNoResponse while an earlier call with the same key is still running.
 func await[T any](ctx context.Context, g *guard, key string, call func() (T, error)) (T, error) {
 	var none T
 	if _, isRunning := g.running.LoadOrStore(key, true); isRunning {
-		return none, errNoAnswer
+		return none, errNoResponse
 	}
 
 	var value T
@@ -207,6 +234,6 @@ func await[T any](ctx context.Context, g *guard, key string, call func() (T, err
 	case err := <-done:
 		return value, err
 	case <-ctx.Done():
-		return none, errNoAnswer
+		return none, errNoResponse
 	}
 }

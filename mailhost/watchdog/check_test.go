@@ -16,15 +16,16 @@ import (
 )
 
 // startCheck runs one check in virtual time.
-func startCheck(t *testing.T, run func(context.Context, turn) []api.Finding) (*Watchdog, *check) {
+func startCheck(t *testing.T, run func(context.Context, runInfo) []api.Finding) (*Watchdog, *check) {
 	c := newCheck(api.FindingPostfixDown, run)
-	w := &Watchdog{Every: time.Minute, Logger: hclog.NewNullLogger(), checks: []*check{c}}
-	go w.repeat(t.Context(), c)
+	w := &Watchdog{Interval: time.Minute, Logger: hclog.NewNullLogger(), checks: []*check{c}}
+	go w.runCheckLoop(t.Context(), c)
 	synctest.Wait()
 	return w, c
 }
 
-// watchReports returns the findings of all reports within some time.
+// watchReports builds a report every second for the duration d and returns all
+// their findings.
 func watchReports(w *Watchdog, d time.Duration) (found []api.Finding) {
 	for range d / time.Second {
 		time.Sleep(time.Second)
@@ -34,10 +35,10 @@ func watchReports(w *Watchdog, d time.Duration) (found []api.Finding) {
 	return found
 }
 
-func TestOnlyALastingFaultIsReported(t *testing.T) {
+func TestOnlyPersistentProblemsAreReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var isBroken atomic.Bool
-		w, c := startCheck(t, func(context.Context, turn) []api.Finding {
+		w, c := startCheck(t, func(context.Context, runInfo) []api.Finding {
 			if isBroken.Load() {
 				return newFinding(api.FindingPostfixDown, "refused")
 			}
@@ -65,7 +66,7 @@ func TestHangingCheckIsAFindingAndIsNotStartedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var runs atomic.Int32
 		disk := make(chan struct{})
-		w, _ := startCheck(t, func(context.Context, turn) []api.Finding {
+		w, _ := startCheck(t, func(context.Context, runInfo) []api.Finding {
 			runs.Add(1)
 			<-disk
 			return nil
@@ -82,7 +83,7 @@ func TestHangingCheckIsAFindingAndIsNotStartedAgain(t *testing.T) {
 	})
 }
 
-func TestReportHasEachKindOnceAndNoConsequences(t *testing.T) {
+func TestReportMergesKindsAndOmitsSecondaryFindings(t *testing.T) {
 	w := &Watchdog{checks: []*check{
 		{confirmed: newFinding(api.FindingPostfixBacklog, "old mail")},
 		{confirmed: newFinding(api.FindingCertificateExpired, "Postfix")},
@@ -95,7 +96,7 @@ func TestReportHasEachKindOnceAndNoConsequences(t *testing.T) {
 	}
 }
 
-func TestEachReportHasANewResultAndOneFailureOfUsersIsADoubt(t *testing.T) {
+func TestEachReportProbesUsersAndOneFailureIsInconclusive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const served, failed, untried = api.UsersServed, api.UsersFailed, api.UsersUntried
 		tries := []api.UserService{served, failed, served, failed, failed, served}
@@ -103,13 +104,13 @@ func TestEachReportHasANewResultAndOneFailureOfUsersIsADoubt(t *testing.T) {
 
 		var got []api.UserService
 		w := &Watchdog{Logger: hclog.NewNullLogger(), Locate: func(context.Context) (Site, error) { return Site{}, nil }}
-		w.Send = func(_ context.Context, _ string, o api.ServerOrder) error {
+		w.Send = func(_ context.Context, _ string, o api.ServerRequest) error {
 			if got = append(got, o.Users); len(got) == len(tries) {
 				cancel()
 			}
 			return errors.New("no quorum")
 		}
-		w.keepReporting(ctx, func(context.Context) (api.UserService, error) { return tries[len(got)], errNoAnswer })
+		w.reportLoop(ctx, func(context.Context) (api.UserService, error) { return tries[len(got)], errNoResponse })
 
 		if want := []api.UserService{served, untried, served, untried, failed, served}; !slices.Equal(got, want) {
 			t.Errorf("reported %q; want %q", got, want)
@@ -117,19 +118,19 @@ func TestEachReportHasANewResultAndOneFailureOfUsersIsADoubt(t *testing.T) {
 	})
 }
 
-func TestFirstReportAfterARestartHasTheLastingFaults(t *testing.T) {
+func TestFirstReportAfterARestartIncludesPersistentProblems(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w, _ := startCheck(t, func(context.Context, turn) []api.Finding { return newFinding(api.FindingPostfixDown, "refused") })
+		w, _ := startCheck(t, func(context.Context, runInfo) []api.Finding { return newFinding(api.FindingPostfixDown, "refused") })
 		ctx, cancel := context.WithCancel(t.Context())
 
-		var first api.ServerOrder
+		var first api.ServerRequest
 		w.Locate = func(context.Context) (Site, error) { return Site{}, nil }
-		w.Send = func(_ context.Context, _ string, o api.ServerOrder) error {
+		w.Send = func(_ context.Context, _ string, o api.ServerRequest) error {
 			first = o
 			cancel()
 			return nil
 		}
-		w.keepReporting(ctx, func(context.Context) (api.UserService, error) { return api.UsersFailed, errNoAnswer })
+		w.reportLoop(ctx, func(context.Context) (api.UserService, error) { return api.UsersFailed, errNoResponse })
 
 		expect(t, "the first report", first.Findings, api.FindingPostfixDown, "refused")
 		if first.Users != api.UsersFailed {
@@ -142,10 +143,10 @@ func TestComparisonIsRepeatedSoonerWhileItFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var runs atomic.Int32
 		var isBroken atomic.Bool
-		comparer := &Watchdog{Every: time.Minute, measured: api.ServerReport{Users: api.UsersServed}}
+		comparer := &Watchdog{Interval: time.Minute, measured: api.ServerReport{Users: api.UsersServed}}
 		comparer.Compare = func(context.Context) (api.Comparison, bool, error) {
 			if runs.Add(1); isBroken.Load() {
-				return api.Comparison{}, false, errNoAnswer
+				return api.Comparison{}, false, errNoResponse
 			}
 			return api.Comparison{}, true, nil
 		}
@@ -166,8 +167,8 @@ func TestComparisonIsRepeatedSoonerWhileItFails(t *testing.T) {
 
 func TestEachPortGetsItsTurn(t *testing.T) {
 	ports := []int{25, 587, 465}
-	tried := slices.Concat(takeTurns(ports, turn{number: 1}), takeTurns(ports, turn{number: 2}))
-	if !slices.Equal(tried, []int{587, 25, 465}) || len(takeTurns(ports, turn{number: 1, isSuspect: true})) != len(ports) {
+	tried := slices.Concat(alternatePorts(ports, runInfo{number: 1}), alternatePorts(ports, runInfo{number: 2}))
+	if !slices.Equal(tried, []int{587, 25, 465}) || len(alternatePorts(ports, runInfo{number: 1, isSuspect: true})) != len(ports) {
 		t.Errorf("two turns try %v, or a suspicion does not try all", tried)
 	}
 }
@@ -185,8 +186,8 @@ func TestShortLivedCertificateIsReportedLater(t *testing.T) {
 		{daysUsed: 91, daysLeft: -1, want: api.FindingCertificateExpired},
 		{daysUsed: -1, daysLeft: 91, want: api.FindingCertificateExpired},
 	} {
-		o := outcome{port: 25, certificate: &x509.Certificate{NotBefore: now.AddDate(0, 0, -c.daysUsed), NotAfter: now.AddDate(0, 0, c.daysLeft)}}
-		expect(t, o.certificate.NotAfter.String(), summarize("Postfix", o.judgeCertificate(now)), c.want, "Postfix on port 25")
+		o := probeResult{port: 25, certificate: &x509.Certificate{NotBefore: now.AddDate(0, 0, -c.daysUsed), NotAfter: now.AddDate(0, 0, c.daysLeft)}}
+		expect(t, o.certificate.NotAfter.String(), summarize("Postfix", o.certificateFaults(now)), c.want, "Postfix on port 25")
 	}
 }
 
@@ -201,6 +202,6 @@ func TestDiskIsLowOnlyIfLittleIsFree(t *testing.T) {
 		{dir: "full", bytes: gib, freeBytes: 4096}:                                       api.FindingDiskUnusable,
 		{dir: "read-only", bytes: gib, freeBytes: gib, isReadOnly: true}:                 api.FindingDiskUnusable,
 	} {
-		expect(t, d.dir, d.judge(), want, d.dir)
+		expect(t, d.dir, d.findings(), want, d.dir)
 	}
 }

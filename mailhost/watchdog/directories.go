@@ -8,9 +8,10 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// checkDirectories warns about unsafe permissions on the hook and state
-// directories, and about a full state disk. Neither affects users yet.
-func (w *Watchdog) checkDirectories(ctx context.Context, _ turn) (found []api.Finding) {
+// checkDirectories reports unsafe permissions on the hook and state
+// directories, and a full or read-only state disk. These are early warnings
+// that don't affect users yet.
+func (w *Watchdog) checkDirectories(ctx context.Context, _ runInfo) (found []api.Finding) {
 	layout, err := dovecot.ReadLayout(ctx, w.Dovecot)
 	if err != nil {
 		return nil // the settings check reports this
@@ -20,7 +21,7 @@ func (w *Watchdog) checkDirectories(ctx context.Context, _ turn) (found []api.Fi
 		found = newFinding(api.FindingPermissions, "%v", err)
 	}
 	if d, err := w.readDisk(ctx, "state", filepath.Dir(layout.StateDir)); err == nil {
-		if faults := d.judge(); hasKind(faults, api.FindingDiskUnusable) {
+		if faults := d.findings(); hasKind(faults, api.FindingDiskUnusable) {
 			found = append(found, api.Finding{Kind: api.FindingStateDisk, Detail: faults[0].Detail})
 		}
 	}

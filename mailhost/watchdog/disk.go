@@ -14,57 +14,64 @@ import (
 	"github.com/dustin/go-humanize"
 )
 
-// Only the user database knows where the mailboxes are. So this file looks at the disks of the users that have worked.
+// This file checks for full, read-only or unresponsive mail disks. Only the
+// user database knows where mailboxes are stored, so we check the disks of the
+// users that userProbe has successfully looked up.
 
 const (
 	diskTimeout = 3 * time.Second
 
-	// A disk is low if less than a twentieth is free, unless that is still much.
-	lowShare    = 20
+	// A disk is low on space if less than 1/lowDivisor (5%) of its bytes or
+	// inodes are free, unless it still has ampleBytes or ampleInodes left.
+	lowDivisor  = 20
 	ampleBytes  = 20 << 30
 	ampleInodes = 1_000_000
 
-	// A full disk is rarely at zero, because Dovecot removes a message that it could not finish.
+	// A disk is full below these thresholds. Free space rarely stays at zero,
+	// because Dovecot deletes any message that it couldn't finish writing.
 	fullBytes  = 1 << 20
 	fullInodes = 10
 
 	readOnlyFlag = 1 // ST_RDONLY in statfs(2)
 )
 
-// disk describes the file system of a directory.
+// disk describes the file system that contains dir.
 type disk struct {
 	dir                string
 	device             uint64
 	freeBytes, bytes   uint64
-	freeInodes, inodes uint64 // Btrfs reports no inodes
+	freeInodes, inodes uint64 // zero on Btrfs
 	isReadOnly         bool
 }
 
-// checkDisks reports the first disk with a fault, or else measures the one with the least room.
-func (w *Watchdog) checkDisks(ctx context.Context, _ turn) (found []api.Finding) {
+// checkDisks returns a finding for the first mail disk that has a problem. It
+// also records the free and total space for the next report, using that disk
+// or, if all are healthy, the one with the least free space.
+func (w *Watchdog) checkDisks(ctx context.Context, _ runInfo) (found []api.Finding) {
 	w.mu.Lock()
 	dirs := w.mailDirs
 	w.mu.Unlock()
 
 	disks, found := w.readDisks(ctx, dirs)
 
-	var shown disk
+	var reported disk
 	for _, d := range disks {
 		if len(found) > 0 {
 			break
 		}
-		found = d.judge()
-		hasLeastRoom := shown.bytes == 0 || d.freeBytes < shown.freeBytes
-		if len(found) > 0 || hasLeastRoom {
-			shown = d
+		found = d.findings()
+		hasLeastSpace := reported.bytes == 0 || d.freeBytes < reported.freeBytes
+		if len(found) > 0 || hasLeastSpace {
+			reported = d
 		}
 	}
 
-	w.measure(func(r *api.ServerReport) { r.DiskFree, r.DiskTotal = int64(shown.freeBytes), int64(shown.bytes) })
+	w.updateReport(func(r *api.ServerReport) { r.DiskFree, r.DiskTotal = int64(reported.freeBytes), int64(reported.bytes) })
 	return found
 }
 
-// readDisks returns the disks of the directories, or a finding for the first one that fails.
+// readDisks returns one disk for each device that dirs are on, or a finding for
+// the first directory that can't be read.
 func (w *Watchdog) readDisks(ctx context.Context, dirs []string) (disks []disk, found []api.Finding) {
 	for _, dir := range dirs {
 		d, err := w.readDisk(ctx, "check", dir)
@@ -76,8 +83,9 @@ func (w *Watchdog) readDisks(ctx context.Context, dirs []string) (disks []disk, 
 	return disks, nil
 }
 
-// addDisk keeps one entry for each device. A directory with a project quota shows only the room of that quota, so the
-// directory with the most room speaks for the device.
+// addDisk adds d to disks, keeping only the entry with the most free space for
+// each device. A directory with a project quota reports what's left of its
+// quota, which would understate the free space on the device.
 func addDisk(disks []disk, d disk) []disk {
 	i := slices.IndexFunc(disks, func(other disk) bool { return other.device == d.device })
 	switch {
@@ -89,7 +97,8 @@ func addDisk(disks []disk, d disk) []disk {
 	return disks
 }
 
-func (d disk) judge() []api.Finding {
+// findings returns d's most serious problem, or nil if it's healthy.
+func (d disk) findings() []api.Finding {
 	hasBytes, hasInodes := d.bytes > 0, d.inodes > 0
 	switch {
 	case d.isReadOnly:
@@ -98,32 +107,36 @@ func (d disk) judge() []api.Finding {
 		return newFinding(api.FindingDiskUnusable, "%s is full", d.dir)
 	case hasInodes && d.freeInodes < fullInodes:
 		return newFinding(api.FindingDiskUnusable, "%s has no free inodes", d.dir)
-	case d.freeBytes < min(d.bytes/lowShare, ampleBytes):
+	case d.freeBytes < min(d.bytes/lowDivisor, ampleBytes):
 		return newFinding(api.FindingDiskLow, "%s has %s of %s free", d.dir, humanize.Bytes(d.freeBytes), humanize.Bytes(d.bytes))
-	case d.freeInodes < min(d.inodes/lowShare, ampleInodes):
+	case d.freeInodes < min(d.inodes/lowDivisor, ampleInodes):
 		return newFinding(api.FindingDiskLow, "%s has %d of %d inodes free", d.dir, d.freeInodes, d.inodes)
 	}
 	return nil
 }
 
-// readDisk describes the disk on which a directory is, or would be created. A broken disk can block a system call for ever, so await
-// runs statDisk in a goroutine, and returns an error after diskTimeout. It also fails at once while w.guard shows that a call with
-// the same key still runs. The key includes the caller, so that two callers that overlap by chance do not fail each other.
+// readDisk is like statDisk, but gives up after diskTimeout, since a failed
+// disk can block a system call forever. It fails immediately if the same
+// caller's previous read of dir is still blocked. caller is an arbitrary label
+// that keeps concurrent checks from failing each other this way.
 func (w *Watchdog) readDisk(ctx context.Context, caller, dir string) (disk, error) {
 	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
 	defer cancel()
 	return await(ctx, &w.guard, caller+" "+dir, func() (disk, error) { return statDisk(dir) })
 }
 
+// statDisk describes the disk that contains dir. If dir is missing or
+// inaccessible, it uses the nearest accessible parent.
 func statDisk(dir string) (disk, error) {
 	var s syscall.Statfs_t
 	var file syscall.Stat_t
-	err := syscall.Stat(dir, &file) // a file system that has shut down still answers statfs
+	err := syscall.Stat(dir, &file) // statfs alone still succeeds on a file system that has shut down
 	if err == nil {
 		err = syscall.Statfs(dir, &s)
 	}
 
-	// A new user has no directory yet, and NFS may keep root out of a home.
+	// A new user's directory doesn't exist yet, and NFS may deny root access to
+	// a home directory.
 	isHidden := errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTDIR)
 	if parent := filepath.Dir(dir); isHidden && parent != dir {
 		return statDisk(parent)

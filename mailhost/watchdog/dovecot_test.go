@@ -13,7 +13,8 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// expect fails unless there is exactly one finding, which has this kind and text. An empty kind expects none.
+// expect checks that there is exactly one finding, of the given kind and
+// containing text. If kind is empty, it checks that there are none.
 func expect(t *testing.T, situation string, found []api.Finding, kind api.FindingKind, text string) {
 	t.Helper()
 	found = mergeKinds(found)
@@ -23,16 +24,16 @@ func expect(t *testing.T, situation string, found []api.Finding, kind api.Findin
 	}
 }
 
-func TestEachFaultOfThePortsNamesItsProgram(t *testing.T) {
+func TestEachPortProblemIdentifiesTheProgramResponsible(t *testing.T) {
 	s := startServer(t, time.Now().AddDate(0, 0, 30))
 	site := Site{OwnAddr: "127.0.0.1", ActiveAddr: "127.0.0.1"}
 	s.Locate = func(context.Context) (Site, error) { return site, nil }
 	c := &portCheck{Watchdog: s.Watchdog, settings: &settingsCheck{Watchdog: s.Watchdog}}
-	try := func() []api.Finding { return c.tryProxy(t.Context(), turn{}) }
+	try := func() []api.Finding { return c.checkProxy(t.Context(), runInfo{}) }
 
 	expect(t, "no HAProxy", try(), api.FindingProxyDown, "connection refused")
 
-	stop := s.startProxy("127.0.0.2", dovecot.MovedBy)
+	stop := s.startProxy("127.0.0.2", dovecot.MovedPortOffset)
 	expect(t, "HAProxy leads to another Dovecot", try(), api.FindingProxyMisleads, "127.0.0.2 instead of 127.0.0.1")
 	site.ActiveAddr = ""
 	expect(t, "the users move", try(), "", "")
@@ -43,7 +44,7 @@ func TestEachFaultOfThePortsNamesItsProgram(t *testing.T) {
 	expect(t, "HAProxy leads nowhere", try(), api.FindingProxyMisleads, "although the active Dovecot responds")
 	stop()
 
-	s.startProxy("127.0.0.1", dovecot.MovedBy)
+	s.startProxy("127.0.0.1", dovecot.MovedPortOffset)
 	expect(t, "all works", try(), "", "")
 
 	must(t, os.Rename(s.ProxySocket, s.ProxySocket+".away"))
@@ -58,30 +59,30 @@ func TestEachFaultOfThePortsNamesItsProgram(t *testing.T) {
 
 	site.OwnAddr = "127.0.0.2"
 	expect(t, "the certificate of the other server", try(), "", "")
-	expect(t, "the passive Dovecot", c.tryPassiveDovecot(t.Context(), turn{}), api.FindingCertificateExpiring, allPorts)
+	expect(t, "the passive Dovecot", c.checkPassiveDovecot(t.Context(), runInfo{}), api.FindingCertificateExpiring, allPorts)
 
 	site.OwnAddr = site.ActiveAddr
 	s.stopDovecot()
 	expect(t, "Dovecot is stopped", try(), "", "")
 
 	s.write("run/master.pid", fmt.Sprint(os.Getpid()))
-	expect(t, "Dovecot runs without its ports", try(), api.FindingDovecotPort, fmt.Sprint(s.ports[0]+dovecot.MovedBy))
+	expect(t, "Dovecot runs without its ports", try(), api.FindingDovecotPort, fmt.Sprint(s.ports[0]+dovecot.MovedPortOffset))
 	site.OwnAddr = "127.0.0.2"
 	expect(t, "the other Dovecot runs without its ports", try(), "", "")
-	c.refusedSince = time.Now().Add(-time.Hour)
+	c.failingSince = time.Now().Add(-time.Hour)
 	expect(t, "only this server is refused", try(), api.FindingProxyMisleads, "cannot reach 127.0.0.1")
 }
 
-func TestOnlyEditsThatDefeatOurSettingsAreFound(t *testing.T) {
+func TestOnlyEditsThatOverrideOurSettingsAreReported(t *testing.T) {
 	s := startServer(t, time.Now().AddDate(0, 0, 30))
 	c := &settingsCheck{Watchdog: s.Watchdog}
 	const main, ours = "etc/dovecot.conf", "etc/mailraft/mailraft.conf"
 	original := s.read(main)
-	try := func() []api.Finding { return c.run(t.Context(), turn{}) }
+	try := func() []api.Finding { return c.run(t.Context(), runInfo{}) }
 	expect(t, "after the setup", try(), "", "")
 
-	c.loss, c.checked = errNoAnswer, time.Now().Add(-time.Hour)
-	expect(t, "long after a passing failure", c.run(t.Context(), turn{isConfirmed: true}), "", "")
+	c.failure, c.checked = errNoResponse, time.Now().Add(-time.Hour)
+	expect(t, "long after a passing failure", c.run(t.Context(), runInfo{isConfirmed: true}), "", "")
 
 	s.write(ours, "# Another version has written this.\n"+s.read(ours))
 	s.write(main, original+"# a comment\nmail_max_userip_connections = 20\n")
@@ -113,7 +114,7 @@ func TestUsersFailOnlyIfNoneWorks(t *testing.T) {
 	reach := func(situation string, want api.UserService) {
 		t.Helper()
 		eventually(t, fmt.Sprintf("users are %q because %s", want, situation), func() bool {
-			got, _ := p.try(t.Context())
+			got, _ := p.run(t.Context())
 			return got == want
 		})
 	}
@@ -130,7 +131,7 @@ func TestUsersFailOnlyIfNoneWorks(t *testing.T) {
 
 	config := s.read("etc/dovecot.conf")
 	s.write("etc/dovecot.conf", config+"nonsense\n")
-	if got, err := p.try(t.Context()); got == api.UsersFailed {
+	if got, err := p.run(t.Context()); got == api.UsersFailed {
 		t.Errorf("an edit that Dovecot has not read lets users fail: %v", err)
 	}
 	s.write("etc/dovecot.conf", config)
@@ -149,18 +150,18 @@ func TestUsersFailOnlyIfNoneWorks(t *testing.T) {
 	reach("Dovecot is stopped while the service starts", api.UsersFailed)
 }
 
-func TestRehearsalRunsAfterAChangeAndAfterAFailure(t *testing.T) {
+func TestSelfTestRunsAfterAChangeAndAfterAFailure(t *testing.T) {
 	s := startServer(t, time.Now().AddDate(0, 0, 30))
 	s.measured.Users = api.UsersServed
 
 	var runs int
 	var failure error
-	s.Rehearse = func(context.Context) error { runs++; return failure }
-	start := func() *rehearsalCheck {
-		return &rehearsalCheck{Watchdog: s.Watchdog, settings: &settingsCheck{Watchdog: s.Watchdog}}
+	s.SelfTest = func(context.Context) error { runs++; return failure }
+	start := func() *selfTestCheck {
+		return &selfTestCheck{Watchdog: s.Watchdog, settings: &settingsCheck{Watchdog: s.Watchdog}}
 	}
 	c := start()
-	expectRuns := func(situation string, why turn, want int) {
+	expectRuns := func(situation string, why runInfo, want int) {
 		t.Helper()
 		runs = 0
 		if found := c.run(t.Context(), why); runs != want || (len(found) > 0) != (failure != nil) {
@@ -171,32 +172,32 @@ func TestRehearsalRunsAfterAChangeAndAfterAFailure(t *testing.T) {
 		}
 	}
 
-	expectRuns("the first start", turn{}, 1)
+	expectRuns("the first start", runInfo{}, 1)
 	c = start()
-	expectRuns("a restart", turn{}, 1)
+	expectRuns("a restart", runInfo{}, 1)
 
-	failure = errNoAnswer
+	failure = errNoResponse
 	must(t, os.Chmod(s.Dovecot.Config, 0o600))
-	expectRuns("another mode of a file", turn{number: 1}, 1)
-	expectRuns("the confirmation", turn{number: 2}, 1)
-	expectRuns("soon after the confirmation", turn{number: 3, isConfirmed: true}, 0)
+	expectRuns("another mode of a file", runInfo{number: 1}, 1)
+	expectRuns("the confirmation", runInfo{number: 2}, 1)
+	expectRuns("soon after the confirmation", runInfo{number: 3, isConfirmed: true}, 0)
 	c = start()
-	expectRuns("a restart after a failure", turn{}, 1)
+	expectRuns("a restart after a failure", runInfo{}, 1)
 
 	failure = nil
-	expectRuns("a reload", turn{number: 1, isConfirmed: true, isForced: true}, 1)
+	expectRuns("a reload", runInfo{number: 1, isConfirmed: true, isForced: true}, 1)
 
 	failure = dovecot.ErrIMAPBroken
-	expect(t, "a missing plugin", c.run(t.Context(), turn{isForced: true}), api.FindingIMAPBroken, "IMAP")
+	expect(t, "a missing plugin", c.run(t.Context(), runInfo{isForced: true}), api.FindingIMAPBroken, "IMAP")
 }
 
 func TestWritableHookDirectoryIsOnlyAWarning(t *testing.T) {
 	s := startServer(t, time.Now().AddDate(0, 0, 30))
-	if found := s.checkDirectories(t.Context(), turn{}); len(found) > 0 {
+	if found := s.checkDirectories(t.Context(), runInfo{}); len(found) > 0 {
 		t.Fatalf("a fresh setup has the findings %v", found)
 	}
 
 	must(t, os.Chmod(s.Dovecot.OwnDir(), 0o777))
-	expect(t, "a writable directory", s.checkDirectories(t.Context(), turn{}), api.FindingPermissions, s.Dovecot.OwnDir())
+	expect(t, "a writable directory", s.checkDirectories(t.Context(), runInfo{}), api.FindingPermissions, s.Dovecot.OwnDir())
 	must(t, dovecot.CheckSetup(t.Context(), s.Dovecot)) // an error here would impair the standby
 }

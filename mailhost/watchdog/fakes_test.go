@@ -17,19 +17,22 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// replaceProgram puts a script in front of PATH, and returns a watchdog whose StateDir the script knows as $dir.
+// replaceProgram installs a shell script under the given name at the front of
+// PATH. It returns a watchdog whose StateDir is available to the script as
+// $dir.
 func replaceProgram(t *testing.T, name, script string) *Watchdog {
 	dir := t.TempDir()
 	must(t, os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\ndir="+dir+"\n"+script), 0o755))
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
-	return &Watchdog{Every: time.Minute, StateDir: dir, FirewallFile: filepath.Join(dir, "file"), Logger: hclog.NewNullLogger()}
+	return &Watchdog{Interval: time.Minute, StateDir: dir, FirewallFile: filepath.Join(dir, "file"), Logger: hclog.NewNullLogger()}
 }
 
 func writeState(t *testing.T, w *Watchdog, name, text string) {
 	must(t, os.WriteFile(filepath.Join(w.StateDir, name), []byte(text), 0o644))
 }
 
-// fakeDoveadm lists many users, of whom only the one in the file "enabled" exists. Its passdb is like PAM.
+// fakeDoveadm lists many users, but only the one named in the file "enabled"
+// exists. Like PAM, its passdb doesn't support lookups.
 const fakeDoveadm = `[ ! -e $dir/dead ] || { echo 'Error: no database' >&2; exit 75; }
 case "$*" in
 'user *') seq 60 ;;
@@ -37,23 +40,23 @@ auth*) echo >>$dir/passdb; echo "Error: Configured passdbs don't support credent
 *) read -r enabled <$dir/enabled; [ "$5" = "$enabled" ] || exit 67 ;;
 esac`
 
-// awaitVerdict tries the users until there is a result.
+// awaitVerdict runs the user probe until it has a conclusive result.
 func awaitVerdict(t *testing.T, p *userProbe) (service api.UserService) {
 	eventually(t, "the search ends", func() bool {
-		service, _ = p.try(t.Context())
+		service, _ = p.run(t.Context())
 		return service != api.UsersUntried
 	})
 	return service
 }
 
-func TestDisabledAndDeletedAccountsAreNoFailure(t *testing.T) {
+func TestDisabledAndDeletedAccountsAreNotFailures(t *testing.T) {
 	w := replaceProgram(t, "doveadm", fakeDoveadm)
 	p := newUserProbe(w)
 
 	for _, name := range []string{"17", "42"} {
 		writeState(t, w, "enabled", name+"\n")
-		if got := awaitVerdict(t, p); got != api.UsersServed || len(p.memory.Known) != 1 {
-			t.Errorf("with only the user %s, users are %q, and %v are known", name, got, p.memory.Known)
+		if got := awaitVerdict(t, p); got != api.UsersServed || len(p.state.Known) != 1 {
+			t.Errorf("with only the user %s, users are %q, and %v are known", name, got, p.state.Known)
 		}
 	}
 
@@ -63,18 +66,18 @@ func TestDisabledAndDeletedAccountsAreNoFailure(t *testing.T) {
 	}
 }
 
-func TestPassdbWithoutLookupsIsSoonLeftAlone(t *testing.T) {
+func TestProbeStopsQueryingAPassdbWithoutLookups(t *testing.T) {
 	w := replaceProgram(t, "doveadm", fakeDoveadm)
 	writeState(t, w, "enabled", "1\n")
 	p := newUserProbe(w)
-	p.memory.HasPassdb = true // the site has used SQL before
+	p.state.HasPassdb = true // the site has used SQL before
 
 	for range 20 {
 		if got := awaitVerdict(t, p); got != api.UsersServed {
 			t.Fatalf("users are %q", got)
 		}
 	}
-	if lookups, _ := os.ReadFile(filepath.Join(w.StateDir, "passdb")); len(lookups) != 2*knownMax {
+	if lookups, _ := os.ReadFile(filepath.Join(w.StateDir, "passdb")); len(lookups) != 2*maxKnown {
 		t.Errorf("the passdb got %d lookups", len(lookups))
 	}
 }
@@ -84,7 +87,7 @@ func TestDeadDatabaseAtBootFailsOnlyIfUsersAreKnown(t *testing.T) {
 	writeState(t, w, "enabled", "1\n")
 
 	writeState(t, w, "dead", "")
-	if got, _ := newUserProbe(w).try(t.Context()); got != api.UsersUntried {
+	if got, _ := newUserProbe(w).run(t.Context()); got != api.UsersUntried {
 		t.Errorf("at the first start, users are %q", got)
 	}
 
@@ -92,7 +95,7 @@ func TestDeadDatabaseAtBootFailsOnlyIfUsersAreKnown(t *testing.T) {
 	awaitVerdict(t, newUserProbe(w))
 
 	writeState(t, w, "dead", "")
-	if got, err := newUserProbe(w).try(t.Context()); got != api.UsersFailed || !strings.Contains(err.Error(), "no database") {
+	if got, err := newUserProbe(w).run(t.Context()); got != api.UsersFailed || !strings.Contains(err.Error(), "no database") {
 		t.Errorf("at a later start, users are %q: %v", got, err)
 	}
 }
@@ -101,43 +104,43 @@ func TestDeadDatabaseBehindACacheIsAFinding(t *testing.T) {
 	w := replaceProgram(t, "doveadm", `[ "$*" != 'user *' ] || [ ! -e $dir/dead ] || { echo 'Error: no database' >&2; exit 75; }; echo anna`)
 	p := newUserProbe(w)
 	awaitVerdict(t, p)
-	expect(t, "the database works", w.checkUserList(t.Context(), turn{}), "", "")
+	expect(t, "the database works", w.checkUserList(t.Context(), runInfo{}), "", "")
 
 	writeState(t, w, "dead", "")
-	w.recordUsers(p.try(t.Context()))
-	expect(t, "only the cache answers", w.checkUserList(t.Context(), turn{}), api.FindingUserList, "no database")
+	w.recordUsers(p.run(t.Context()))
+	expect(t, "only the cache answers", w.checkUserList(t.Context(), runInfo{}), api.FindingUserList, "no database")
 
-	w.recordUsers(api.UsersFailed, errNoAnswer)
-	expect(t, "the cache is empty", w.checkUserList(t.Context(), turn{}), "", "")
+	w.recordUsers(api.UsersFailed, errNoResponse)
+	expect(t, "the cache is empty", w.checkUserList(t.Context(), runInfo{}), "", "")
 }
 
-func TestDoveadmThatDoesNotRunCausesNoFailover(t *testing.T) {
+func TestDoveadmCrashDoesNotCauseAFailover(t *testing.T) {
 	w := replaceProgram(t, "doveadm", `[ ! -e $dir/crashes ] || kill -KILL $$; echo anna`)
 	p := newUserProbe(w)
 	awaitVerdict(t, p)
 
 	writeState(t, w, "crashes", "")
-	if got, err := p.try(t.Context()); got != api.UsersUntried {
+	if got, err := p.run(t.Context()); got != api.UsersUntried {
 		t.Errorf("users are %q: %v", got, err)
 	}
-	expect(t, "doveadm crashes", w.checkUserList(t.Context(), turn{}), api.FindingUserList, "killed")
+	expect(t, "doveadm crashes", w.checkUserList(t.Context(), runInfo{}), api.FindingUserList, "killed")
 }
 
-func TestFirewallIsLoadedAgain(t *testing.T) {
+func TestFirewallIsReloaded(t *testing.T) {
 	w := replaceProgram(t, "nft", `if [ "$1" = -f ]; then cp "$2" $dir/loaded; else cat $dir/loaded; fi`)
 	c := &firewallCheck{Watchdog: w}
 
 	writeState(t, w, "loaded", "reject")
-	expect(t, "the rule is loaded", c.run(t.Context(), turn{}), "", "")
+	expect(t, "the rule is loaded", c.run(t.Context(), runInfo{}), "", "")
 
 	writeState(t, w, "loaded", "chain input {}")
-	expect(t, "the file is missing", c.run(t.Context(), turn{}), api.FindingFirewallMissing, "nft -f")
+	expect(t, "the file is missing", c.run(t.Context(), runInfo{}), api.FindingFirewallMissing, "nft -f")
 
 	writeState(t, w, "file", "reject")
-	expect(t, "the table was flushed", c.run(t.Context(), turn{}), api.FindingFirewallRestored, w.FirewallFile)
+	expect(t, "the table was flushed", c.run(t.Context(), runInfo{}), api.FindingFirewallRestored, w.FirewallFile)
 
 	c.restored = c.restored.Add(-time.Hour)
-	expect(t, "some time later", c.run(t.Context(), turn{}), "", "")
+	expect(t, "some time later", c.run(t.Context(), runInfo{}), "", "")
 }
 
 func TestSMTPProbeReadsWholeReplies(t *testing.T) {
@@ -151,7 +154,7 @@ func TestSMTPProbeReadsWholeReplies(t *testing.T) {
 		must(t, err)
 		go playReplies(l, strings.Split(replies, "|"))
 
-		o := tryListener(t.Context(), postfix.Listener{Host: "127.0.0.1", Port: l.Addr().(*net.TCPAddr).Port}, "")
+		o := probeListener(t.Context(), postfix.Listener{Host: "127.0.0.1", Port: l.Addr().(*net.TCPAddr).Port}, "")
 		if (o.err == nil) != (want == "") || o.err != nil && !strings.Contains(describe(o.err), want) {
 			t.Errorf("%q gives %v; want %q", replies, o.err, want)
 		}
@@ -161,7 +164,7 @@ func TestSMTPProbeReadsWholeReplies(t *testing.T) {
 	}
 }
 
-func TestSMTPProbeFindsOnlyLocalFaultsInATransaction(t *testing.T) {
+func TestSMTPProbeReportsOnlyLocalErrorsInATransaction(t *testing.T) {
 	for reply, isFault := range map[string]bool{
 		"250 2.1.0 Ok":                          false,
 		"550 5.1.1 User unknown":                false,
@@ -180,7 +183,8 @@ func TestSMTPProbeFindsOnlyLocalFaultsInATransaction(t *testing.T) {
 	}
 }
 
-// playReplies serves one connection. It sends the first reply at once, and each further one after a command.
+// playReplies serves one connection, sending the first reply as the greeting
+// and the next one after each command.
 func playReplies(l net.Listener, replies []string) {
 	defer l.Close()
 	conn, err := l.Accept()
@@ -208,10 +212,10 @@ func TestSlowLookupFailsOnlyIfTheDatabaseIsUnreachable(t *testing.T) {
 		w := replaceProgram(t, "doveadm", `[ "$1" != log ] || cat $dir/errors`)
 		writeState(t, w, "errors", logged+"\n")
 		p := newUserProbe(w)
-		p.memory = userMemory{Known: []knownUser{{Name: "anna"}}, StateDir: w.StateDir}
+		p.state = userState{Known: []knownUser{{Name: "anna"}}, StateDir: w.StateDir}
 		w.guard.running.Store("-f tab user -- anna", true) // an earlier lookup still waits
 
-		w.recordUsers(p.try(t.Context()))
+		w.recordUsers(p.run(t.Context()))
 		report := w.buildReport()
 		if report.Users != want {
 			t.Errorf("after %q, users are %q", logged, report.Users)

@@ -14,25 +14,27 @@ import (
 const (
 	differingFilesFile = "differing-files.json"
 
-	// fileGraceIntervals gives the admin or a cron job time to update the second
-	// server. It's a multiple of Watchdog.Every.
+	// fileGraceIntervals is how long files may differ before we report it, as a
+	// multiple of Watchdog.Interval. It gives the admin or a cron job time to
+	// update the second server.
 	fileGraceIntervals = 60
 )
 
 // fileCheck reports configuration files that have differed between the servers
-// for an hour. Unlike comparisonCheck, it must not touch MatchesPeer or
-// Comparison, which decide about handover and failback.
+// for fileGraceIntervals (an hour by default). Unlike comparisonCheck, it must
+// not set the report's MatchesPeer or Comparison fields, which control handover
+// and failback.
 type fileCheck struct {
 	*Watchdog
 
 	compared    time.Time
-	paths       []string             // from the last successful comparison
-	since       map[string]time.Time // by path, so that further edits don't restart the grace period
+	paths       []string             // paths that differed in the last successful comparison
+	since       map[string]time.Time // when each path first differed; further edits don't reset this
 	failure     error
 	failedSince time.Time
 }
 
-func (c *fileCheck) run(ctx context.Context, t turn) []api.Finding {
+func (c *fileCheck) run(ctx context.Context, t runInfo) []api.Finding {
 	if t.number == 0 {
 		c.load(differingFilesFile, &c.since)
 	}
@@ -40,7 +42,7 @@ func (c *fileCheck) run(ctx context.Context, t turn) []api.Finding {
 		c.compare(ctx)
 	}
 
-	grace := fileGraceIntervals * c.Every
+	grace := fileGraceIntervals * c.Interval
 	if c.failure != nil && time.Since(c.failedSince) >= grace {
 		return newFinding(api.FindingFilesUncompared, "%s", firstLine(c.failure))
 	}
@@ -54,12 +56,14 @@ func (c *fileCheck) run(ctx context.Context, t turn) []api.Finding {
 	if len(overdue) == 0 {
 		return nil
 	}
-	if more := len(overdue) - api.DifferencesMax; more > 0 {
-		overdue = append(overdue[:api.DifferencesMax], fmt.Sprintf("and %d more", more))
+	if more := len(overdue) - api.MaxDifferences; more > 0 {
+		overdue = append(overdue[:api.MaxDifferences], fmt.Sprintf("and %d more", more))
 	}
 	return newFinding(api.FindingFilesDiffer, "%s", strings.Join(overdue, ", "))
 }
 
+// compare refreshes the list of differing files. It saves the time at which
+// each one first differed, so that a restart doesn't reset the grace period.
 func (c *fileCheck) compare(ctx context.Context) {
 	paths, err := c.CompareFiles(ctx)
 	c.compared = time.Now()

@@ -15,15 +15,15 @@ func TestFileDifferencesAreReportedAfterAnHour(t *testing.T) {
 		var paths []string
 		var failure error
 		matching := api.ServerReport{MatchesPeer: true}
-		w := &Watchdog{Every: time.Minute, StateDir: t.TempDir(), measured: matching}
+		w := &Watchdog{Interval: time.Minute, StateDir: t.TempDir(), measured: matching}
 		w.CompareFiles = func(context.Context) ([]string, error) { return paths, failure }
 
-		c, next := &fileCheck{Watchdog: w}, turn{}
+		c, next := &fileCheck{Watchdog: w}, runInfo{}
 		after := func(minutes int) (found []api.Finding) {
 			for range minutes {
 				time.Sleep(time.Minute)
 				found = c.run(t.Context(), next)
-				next = turn{number: next.number + 1, isSuspect: len(found) > 0}
+				next = runInfo{number: next.number + 1, isSuspect: len(found) > 0}
 			}
 			if !reflect.DeepEqual(w.measured, matching) {
 				t.Errorf("the check changed the report to %+v", w.measured)
@@ -33,7 +33,7 @@ func TestFileDifferencesAreReportedAfterAnHour(t *testing.T) {
 
 		paths = []string{"/a", "/b", "/c", "/d"}
 		expect(t, "a new difference", after(59), "", "")
-		c, next = &fileCheck{Watchdog: w}, turn{}
+		c, next = &fileCheck{Watchdog: w}, runInfo{}
 		expect(t, "an hour, across a restart", after(2), api.FindingFilesDiffer, "/a, /b, /c, and 1 more")
 
 		paths = []string{"/e"}
@@ -43,7 +43,7 @@ func TestFileDifferencesAreReportedAfterAnHour(t *testing.T) {
 		paths = nil
 		after(5)
 
-		failure = errNoAnswer
+		failure = errNoResponse
 		expect(t, "a short outage", after(59), "", "")
 		expect(t, "a long outage", after(10), api.FindingFilesUncompared, "no response")
 		failure = nil

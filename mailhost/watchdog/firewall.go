@@ -9,17 +9,19 @@ import (
 	"mailraft/internal/program"
 )
 
-// "nft flush ruleset" removes our table, and so opens LMTP and doveadm to everybody. This file loads the table again.
+// firewallGracePeriod is how long we wait for systemd to restore our table, as
+// it does after reloading nftables.service.
+const firewallGracePeriod = 2 * time.Second
 
-// firewallPatience is the time in which systemd loads our table itself, after it has reloaded nftables.service.
-const firewallPatience = 2 * time.Second
-
+// firewallCheck reloads our nftables table if it goes missing. "nft flush
+// ruleset", for example, removes the table and leaves the LMTP and doveadm
+// ports open to everyone.
 type firewallCheck struct {
 	*Watchdog
 	restored time.Time
 }
 
-func (c *firewallCheck) run(ctx context.Context, _ turn) []api.Finding {
+func (c *firewallCheck) run(ctx context.Context, _ runInfo) []api.Finding {
 	if isFirewallLost(ctx) {
 		if _, err := program.Run(ctx, "", "nft", "-f", c.FirewallFile); err != nil {
 			return newFinding(api.FindingFirewallMissing, "%s", firstLine(err))
@@ -31,19 +33,20 @@ func (c *firewallCheck) run(ctx context.Context, _ turn) []api.Finding {
 		c.Logger.Warn("reloaded missing firewall table", "file", c.FirewallFile)
 	}
 
-	// The finding must last long enough for the monitoring to see it.
-	if time.Since(c.restored) < max(c.Every, 3*reportEvery) {
+	// Keep reporting the reload long enough for monitoring to pick it up.
+	if time.Since(c.restored) < max(c.Interval, 3*reportInterval) {
 		return newFinding(api.FindingFirewallRestored, "reloaded %s at %s", c.FirewallFile, c.restored.UTC().Format("15:04:05 MST"))
 	}
 	return nil
 }
 
-// isFirewallLost reports whether our rule is missing, and does not return by itself.
+// isFirewallLost reports whether our rule is missing and still hasn't come back
+// after firewallGracePeriod.
 func isFirewallLost(ctx context.Context) bool {
 	if isFirewallLoaded(ctx) {
 		return false
 	}
-	time.Sleep(firewallPatience)
+	time.Sleep(firewallGracePeriod)
 	return !isFirewallLoaded(ctx)
 }
 

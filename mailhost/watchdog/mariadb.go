@@ -10,44 +10,52 @@ import (
 	"mailraft/mailhost/mariadb"
 )
 
-// A MariaDB whose replication has stopped still answers each lookup, but with old passwords. This file finds that out.
-
 const (
-	// outageIntervals must outlast a restart of the other MariaDB, and the minute between two attempts to connect to it.
+	// outageIntervals is how long replication may be down before we report it,
+	// as a multiple of Watchdog.Interval. It must cover a restart of the other
+	// MariaDB, plus the minute between reconnection attempts.
 	outageIntervals = 5
-	deniedIntervals = 60 // between two logins that MariaDB refuses, and logs
+	deniedIntervals = 60 // backoff after a denied login, since MariaDB logs each one
 
 	replicationFile = "replication.json"
 )
 
+// replicationCheck monitors MariaDB replication. If that stops, user lookups
+// keep succeeding but return outdated passwords, so no other check would
+// notice.
 type replicationCheck struct {
 	*Watchdog
-	deniedAt time.Time
-	idleAt   time.Time // since when the replication has not worked although the other server is up; zero if it works
+	deniedAt  time.Time
+	downSince time.Time // when replication was first seen down with the peer up, or zero
 
-	// isOverdue is saved, and ends only when the replication works. Otherwise each reboot would hide the fault for minutes.
+	// isOverdue is set when we report a failure, and only cleared when
+	// replication works again. It's saved to disk, because otherwise every
+	// reboot would hide the problem for several minutes.
 	isOverdue bool
 }
 
-func (c *replicationCheck) run(ctx context.Context, t turn) []api.Finding {
+func (c *replicationCheck) run(ctx context.Context, t runInfo) []api.Finding {
 	if t.number == 0 {
 		c.load(replicationFile, &c.isOverdue)
 	}
-	found := c.findFault(ctx, t)
+	found := c.checkSources(ctx, t)
 
-	// After a boot, MariaDB and the member may still be starting. A suspicion delays the first report until the next run.
+	// After a boot, MariaDB and the member may still be starting, so we can't
+	// tell yet whether the problem is fixed. Returning an unconfirmed finding
+	// holds back the first report until the next run.
 	if t.number == 0 && c.isOverdue && found == nil {
 		return newFinding(api.FindingUserReplication, "replication was failing before the last restart")
 	}
 	return found
 }
 
-func (c *replicationCheck) findFault(ctx context.Context, t turn) []api.Finding {
-	if !t.isForced && time.Since(c.deniedAt) < deniedIntervals*c.Every {
+func (c *replicationCheck) checkSources(ctx context.Context, t runInfo) []api.Finding {
+	if !t.isForced && time.Since(c.deniedAt) < deniedIntervals*c.Interval {
 		return nil
 	}
 
-	// A MariaDB that does not answer is no finding here. If the users depend on it, their lookups fail.
+	// Don't report an unresponsive MariaDB here. If users depend on it, their
+	// lookups will fail.
 	sources, err := mariadb.ListSources(ctx)
 	if errors.Is(err, mariadb.ErrDenied) {
 		c.deniedAt = time.Now()
@@ -58,7 +66,7 @@ func (c *replicationCheck) findFault(ctx context.Context, t turn) []api.Finding 
 
 	broken := slices.DeleteFunc(sources, func(s mariadb.Source) bool { return s.IsWorking })
 	if len(broken) == 0 {
-		c.idleAt = time.Time{}
+		c.downSince = time.Time{}
 		c.setOverdue(ctx, false)
 		return nil
 	}
@@ -67,15 +75,17 @@ func (c *replicationCheck) findFault(ctx context.Context, t turn) []api.Finding 
 		return newFinding(api.FindingUserReplication, "stopped by error %s", broken[i].Failure)
 	}
 
-	// The replication tries to connect, or was stopped by hand. It misses nothing while the other server is down.
+	// Replication is either trying to connect or was stopped manually. That
+	// doesn't matter while the other server is down, as there's nothing to
+	// miss.
 	if site, err := c.locate(ctx); err != nil || !site.IsPeerUp {
-		c.idleAt = time.Time{}
+		c.downSince = time.Time{}
 		return nil
 	}
-	if c.idleAt.IsZero() {
-		c.idleAt = time.Now()
+	if c.downSince.IsZero() {
+		c.downSince = time.Now()
 	}
-	if !c.isOverdue && time.Since(c.idleAt) < outageIntervals*c.Every {
+	if !c.isOverdue && time.Since(c.downSince) < outageIntervals*c.Interval {
 		return nil
 	}
 

@@ -11,13 +11,14 @@ import (
 	"mailraft/admin/api"
 )
 
-// fakeMariaDB is both systemctl and the client. TestRecipes in lab/hosts tries the real programs.
+// fakeMariaDB stands in for both systemctl and the mariadb client. TestRecipes
+// in lab/hosts uses the real programs.
 const fakeMariaDB = `[ "$1" != show ] || exec cat $dir/state
 echo >>$dir/logins
 [ ! -e $dir/denied -a "$HOME" = /root ] || { echo "ERROR 1698 (28000): Access denied for user 'root'@'localhost'" >&2; exit 1; }
 cat $dir/table`
 
-// These are rows below the heading in setReplication.
+// Replication status rows for setReplication, which defines the columns.
 const (
 	working    = "peer Yes Yes 0 0 -"
 	connecting = "peer Connecting Yes 2003 0 -"
@@ -36,7 +37,7 @@ func setReplication(t *testing.T, c *replicationCheck, rows string) {
 	writeState(t, c.Watchdog, "table", strings.ReplaceAll(heading+rows+"\n", " ", "\t"))
 }
 
-func TestFailedReplicationIsAFindingAtOnce(t *testing.T) {
+func TestFailedReplicationIsReportedImmediately(t *testing.T) {
 	for rows, want := range map[string]string{
 		"peer Yes No 0 1060 password":          "stopped by error 1060",
 		"peer No Yes 1236 0 -":                 "stopped by error 1236",
@@ -44,22 +45,22 @@ func TestFailedReplicationIsAFindingAtOnce(t *testing.T) {
 	} {
 		c := newReplicationCheck(t, new(bool))
 		setReplication(t, c, rows)
-		if found := c.run(t.Context(), turn{}); len(found) != 1 || found[0].Detail != want {
+		if found := c.run(t.Context(), runInfo{}); len(found) != 1 || found[0].Detail != want {
 			t.Errorf("%q gives %v, want %q", rows, found, want)
 		}
 	}
 }
 
-func TestIdleReplicationIsAFindingAfterFiveMinutesWithThePeer(t *testing.T) {
+func TestIdleReplicationIsReportedOnceThePeerIsUpForFiveMinutes(t *testing.T) {
 	for _, row := range []string{connecting, "peer No No 0 0 -"} {
 		var isPeerUp bool
 		c := newReplicationCheck(t, &isPeerUp)
 		runAfter := func(d time.Duration) []api.Finding {
-			c.run(t.Context(), turn{})
-			if !c.idleAt.IsZero() {
-				c.idleAt = c.idleAt.Add(-d)
+			c.run(t.Context(), runInfo{})
+			if !c.downSince.IsZero() {
+				c.downSince = c.downSince.Add(-d)
 			}
-			return c.run(t.Context(), turn{})
+			return c.run(t.Context(), runInfo{})
 		}
 
 		setReplication(t, c, row)
@@ -70,8 +71,8 @@ func TestIdleReplicationIsAFindingAfterFiveMinutesWithThePeer(t *testing.T) {
 
 		c = &replicationCheck{Watchdog: c.Watchdog}
 		writeState(t, c.Watchdog, "state", "activating\n")
-		expect(t, "this server boots", c.run(t.Context(), turn{}), api.FindingUserReplication, "before the last restart")
-		expect(t, "MariaDB does not start", c.run(t.Context(), turn{number: 1}), "", "")
+		expect(t, "this server boots", c.run(t.Context(), runInfo{}), api.FindingUserReplication, "before the last restart")
+		expect(t, "MariaDB does not start", c.run(t.Context(), runInfo{number: 1}), "", "")
 		writeState(t, c.Watchdog, "state", "active\n")
 		expect(t, "it has booted", runAfter(0), api.FindingUserReplication, "unable to connect to peer")
 
@@ -85,32 +86,32 @@ func TestIdleReplicationIsAFindingAfterFiveMinutesWithThePeer(t *testing.T) {
 func TestFailedReplicationIsRememberedAfterABoot(t *testing.T) {
 	c := newReplicationCheck(t, new(bool))
 	setReplication(t, c, "peer Yes No 0 1060 -")
-	c.run(t.Context(), turn{})
+	c.run(t.Context(), runInfo{})
 
 	c = &replicationCheck{Watchdog: c.Watchdog}
 	setReplication(t, c, connecting)
-	expect(t, "the member does not know the other server yet", c.run(t.Context(), turn{}), api.FindingUserReplication, "")
+	expect(t, "the member does not know the other server yet", c.run(t.Context(), runInfo{}), api.FindingUserReplication, "")
 }
 
-func TestMariaDBGetsTheHomeOfRootInAService(t *testing.T) {
+func TestMariaDBUsesRootsHomeWhenRunFromAService(t *testing.T) {
 	c := newReplicationCheck(t, new(bool))
 	setReplication(t, c, "peer Yes No 0 1060 -")
 	t.Setenv("HOME", "")
-	expect(t, "the password is in /root/.my.cnf", c.run(t.Context(), turn{}), api.FindingUserReplication, "1060")
+	expect(t, "the password is in /root/.my.cnf", c.run(t.Context(), runInfo{}), api.FindingUserReplication, "1060")
 }
 
 func TestMariaDBThatShowsNoReplicationIsLeftAlone(t *testing.T) {
 	c := newReplicationCheck(t, new(bool))
 	writeState(t, c.Watchdog, "table", "")
-	expect(t, "it replicates nothing", c.run(t.Context(), turn{}), "", "")
+	expect(t, "it replicates nothing", c.run(t.Context(), runInfo{}), "", "")
 
 	writeState(t, c.Watchdog, "state", "inactive\n")
-	expect(t, "it is stopped, or not installed", c.run(t.Context(), turn{}), "", "")
+	expect(t, "it is stopped, or not installed", c.run(t.Context(), runInfo{}), "", "")
 
 	writeState(t, c.Watchdog, "state", "active\n")
 	writeState(t, c.Watchdog, "denied", "")
 	for range 3 {
-		expect(t, "it denies root", c.run(t.Context(), turn{}), "", "")
+		expect(t, "it denies root", c.run(t.Context(), runInfo{}), "", "")
 	}
 
 	if logins, _ := os.ReadFile(filepath.Join(c.StateDir, "logins")); len(logins) != 2 {

@@ -17,14 +17,18 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// Mail programs reach the active Dovecot through the HAProxy of either server. Both Dovecots greet alike, so this file asks
-// HAProxy where it has led the probe. After a failure it tries the active Dovecot directly, to name the right program.
+// This file checks the IMAP, POP3 and ManageSieve ports. Mail clients can
+// connect to HAProxy on either server, and should always be routed to the
+// active Dovecot. Both Dovecots send the same greeting, so we query HAProxy to
+// find out where a probe went. If a probe fails, we connect to the active
+// Dovecot directly to work out which program is at fault.
 
 const (
-	passiveIntervals = 10 // between two tries of the passive Dovecot, which no user needs now
-	// activePatience is the number of intervals in which the active server finds a dead port of its Dovecot itself.
-	activePatience = 3
-	statsTimeout   = 3 * time.Second
+	passiveIntervals = 10 // intervals between probes of the passive Dovecot, which has no users
+	// activeDetectIntervals is the number of intervals that we allow the active
+	// server to detect a dead port on its own Dovecot.
+	activeDetectIntervals = 3
+	statsTimeout          = 3 * time.Second
 )
 
 var (
@@ -33,35 +37,38 @@ var (
 	sessionServer   = regexp.MustCompile(`(?m)^\s+server=.* addr=(\S+):\d+`)
 )
 
-// misledError means that our HAProxy runs, but that a greeting has not come through it from the active Dovecot.
-type misledError struct{ error }
+// misroutedError means that our HAProxy is running, but the greeting didn't
+// come through it from the active Dovecot.
+type misroutedError struct{ error }
 
+// portCheck holds the state for checkProxy and checkPassiveDovecot.
 type portCheck struct {
 	*Watchdog
 	settings *settingsCheck
 
-	refusedSince time.Time // since then, the Dovecot of the other, active server has not greeted this one
-	passiveTried time.Time
+	failingSince    time.Time // when the peer's active Dovecot stopped greeting us, or zero
+	passivePassedAt time.Time
 }
 
-// tryProxy tries the ports for mail programs.
-func (c *portCheck) tryProxy(ctx context.Context, t turn) []api.Finding {
+// checkProxy probes the mail client ports through the local HAProxy.
+func (c *portCheck) checkProxy(ctx context.Context, t runInfo) []api.Finding {
 	all := c.settings.listPorts(ctx)
 	var ports []dovecot.UserPort
 	for _, service := range []string{"imap-login", "pop3-login", "managesieve-login"} {
-		// takeTurns usually picks only every other port of a service, because Dovecot logs each probe.
-		ofService := slices.DeleteFunc(slices.Clone(all), func(p dovecot.UserPort) bool { return p.Service != service })
-		ports = append(ports, takeTurns(ofService, t)...)
+		// Dovecot logs every probe, so alternate between each service's ports.
+		servicePorts := slices.DeleteFunc(slices.Clone(all), func(p dovecot.UserPort) bool { return p.Service != service })
+		ports = append(ports, alternatePorts(servicePorts, t)...)
 	}
 
-	site, _ := c.locate(ctx) // without it, only a dead HAProxy can be found
-	faults := slices.Concat(runAll(ports, func(p dovecot.UserPort) []portFault { return c.tryThroughProxy(ctx, site, p) })...)
+	site, _ := c.locate(ctx) // if this fails, we can still detect a dead HAProxy
+	faults := slices.Concat(runAll(ports, func(p dovecot.UserPort) []portFault { return c.probeThroughProxy(ctx, site, p) })...)
 	if len(faults) == 0 {
-		c.refusedSince = time.Time{}
+		c.failingSince = time.Time{}
 		return nil
 	}
 
-	// If the users have moved meanwhile, the probes may have reached either server.
+	// If the active server changed while we were probing, the probes could have
+	// reached either one. Only a dead HAProxy is conclusive.
 	if after, _ := c.locate(ctx); after.ActiveAddr != site.ActiveAddr {
 		faults = slices.DeleteFunc(faults, func(f portFault) bool { return f.kind != api.FindingProxyDown })
 	}
@@ -71,7 +78,9 @@ func (c *portCheck) tryProxy(ctx context.Context, t turn) []api.Finding {
 	return summarize("Dovecot", c.dropExplained(ctx, faults))
 }
 
-func (c *portCheck) tryThroughProxy(ctx context.Context, site Site, port dovecot.UserPort) []portFault {
+// probeThroughProxy probes one port through HAProxy, and attributes any failure
+// to either HAProxy or Dovecot.
+func (c *portCheck) probeThroughProxy(ctx context.Context, site Site, port dovecot.UserPort) []portFault {
 	p := probe{dialect: dovecotDialects[port.Service], host: chooseAddress(port.Addresses), port: port.Port, hasTLS: port.HasTLS}
 	p.inspect = func(source netip.AddrPort) error { return c.checkSession(ctx, source, site.ActiveAddr) }
 	o := p.run(ctx)
@@ -81,24 +90,25 @@ func (c *portCheck) tryThroughProxy(ctx context.Context, site Site, port dovecot
 	}
 	switch {
 	case o.err == nil && site.isActive():
-		return o.judgeCertificate(time.Now())
+		return o.certificateFaults(time.Now())
 	case o.err == nil:
-		return nil // the certificate is that of the other server
-	case errors.As(o.err, new(misledError)):
+		return nil // the other server checks its own certificate
+	case errors.As(o.err, new(misroutedError)):
 		return blame(api.FindingProxyMisleads, o.err.Error())
 	case !o.isConnected, errors.Is(o.err, errNoProxy):
 		return blame(api.FindingProxyDown, describe(o.err))
 	}
 
-	// The port is open, but no Dovecot has greeted.
-	if _, err := AskProxy(ctx, c.ProxySocket, "show info"); err != nil {
+	// The port is open, but we didn't get a greeting. Find out whether HAProxy
+	// or Dovecot is responsible.
+	if _, err := QueryProxy(ctx, c.ProxySocket, "show info"); err != nil {
 		return blame(api.FindingProxyDown, describe(o.err))
 	}
 	if site.ActiveAddr == "" {
 		return nil
 	}
 
-	direct := tryDirectly(ctx, site.ActiveAddr, port)
+	direct := probeDirectly(ctx, site.ActiveAddr, port)
 	isUnreachable := !direct.isConnected && !errors.Is(direct.err, syscall.ECONNREFUSED)
 	switch {
 	case direct.err == nil:
@@ -109,13 +119,16 @@ func (c *portCheck) tryThroughProxy(ctx context.Context, site Site, port dovecot
 	return []portFault{{kind: api.FindingDovecotPort, port: port.Moved(), text: describe(direct.err)}}
 }
 
-// leaveToActive removes the faults of the other server's Dovecot, because that server reports them. If it does not, the fault
-// is on the way between the servers, such as a firewall.
+// leaveToActive filters out faults in the active server's Dovecot, which that
+// server should report itself. It's only called when this server isn't active.
+// If the active server doesn't report them in time, the problem must be between
+// the servers, such as a firewall, and they're returned as routing faults.
 func (c *portCheck) leaveToActive(site Site, faults []portFault) (kept []portFault) {
-	// Measure how long the refusal has lasted. The clock starts again while the active server reports a fault itself, and stops if
-	// this run has no such refusal.
-	since := c.refusedSince
-	c.refusedSince = time.Time{}
+	// Track how long the failure has lasted. The timer restarts while the
+	// active server is reporting a problem, and is cleared if this run has no
+	// such failure.
+	since := c.failingSince
+	c.failingSince = time.Time{}
 	if since.IsZero() || site.IsActiveFaulty {
 		since = time.Now()
 	}
@@ -126,8 +139,8 @@ func (c *portCheck) leaveToActive(site Site, faults []portFault) (kept []portFau
 			continue
 		}
 
-		c.refusedSince = since
-		timeToReport := activePatience*c.Every + 2*c.retryPause() + 2*reportEvery // for the active server to find and confirm it
+		c.failingSince = since
+		timeToReport := activeDetectIntervals*c.Interval + 2*c.retryDelay() + 2*reportInterval // time to detect, confirm and report it
 		if time.Since(since) > timeToReport {
 			f.kind, f.text = api.FindingProxyMisleads, fmt.Sprintf("cannot reach %s: %s", site.ActiveAddr, f.text)
 			kept = append(kept, f)
@@ -136,9 +149,11 @@ func (c *portCheck) leaveToActive(site Site, faults []portFault) (kept []portFau
 	return kept
 }
 
-// dropExplained removes the faults that follow from a stopped Dovecot on this host, or from its lost settings.
+// dropExplained filters out faults that have a known local cause. It drops all
+// of them if Dovecot has lost our settings, and those on Dovecot's own ports if
+// it isn't running.
 func (c *portCheck) dropExplained(ctx context.Context, faults []portFault) []portFault {
-	if len(faults) == 0 || c.settings.findLoss(ctx) != nil {
+	if len(faults) == 0 || c.settings.verify(ctx) != nil {
 		return nil
 	}
 	if c.settings.isRunning(ctx) {
@@ -147,9 +162,10 @@ func (c *portCheck) dropExplained(ctx context.Context, faults []portFault) []por
 	return slices.DeleteFunc(faults, func(f portFault) bool { return f.kind == api.FindingDovecotPort })
 }
 
-// tryPassiveDovecot tries the ports that users would get after a failover to this server.
-func (c *portCheck) tryPassiveDovecot(ctx context.Context, t turn) []api.Finding {
-	if !t.isThorough() && time.Since(c.passiveTried) < passiveIntervals*c.Every {
+// checkPassiveDovecot probes the local Dovecot while this server is passive, to
+// make sure that it could serve users after a failover.
+func (c *portCheck) checkPassiveDovecot(ctx context.Context, t runInfo) []api.Finding {
+	if !t.isThorough() && time.Since(c.passivePassedAt) < passiveIntervals*c.Interval {
 		return nil
 	}
 	site, err := c.locate(ctx)
@@ -159,30 +175,33 @@ func (c *portCheck) tryPassiveDovecot(ctx context.Context, t turn) []api.Finding
 
 	ports := c.settings.listPorts(ctx)
 	var faults []portFault
-	for i, o := range runAll(ports, func(p dovecot.UserPort) outcome { return tryDirectly(ctx, site.OwnAddr, p) }) {
+	for i, o := range runAll(ports, func(p dovecot.UserPort) probeResult { return probeDirectly(ctx, site.OwnAddr, p) }) {
 		if o.err != nil {
 			faults = append(faults, portFault{kind: api.FindingDovecotPort, port: o.port, text: describe(o.err)})
 		}
-		o.port = ports[i].Port // the administrator knows the certificate by this port
-		faults = append(faults, o.judgeCertificate(time.Now())...)
+		o.port = ports[i].Port // report the certificate under the public port, which the admin knows
+		faults = append(faults, o.certificateFaults(time.Now())...)
 	}
 
-	// After a fault that another finding explains, the next try must not wait long either.
-	c.passiveTried = time.Time{}
+	// Only wait passiveIntervals after a clean run. After a fault, probe again
+	// on the next run, even if dropExplained suppresses the finding.
+	c.passivePassedAt = time.Time{}
 	if len(faults) == 0 {
-		c.passiveTried = time.Now()
+		c.passivePassedAt = time.Now()
 	}
 	return summarize("Dovecot", c.dropExplained(ctx, faults))
 }
 
-// tryDirectly connects to a Dovecot as HAProxy does.
-func tryDirectly(ctx context.Context, host string, port dovecot.UserPort) outcome {
+// probeDirectly probes the Dovecot on host the way HAProxy would connect to it:
+// on its relocated port, with a PROXY header.
+func probeDirectly(ctx context.Context, host string, port dovecot.UserPort) probeResult {
 	p := probe{dialect: dovecotDialects[port.Service], host: host, port: port.Moved(), hasTLS: port.HasTLS}
-	p.sendsHeader, p.isRemote = true, true
+	p.sendsProxyHeader, p.isRemote = true, true
 	return p.run(ctx)
 }
 
-// chooseAddress returns an address at which HAProxy listens.
+// chooseAddress picks an address to connect to from HAProxy's listen addresses,
+// using loopback for a wildcard.
 func chooseAddress(addresses []string) string {
 	switch {
 	case len(addresses) == 0, slices.Contains(addresses, "*"), slices.Contains(addresses, net.IPv4zero.String()):
@@ -193,10 +212,11 @@ func chooseAddress(addresses []string) string {
 	return addresses[0]
 }
 
-// checkSession returns an error unless our HAProxy has led the connection from source to a server. If activeAddr is not
-// empty, that server must have this address.
+// checkSession verifies that the connection from source went through our
+// HAProxy to a backend server. Unless activeAddr is empty, the backend must
+// have that address.
 func (c *portCheck) checkSession(ctx context.Context, source netip.AddrPort, activeAddr string) error {
-	sessions, err := AskProxy(ctx, c.ProxySocket, "show sess")
+	sessions, err := QueryProxy(ctx, c.ProxySocket, "show sess")
 	if err != nil {
 		return errNoProxy
 	}
@@ -207,23 +227,25 @@ func (c *portCheck) checkSession(ctx context.Context, source netip.AddrPort, act
 			continue
 		}
 
-		details, _ := AskProxy(ctx, c.ProxySocket, "show sess "+id)
+		details, _ := QueryProxy(ctx, c.ProxySocket, "show sess "+id)
 		server := sessionServer.FindStringSubmatch(details)
 		switch {
 		case server == nil:
-			return misledError{errors.New("HAProxy reports no backend server for the connection")}
+			return misroutedError{errors.New("HAProxy reports no backend server for the connection")}
 		case activeAddr != "" && !isSameAddress(server[1], activeAddr):
-			return misledError{fmt.Errorf("routed to %s instead of %s", server[1], activeAddr)}
+			return misroutedError{fmt.Errorf("routed to %s instead of %s", server[1], activeAddr)}
 		}
 		return nil
 	}
-	return misledError{errNoProxy}
+	return misroutedError{errNoProxy}
 }
 
 func isSameAddress(a, b string) bool { return net.ParseIP(strings.Trim(a, "[]")).Equal(net.ParseIP(b)) }
 
-// AskProxy runs a command on the stats socket of our HAProxy.
-func AskProxy(ctx context.Context, socket, command string) (string, error) {
+// QueryProxy sends command to HAProxy's stats socket at the given path, and
+// returns the response. Connecting and reading each time out after three
+// seconds.
+func QueryProxy(ctx context.Context, socket, command string) (string, error) {
 	dialer := net.Dialer{Timeout: statsTimeout}
 	conn, err := dialer.DialContext(ctx, "unix", socket)
 	if err != nil {
@@ -232,7 +254,7 @@ func AskProxy(ctx context.Context, socket, command string) (string, error) {
 	defer conn.Close()
 
 	_ = conn.SetDeadline(time.Now().Add(statsTimeout))
-	fmt.Fprintln(conn, command) // the read shows a failure
-	answer, err := io.ReadAll(conn)
-	return string(answer), err
+	fmt.Fprintln(conn, command) // a write error will surface in the read
+	response, err := io.ReadAll(conn)
+	return string(response), err
 }

@@ -13,20 +13,25 @@ import (
 	"mailraft/mailhost/postfix"
 )
 
-// The members see only the mail that Postfix gives them. This file finds out whether Postfix receives mail, and passes it on.
+// This file checks that Postfix is accepting mail and passing it on to the
+// members. They can't tell for themselves, since they only see the mail that
+// Postfix hands them.
 
 const (
 	smtpPort = 25
 
-	// backlogIntervals must outlast the first retry of Postfix, which comes after five to ten minutes.
+	// backlogIntervals is the age, as a multiple of Watchdog.Interval, at which
+	// a queued message is overdue. It must allow for Postfix's first retry,
+	// which comes after five to ten minutes.
 	backlogIntervals = 10
-	backlogMin       = 2 // messages
+	minBacklog       = 2 // overdue messages needed for a finding
 
-	sampleSize    = 100 // users whose entries in the tables of Postfix are looked up in one run
-	listIntervals = 10  // between two listings of the users
+	sampleSize    = 100 // users to look up in Postfix's tables per run
+	listIntervals = 10  // intervals between refreshes of the user list
 	lookupTimeout = 15 * time.Second
 )
 
+// postfixCheck holds the state shared by the Postfix checks, which run concurrently.
 type postfixCheck struct {
 	*Watchdog
 	sampleNumber int
@@ -36,8 +41,8 @@ type postfixCheck struct {
 	listed  time.Time
 }
 
-// tryListeners tries the ports on which Postfix receives mail from other hosts.
-func (c *postfixCheck) tryListeners(ctx context.Context, t turn) []api.Finding {
+// checkListeners probes the ports on which Postfix accepts mail from other hosts.
+func (c *postfixCheck) checkListeners(ctx context.Context, t runInfo) []api.Finding {
 	listeners, err := postfix.ListPublicListeners(ctx)
 	if err != nil {
 		return newFinding(api.FindingPostfixDown, "%s", firstLine(err))
@@ -49,27 +54,29 @@ func (c *postfixCheck) tryListeners(ctx context.Context, t turn) []api.Finding {
 		faults = append(faults, portFault{kind: api.FindingPostfixDown, port: smtpPort, text: text})
 	}
 
-	// Each run tries only every other listener, because Postfix logs each probe. A listener with a Delay is a postscreen, which
-	// holds back its greeting. Its probe takes long to fail, so it is tried in each run.
-	ofTurn := takeTurns(listeners, t)
-	listeners = slices.DeleteFunc(listeners, func(l postfix.Listener) bool { return l.Delay == 0 && !slices.Contains(ofTurn, l) })
+	// Postfix logs every probe, so alternate between the listeners. The
+	// exception is postscreen, which delays its greeting. Its probes take a
+	// long time to fail, so we probe it on every run.
+	selected := alternatePorts(listeners, t)
+	listeners = slices.DeleteFunc(listeners, func(l postfix.Listener) bool { return l.GreetDelay == 0 && !slices.Contains(selected, l) })
 
-	recipient := inventRecipient(c.listUsers(ctx, t.isForced))
-	for _, o := range runAll(listeners, func(l postfix.Listener) outcome { return tryListener(ctx, l, recipient) }) {
+	recipient := probeRecipient(c.listUsers(ctx, t.isForced))
+	for _, o := range runAll(listeners, func(l postfix.Listener) probeResult { return probeListener(ctx, l, recipient) }) {
 		switch {
 		case errors.As(o.err, new(deferralError)):
 			faults = append(faults, portFault{kind: api.FindingPostfixDefers, port: o.port, text: describe(o.err)})
 		case o.err != nil:
 			faults = append(faults, portFault{kind: api.FindingPostfixDown, port: o.port, text: describe(o.err)})
 		}
-		faults = append(faults, o.judgeCertificate(time.Now())...)
+		faults = append(faults, o.certificateFaults(time.Now())...)
 	}
 	return summarize("Postfix", faults)
 }
 
-// inventRecipient returns an unknown address in a domain of the users. Postfix must ask all its tables to refuse it, and no
-// quota service opens a mailbox for it.
-func inventRecipient(users []string) string {
+// probeRecipient returns a nonexistent address in one of the users' domains.
+// Postfix has to consult all of its tables to reject it, and a quota service
+// won't open any mailbox for it.
+func probeRecipient(users []string) string {
 	for _, name := range users {
 		if i := strings.LastIndex(name, "@"); i >= 0 {
 			return "mailraft-probe" + name[i:]
@@ -78,23 +85,27 @@ func inventRecipient(users []string) string {
 	return "mailraft-probe@localhost"
 }
 
-func tryListener(ctx context.Context, l postfix.Listener, recipient string) outcome {
-	p := probe{dialect: smtpDialect, host: l.Host, port: l.Port, hasTLS: l.HasTLS, sendsHeader: l.IsBehindProxy, delay: l.Delay}
-	if l.Port == smtpPort { // the other ports want a login first
+func probeListener(ctx context.Context, l postfix.Listener, recipient string) probeResult {
+	p := probe{dialect: smtpDialect, host: l.Host, port: l.Port, hasTLS: l.HasTLS, sendsProxyHeader: l.IsBehindProxy, delay: l.GreetDelay}
+	if l.Port == smtpPort { // the other ports require authentication
 		p.recipient = recipient
 	}
 	o := p.run(ctx)
 
-	// With smtpd_delay_reject = no, or at a limit for connections, the site's rules already refuse the greeting or the first EHLO.
-	if refusal, isRefused := o.err.(refusalError); isRefused && siteRule.MatchString(refusal.reply) {
+	// With smtpd_delay_reject = no, or at a connection limit, the site's policy
+	// can reject us as early as the greeting or the first EHLO. Postfix is
+	// still healthy.
+	if rejection, isRejected := o.err.(rejectionError); isRejected && policyReply.MatchString(rejection.reply) {
 		o.err = nil
 	}
 	return o
 }
 
-// findBypass checks the settings, and the entries of some users. It takes other users each time, unless it has found a fault.
-func (c *postfixCheck) findBypass(ctx context.Context, t turn) []api.Finding {
-	// t.isSuspect means that the last run has found a fault, which counts only if it is seen again.
+// checkBypass reports mail that Postfix would deliver without going through the
+// members. It checks Postfix's settings, and the table entries for a rotating
+// sample of users.
+func (c *postfixCheck) checkBypass(ctx context.Context, t runInfo) []api.Finding {
+	// After a finding, keep the same sample so that we can confirm it.
 	if !t.isSuspect {
 		c.sampleNumber++
 	}
@@ -106,7 +117,8 @@ func (c *postfixCheck) findBypass(ctx context.Context, t turn) []api.Finding {
 		sample = append(sample, users[i])
 	}
 
-	// A table whose database hangs is no bypass.
+	// Time out before the check does, so that a hung lookup table isn't
+	// reported as a bypass.
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 
@@ -116,12 +128,12 @@ func (c *postfixCheck) findBypass(ctx context.Context, t turn) []api.Finding {
 	return nil
 }
 
-// checkFallback reports a Postfix that would not use the other server's member
-// while the local one is down.
-func (c *postfixCheck) checkFallback(ctx context.Context, _ turn) []api.Finding {
+// checkFallback verifies that Postfix would use the other server's member if
+// the local one were down.
+func (c *postfixCheck) checkFallback(ctx context.Context, _ runInfo) []api.Finding {
 	site, err := c.locate(ctx)
 	if err != nil {
-		return nil // there is no member to report to
+		return nil // there's no member to report to anyway
 	}
 	if err := postfix.CheckFallback(ctx, site.OwnAddr); err != nil {
 		return newFinding(api.FindingPostfixFallback, "%v", err)
@@ -129,16 +141,17 @@ func (c *postfixCheck) checkFallback(ctx context.Context, _ turn) []api.Finding 
 	return nil
 }
 
-// findBacklog counts the messages in the queue, and those for mailboxes that have waited too long.
-func (c *postfixCheck) findBacklog(ctx context.Context, t turn) []api.Finding {
-	age := backlogIntervals * c.Every
+// checkBacklog records the queue size for the next report, and returns a
+// finding if too many messages for Dovecot users are overdue.
+func (c *postfixCheck) checkBacklog(ctx context.Context, t runInfo) []api.Finding {
+	age := backlogIntervals * c.Interval
 	q, err := postfix.ReadQueue(ctx, c.listUsers(ctx, t.isForced), time.Now().Add(-age))
-	c.measure(func(r *api.ServerReport) { r.Queued = q.Messages })
+	c.updateReport(func(r *api.ServerReport) { r.Queued = q.Messages })
 
 	switch {
 	case err != nil:
 		return newFinding(api.FindingPostfixBacklog, "cannot read the queue: %s", firstLine(err))
-	case q.Overdue < backlogMin:
+	case q.Overdue < minBacklog:
 		return nil
 	case q.Reason == "":
 		return newFinding(api.FindingPostfixBacklog, "%d messages queued for more than %s", q.Overdue, age)
@@ -146,7 +159,9 @@ func (c *postfixCheck) findBacklog(ctx context.Context, t turn) []api.Finding {
 	return newFinding(api.FindingPostfixBacklog, "%d messages queued for more than %s: %s", q.Overdue, age, q.Reason)
 }
 
-// listUsers returns the users of Dovecot, as they were some minutes ago or when Dovecot last listed them.
+// listUsers returns the cached list of Dovecot users, refreshing it every
+// listIntervals or if isForced is set. If the refresh fails, it returns the
+// previous list.
 func (c *postfixCheck) listUsers(ctx context.Context, isForced bool) []string {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
@@ -154,7 +169,7 @@ func (c *postfixCheck) listUsers(ctx context.Context, isForced bool) []string {
 	c.usersMu.Lock()
 	defer c.usersMu.Unlock()
 
-	if isForced || time.Since(c.listed) >= listIntervals*c.Every {
+	if isForced || time.Since(c.listed) >= listIntervals*c.Interval {
 		if users, err := c.Dovecot.ListUsers(ctx); err == nil {
 			c.users, c.listed = users, time.Now()
 		}

@@ -22,75 +22,81 @@ import (
 	"mailraft/admin/api"
 )
 
-// This file speaks to a port as a mail program does, up to the login. It reads the greeting and the certificate.
+// This file implements a minimal SMTP, IMAP, POP3 and ManageSieve client for
+// probing ports. A probe reads the greeting and the TLS certificate, and
+// disconnects without logging in.
 
 const (
 	probeTimeout = 8 * time.Second
-	replyMax     = 64 << 10
-	// expiryWarning is shortened to a fifth of a certificate's lifetime, because ACME clients renew when a third is left.
+	maxReply     = 64 << 10
+	// expiryWarning is how far in advance we warn that a certificate will
+	// expire. It's capped at a fifth of the certificate's lifetime, because
+	// ACME clients don't renew until a third is left.
 	expiryWarning = 14 * 24 * time.Hour
 )
 
-// dialect has the commands of a protocol, and how the last lines of their replies begin.
+// dialect describes a mail protocol. Each command is paired with the prefix of
+// the last line of a successful reply.
 type dialect struct {
-	greeting              string
-	askFeatures, features string // both are empty if the greeting lists the features
-	startTLS, tlsAccepted string
-	tlsFeature            string
-	quit, quitAccepted    string
-	refusal               *regexp.Regexp
+	greeting                          string
+	featuresCommand, featuresAccepted string // both empty if the greeting lists the capabilities
+	startTLS, tlsAccepted             string
+	tlsFeature                        string
+	quit, quitAccepted                string
+	rejection                         *regexp.Regexp
 }
 
 var (
 	smtpDialect = dialect{
-		greeting: "220 ", askFeatures: "EHLO localhost", features: "250 ", tlsFeature: "STARTTLS",
-		startTLS: "STARTTLS", tlsAccepted: "220 ", quit: "QUIT", quitAccepted: "221 ", refusal: regexp.MustCompile(`^[45]`),
+		greeting: "220 ", featuresCommand: "EHLO localhost", featuresAccepted: "250 ", tlsFeature: "STARTTLS",
+		startTLS: "STARTTLS", tlsAccepted: "220 ", quit: "QUIT", quitAccepted: "221 ", rejection: regexp.MustCompile(`^[45]`),
 	}
-	// dovecotDialects has a dialect for each service of Dovecot.
+	// dovecotDialects maps Dovecot service names to their protocols.
 	dovecotDialects = map[string]dialect{
 		"imap-login": {
-			greeting: "* OK", askFeatures: "a CAPABILITY", features: "a OK", tlsFeature: "STARTTLS",
+			greeting: "* OK", featuresCommand: "a CAPABILITY", featuresAccepted: "a OK", tlsFeature: "STARTTLS",
 			startTLS: "a STARTTLS", tlsAccepted: "a OK", quit: "a LOGOUT", quitAccepted: "a OK",
-			refusal: regexp.MustCompile(`^. (BYE|NO|BAD)`),
+			rejection: regexp.MustCompile(`^. (BYE|NO|BAD)`),
 		},
 		"pop3-login": {
-			greeting: "+OK", askFeatures: "CAPA", features: ".", tlsFeature: "STLS",
-			startTLS: "STLS", tlsAccepted: "+OK", quit: "QUIT", quitAccepted: "+OK", refusal: regexp.MustCompile(`^-ERR`),
+			greeting: "+OK", featuresCommand: "CAPA", featuresAccepted: ".", tlsFeature: "STLS",
+			startTLS: "STLS", tlsAccepted: "+OK", quit: "QUIT", quitAccepted: "+OK", rejection: regexp.MustCompile(`^-ERR`),
 		},
 		"managesieve-login": {
 			greeting: "OK", tlsFeature: "STARTTLS",
-			startTLS: "STARTTLS", tlsAccepted: "OK", quit: "LOGOUT", quitAccepted: `OK "Logout`, refusal: regexp.MustCompile(`^(BYE|NO)`),
+			startTLS: "STARTTLS", tlsAccepted: "OK", quit: "LOGOUT", quitAccepted: `OK "Logout`, rejection: regexp.MustCompile(`^(BYE|NO)`),
 		},
 	}
 )
 
-// probe describes one connection.
+// probe describes a test connection to one port.
 type probe struct {
 	dialect
-	host        string
-	port        int
-	hasTLS      bool          // TLS begins at once (RFC 8314)
-	sendsHeader bool          // the port expects a PROXY header
-	recipient   string        // if it is set, the probe begins a mail to this address, but sends no message
-	isRemote    bool          // the host may be the other server, so the connection cannot come from loopback
-	delay       time.Duration // for which the server may hold back its greeting
-	// inspect is called after the greeting with the address of our end of the connection. It may be nil.
+	host             string
+	port             int
+	hasTLS           bool          // use implicit TLS (RFC 8314)
+	sendsProxyHeader bool          // start with a PROXY protocol header
+	recipient        string        // if set, send MAIL and RCPT for this address, but not DATA
+	isRemote         bool          // host may be the other server, so don't connect from loopback
+	delay            time.Duration // extra time to allow for a delayed greeting
+	// inspect, if not nil, is called after the greeting with the connection's
+	// local address. If it returns an error, the probe fails.
 	inspect func(source netip.AddrPort) error
 }
 
-// outcome is the result of a probe.
-type outcome struct {
+// probeResult is the result of running a probe.
+type probeResult struct {
 	port        int
 	isConnected bool
-	certificate *x509.Certificate // nil if the port offers no TLS
+	certificate *x509.Certificate // nil if there was no TLS handshake
 	err         error
 }
 
-func (p probe) run(ctx context.Context) outcome {
+func (p probe) run(ctx context.Context) probeResult {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout+p.delay)
 	defer cancel()
 
-	o := outcome{port: p.port}
+	o := probeResult{port: p.port}
 	conn, err := p.dial(ctx)
 	if err != nil {
 		o.err = err
@@ -104,7 +110,8 @@ func (p probe) run(ctx context.Context) outcome {
 	return o
 }
 
-// dial connects from loopback if it can, because fail2ban never bans that address.
+// dial connects to the port. It uses a loopback source address where possible,
+// because fail2ban never bans those.
 func (p probe) dial(ctx context.Context) (net.Conn, error) {
 	var dialer net.Dialer
 	switch {
@@ -117,27 +124,29 @@ func (p probe) dial(ctx context.Context) (net.Conn, error) {
 	return dialer.DialContext(ctx, "tcp", net.JoinHostPort(p.host, strconv.Itoa(p.port)))
 }
 
+// converse runs the protocol exchange on conn, upgrading to TLS if it's
+// offered, and returns the server's certificate, if any.
 func (p probe) converse(conn net.Conn) (certificate *x509.Certificate, err error) {
 	source := conn.LocalAddr().(*net.TCPAddr).AddrPort()
-	s := &session{refusal: p.refusal}
+	s := &session{rejection: p.rejection}
 	s.use(conn)
 
-	if p.sendsHeader {
-		fmt.Fprintf(conn, "PROXY TCP4 127.0.0.1 127.0.0.1 %d %d\r\n", source.Port(), p.port) // the next read shows a failure
+	if p.sendsProxyHeader {
+		fmt.Fprintf(conn, "PROXY TCP4 127.0.0.1 127.0.0.1 %d %d\r\n", source.Port(), p.port) // a write error will surface in the next read
 	}
 	if p.hasTLS {
-		if certificate, err = s.shakeHands(); err != nil {
+		if certificate, err = s.handshake(); err != nil {
 			return nil, err
 		}
 	}
 
-	features, err := s.ask("", p.greeting)
+	features, err := s.roundTrip("", p.greeting)
 	if err == nil && p.inspect != nil {
 		err = p.inspect(source)
 	}
-	mustAskFeatures := !p.hasTLS && p.askFeatures != ""
-	if err == nil && mustAskFeatures {
-		features, err = s.ask(p.askFeatures, p.features)
+	needsFeatures := !p.hasTLS && p.featuresCommand != ""
+	if err == nil && needsFeatures {
+		features, err = s.roundTrip(p.featuresCommand, p.featuresAccepted)
 	}
 	if err != nil {
 		return certificate, err
@@ -145,48 +154,50 @@ func (p probe) converse(conn net.Conn) (certificate *x509.Certificate, err error
 
 	offersTLS := !p.hasTLS && strings.Contains(features, p.tlsFeature)
 	if offersTLS {
-		if reply, err := s.ask(p.startTLS, p.tlsAccepted); err != nil {
+		if reply, err := s.roundTrip(p.startTLS, p.tlsAccepted); err != nil {
 			err = fmt.Errorf("%s: %s", p.tlsFeature, describe(err))
-			if strings.HasPrefix(reply, "454") { // Postfix cannot read its key, or a milter is dead
+			if strings.HasPrefix(reply, "454") { // Postfix can't read its key, or a milter is down
 				err = deferralError{err}
 			}
 			return nil, err
 		}
-		if certificate, err = s.shakeHands(); err != nil {
+		if certificate, err = s.handshake(); err != nil {
 			return nil, err
 		}
 	}
 
-	// Postfix may first reach its service for logins after the handshake, and dies if that is missing.
+	// Send EHLO after the handshake. Postfix may not connect to its SASL
+	// service until then, and will die if that service is missing.
 	var commands []string
 	if isSecured := p.hasTLS || offersTLS; isSecured && p.dialect == smtpDialect {
-		commands = append(commands, p.askFeatures)
+		commands = append(commands, p.featuresCommand)
 	}
 	if p.recipient != "" {
 		commands = append(commands, "MAIL FROM:<>", "RCPT TO:<"+p.recipient+">")
 	}
 	err = s.beginMail(commands)
 
-	_, _ = s.ask(p.quit, p.quitAccepted) // without it, the server would log a lost connection
+	_, _ = s.roundTrip(p.quit, p.quitAccepted) // keep the server from logging a lost connection
 	return certificate, err
 }
 
-// session is an open connection of a probe.
+// session is a probe's open connection.
 type session struct {
-	conn    net.Conn
-	lines   *bufio.Reader
-	refusal *regexp.Regexp
+	conn      net.Conn
+	lines     *bufio.Reader
+	rejection *regexp.Regexp
 }
 
 func (s *session) use(conn net.Conn) {
-	s.conn, s.lines = conn, bufio.NewReader(io.LimitReader(conn, replyMax))
+	s.conn, s.lines = conn, bufio.NewReader(io.LimitReader(conn, maxReply))
 }
 
-// ask sends a command unless it is empty, and returns the reply up to the line that begins with last.
-// After a refusal, it returns that line and an error.
-func (s *session) ask(command, last string) (reply string, err error) {
+// roundTrip sends command, unless it's empty, and returns the reply up to and
+// including the first line that starts with last. If the server rejects the
+// command, it returns just the rejecting line, along with a rejectionError.
+func (s *session) roundTrip(command, last string) (reply string, err error) {
 	if command != "" {
-		fmt.Fprintf(s.conn, "%s\r\n", command) // the next read shows a failure
+		fmt.Fprintf(s.conn, "%s\r\n", command) // a write error will surface in the next read
 	}
 
 	for {
@@ -197,42 +208,51 @@ func (s *session) ask(command, last string) (reply string, err error) {
 			return "", err
 		case strings.HasPrefix(line, last):
 			return reply, nil
-		case s.refusal.MatchString(line):
-			return line, refusalError{reply: line}
+		case s.rejection.MatchString(line):
+			return line, rejectionError{reply: line}
 		}
 	}
 }
 
-// refusalError means that the server has refused the connection or a command.
-type refusalError struct{ reply string }
+// rejectionError means that the server rejected the connection or a command.
+type rejectionError struct{ reply string }
 
-func (e refusalError) Error() string {
+func (e rejectionError) Error() string {
 	return fmt.Sprintf("server replied %.80q", strings.TrimSpace(e.reply))
 }
 
-// siteRule matches the replies by which Postfix enforces its restrictions and limits, or asks for a client certificate.
-// With 421, only the class 4.7 means a policy (RFC 3463 §3.8).
-var siteRule = regexp.MustCompile(`^(5|450|421 4\.7\.)`)
+// policyReply matches the replies that Postfix uses to enforce restrictions and
+// limits, or to demand a client certificate. A 421 only counts if its enhanced
+// status code is 4.7.x, meaning security or policy (RFC 3463 §3.8).
+var policyReply = regexp.MustCompile(`^(5|450|421 4\.7\.)`)
 
-// deferralError means that an SMTP server greets, but can accept no mail now.
+// deferralError means that an SMTP server is responding but can't accept any
+// mail right now.
 type deferralError struct{ error }
 
 func (e deferralError) Unwrap() error { return e.error }
 
-// beginMail sends SMTP commands up to the first refusal. It returns an error if the server hangs or dies, or has a local fault:
-// a dead milter or table (451), a full disk (452), or a refusal of EHLO that is no siteRule. Other refusals are rules of the site,
-// which may apply only to the probe.
+// beginMail sends SMTP commands, stopping at the first rejection. It returns a
+// deferralError if the server:
+//
+//   - hangs or disconnects;
+//   - replies 451 (a milter or lookup table is down) or 452 (the disk is full);
+//     or
+//   - rejects EHLO with anything but a policyReply.
+//
+// Other rejections aren't errors. They reflect the site's policy, which may
+// only affect the probe.
 func (s *session) beginMail(commands []string) error {
 	for _, command := range commands {
-		reply, err := s.ask(command, "250 ")
+		reply, err := s.roundTrip(command, "250 ")
 		isLocalFault := strings.HasPrefix(reply, "451") || strings.HasPrefix(reply, "452")
-		isUnwelcome := command == smtpDialect.askFeatures && errors.As(err, new(refusalError)) && !siteRule.MatchString(reply)
+		isEHLORejected := command == smtpDialect.featuresCommand && errors.As(err, new(rejectionError)) && !policyReply.MatchString(reply)
 		switch {
-		case isLocalFault, isUnwelcome:
+		case isLocalFault, isEHLORejected:
 			return deferralError{err}
-		case errors.As(err, new(refusalError)):
+		case errors.As(err, new(rejectionError)):
 			return nil
-		case err != nil: // Postfix replies before it drops a client on purpose
+		case err != nil: // not policy: Postfix replies before it deliberately disconnects
 			verb, _, _ := strings.Cut(command, " ")
 			return deferralError{fmt.Errorf("%s: %s", verb, describe(err))}
 		}
@@ -240,8 +260,10 @@ func (s *session) beginMail(commands []string) error {
 	return nil
 }
 
-// shakeHands starts TLS. It accepts each certificate, because the probe sends no secret, and does not know the site's names.
-func (s *session) shakeHands() (*x509.Certificate, error) {
+// handshake switches the session to TLS and returns the server's certificate.
+// It skips verification, because the probe sends no secrets and doesn't know
+// the site's hostnames.
+func (s *session) handshake() (*x509.Certificate, error) {
 	secured := tls.Client(s.conn, &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS10})
 	if err := secured.Handshake(); err != nil {
 		return nil, fmt.Errorf("TLS: %s", describe(err))
@@ -250,12 +272,13 @@ func (s *session) shakeHands() (*x509.Certificate, error) {
 	return secured.ConnectionState().PeerCertificates[0], nil
 }
 
-// describe returns the cause of a failed probe, without the addresses of the connection.
+// describe returns a short description of why a probe failed, without the
+// connection's addresses.
 func describe(err error) string {
 	var errno syscall.Errno
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, context.DeadlineExceeded):
-		return errNoAnswer.Error()
+		return errNoResponse.Error()
 	case errors.Is(err, io.EOF), errors.Is(err, syscall.ECONNRESET):
 		return "the connection was closed"
 	case errors.As(err, &errno):
@@ -264,7 +287,8 @@ func describe(err error) string {
 	return err.Error()
 }
 
-// runAll calls try for all items at the same time, so that ports which hang do not delay each other.
+// runAll calls try on all items concurrently, so that one hung port doesn't
+// delay the others. The results are in the same order as items.
 func runAll[T, R any](items []T, try func(T) R) []R {
 	results := make([]R, len(items))
 	var running sync.WaitGroup
@@ -275,9 +299,11 @@ func runAll[T, R any](items []T, try func(T) R) []R {
 	return results
 }
 
-// takeTurns returns every other port of a protocol, and the remaining ones in the next run, because the server logs each probe. It
-// returns all ports in the first run, after a reload, and after a run that has found a fault.
-func takeTurns[T any](ports []T, t turn) (chosen []T) {
+// alternatePorts returns half of ports, switching halves on each run, to reduce
+// the number of probes in the server's log. It returns all of them if there's
+// only one, on the first run, after a reload, and after a run that had
+// findings.
+func alternatePorts[T any](ports []T, t runInfo) (chosen []T) {
 	for i, port := range ports {
 		hasTurn := len(ports) == 1 || i%2 == t.number%2
 		if t.isThorough() || hasTurn {
@@ -287,15 +313,16 @@ func takeTurns[T any](ports []T, t turn) (chosen []T) {
 	return chosen
 }
 
-// portFault is something that is wrong with one port.
+// portFault is a problem with a single port.
 type portFault struct {
 	kind api.FindingKind
 	port int
 	text string
 }
 
-// judgeCertificate returns the fault of the certificate that a probe has seen, if there is one.
-func (o outcome) judgeCertificate(now time.Time) []portFault {
+// certificateFaults returns a fault if the probe saw a certificate that has
+// expired, isn't valid yet or is about to expire.
+func (o probeResult) certificateFaults(now time.Time) []portFault {
 	c := o.certificate
 	if c == nil {
 		return nil
@@ -316,7 +343,8 @@ func (o outcome) judgeCertificate(now time.Time) []portFault {
 	return []portFault{f}
 }
 
-// summarize returns findings that name all ports with the same fault together. Those about a certificate name the program.
+// summarize converts faults to findings, grouping ports that have the same
+// problem. Certificate findings also include the name of the program.
 func summarize(program string, faults []portFault) (found []api.Finding) {
 	for len(faults) > 0 {
 		first := faults[0]

@@ -13,10 +13,11 @@ import (
 	"mailraft/mailhost/postfix"
 )
 
-// handshake stands for the start of TLS in a list of replies.
+// handshake marks the point in a list of replies where TLS starts.
 const handshake = "TLS"
 
-// probeReplies probes a server that sends the first reply at once, each further one after a command, and then closes.
+// probeReplies probes a fake server that sends the first reply as the greeting
+// and the next one after each command, then closes the connection.
 func probeReplies(t *testing.T, replies ...string) error {
 	pem := []byte(newCertificate(t, time.Now().AddDate(0, 1, 0)))
 	certificate, err := tls.X509KeyPair(pem, pem)
@@ -48,7 +49,7 @@ func probeReplies(t *testing.T, replies ...string) error {
 	}()
 
 	listener := postfix.Listener{Host: "127.0.0.1", Port: l.Addr().(*net.TCPAddr).Port, HasTLS: replies[0] == handshake}
-	return tryListener(t.Context(), listener, "").err
+	return probeListener(t.Context(), listener, "").err
 }
 
 const startTLS = "220 mx|250-STARTTLS\r\n250 DSN|220 go on|" + handshake
@@ -61,7 +62,7 @@ func TestSMTPPortThatDiesAfterTLSAcceptsNoMail(t *testing.T) {
 	}
 }
 
-func TestRulesOfTheSiteAreNoFaultOfAnSMTPPort(t *testing.T) {
+func TestPolicyRejectionsAreNotSMTPPortFailures(t *testing.T) {
 	for _, replies := range []string{
 		startTLS + "|250 mx",
 		startTLS + "|421 4.7.1 mx Error: No client certificate presented",

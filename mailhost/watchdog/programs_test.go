@@ -29,9 +29,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// This file runs a private Dovecot and HAProxy, because only the real programs show what their answers look like.
+// This file runs private instances of Dovecot and HAProxy, so that the tests
+// see real responses.
 
-// configOfVersion has the settings that differ between the versions of Dovecot.
+// configOfVersion holds the version-specific Dovecot settings.
 var configOfVersion = map[string]string{"2.4": `dovecot_config_version = 2.4.0
 dovecot_storage_version = 2.4.0
 ssl_server_cert_file = DIR/cert.pem
@@ -88,12 +89,12 @@ service managesieve-login {
 }
 `
 
-// server is a private Dovecot with our settings, and the watchdog for it.
+// server is a private Dovecot instance with our settings, plus its watchdog.
 type server struct {
 	*Watchdog
 	t           *testing.T
 	dir         string
-	ports       []int // of IMAP, IMAP with TLS, POP3 and ManageSieve
+	ports       []int // IMAP, IMAPS, POP3 and ManageSieve
 	stopDovecot func()
 }
 
@@ -119,7 +120,7 @@ func startServer(t *testing.T, expiry time.Time) *server {
 
 	s := &server{t: t, dir: dir}
 	s.Watchdog = &Watchdog{
-		Every:       time.Minute,
+		Interval:    time.Minute,
 		Dovecot:     doveadm.Server{Config: filepath.Join(dir, "etc/dovecot.conf")},
 		Logger:      hclog.NewNullLogger(),
 		StateDir:    dir,
@@ -134,11 +135,11 @@ func startServer(t *testing.T, expiry time.Time) *server {
 	config += fmt.Sprintf(dovecotConfig, s.ports[0], s.ports[1], s.ports[2], s.ports[3])
 	s.write("etc/dovecot.conf", strings.ReplaceAll(config, "DIR", dir))
 	s.setUp()
-	s.stopDovecot = s.start(s.ports[0]+dovecot.MovedBy, "dovecot", "-F", "-c", s.Dovecot.Config)
+	s.stopDovecot = s.start(s.ports[0]+dovecot.MovedPortOffset, "dovecot", "-F", "-c", s.Dovecot.Config)
 	return s
 }
 
-// setUp changes Dovecot as "mailraft host connect" does.
+// setUp configures Dovecot the way "mailraft host connect" does.
 func (s *server) setUp() {
 	setup, err := dovecot.NewSetup(s.t.Context(), s.Dovecot)
 	must(s.t, err)
@@ -154,7 +155,8 @@ func (s *server) setUp() {
 	must(s.t, plan.Apply(s.t.Context()))
 }
 
-// startProxy starts an HAProxy that leads to an address, and there to ports that are higher than its own by a distance.
+// startProxy starts an HAProxy that forwards each port to addr, adding distance
+// to the port number.
 func (s *server) startProxy(addr string, distance int) (stop func()) {
 	config := "global\n stats socket " + s.ProxySocket + " mode 600 level operator\n" +
 		"defaults\n timeout connect 1s\n timeout client 1m\n timeout server 1m\n retries 0\nlisten users\n mode tcp\n"
@@ -165,7 +167,7 @@ func (s *server) startProxy(addr string, distance int) (stop func()) {
 	return s.start(s.ports[3], "haproxy", "-db", "-f", filepath.Join(s.dir, "haproxy.cfg"))
 }
 
-// start runs a program, and waits until it listens on a port.
+// start runs a program and waits until it's listening on port.
 func (s *server) start(port int, words ...string) (stop func()) {
 	cmd := exec.Command(words[0], words[1:]...)
 	must(s.t, platform.StartServer(cmd))
@@ -203,20 +205,21 @@ func (s *server) read(name string) string {
 	return string(text)
 }
 
-// findPort returns a free port whose moved ports are free too.
+// findPort returns a free port whose counterparts at MovedPortOffset and
+// DirectPortOffset are also free.
 func findPort() int {
 	isFree := func(port int) bool {
 		l, err := net.Listen("tcp", fmt.Sprint(":", port))
 		return err == nil && l.Close() == nil
 	}
 	for {
-		if port := 2000 + mathrand.IntN(7000); isFree(port) && isFree(port+dovecot.MovedBy) && isFree(port+dovecot.DirectBy) {
+		if port := 2000 + mathrand.IntN(7000); isFree(port) && isFree(port+dovecot.MovedPortOffset) && isFree(port+dovecot.DirectPortOffset) {
 			return port
 		}
 	}
 }
 
-// newCertificate returns a certificate for 90 days and its key, as PEM.
+// newCertificate returns a PEM-encoded 90-day certificate and its key.
 func newCertificate(t *testing.T, expiry time.Time) string {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(t, err)
@@ -249,7 +252,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func TestFullProjectQuotaIsNoFullDisk(t *testing.T) {
+func TestFullProjectQuotaIsNotAFullDisk(t *testing.T) {
 	quota := disk{dir: "anna", device: 1, bytes: 1 << 30}
 	whole := disk{dir: "ben", device: 1, bytes: 1 << 40, freeBytes: 1 << 39}
 	other := disk{dir: "carl", device: 2, bytes: 1 << 40}
@@ -260,16 +263,16 @@ func TestFullProjectQuotaIsNoFullDisk(t *testing.T) {
 	}
 }
 
-func TestUserWhoseLookupHangsFailsOnlyOneTry(t *testing.T) {
+func TestHangingUserLookupFailsOnlyOneProbe(t *testing.T) {
 	w := replaceProgram(t, "doveadm", `case "$*" in *anna) exec sleep 600 ;; esac`)
 	p := newUserProbe(w)
-	p.memory.Known = []knownUser{{Name: "anna"}, {Name: "ben"}}
+	p.state.Known = []knownUser{{Name: "anna"}, {Name: "ben"}}
 
 	short, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	p.try(short)
+	p.run(short)
 
-	if got, err := p.try(t.Context()); got != api.UsersServed {
+	if got, err := p.run(t.Context()); got != api.UsersServed {
 		t.Errorf("users are %q: %v", got, err)
 	}
 }

@@ -17,29 +17,37 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// A Dovecot with a dead user database still greets. So this file looks up users, as Dovecot does for a login or a delivery.
-// Its result can cause a failover. It therefore says "failed" only if no user works, and "untried" while it is not sure.
+// This file checks whether Dovecot can serve users. Dovecot still sends a
+// greeting when its user database is down, so we look up real users, as it
+// would for a login or delivery. The result can trigger a failover, so we only
+// report UsersFailed if no user works, and UsersUntried whenever we're unsure.
 
 const (
 	usersFile    = "users.json"
-	usersTimeout = 15 * time.Second // for all lookups before one report
-	searchTime   = 5 * time.Second  // after which no further user is tried before that report
-	knownMax     = 3
-	// errorsMin is the number of further users whose lookups must fail too, until the fault is not that of single accounts.
-	errorsMin = 5
-	// learnEvery is the time between two tries to find more users, or to use a passdb that has answered no lookup.
-	learnEvery = time.Hour
-	noExitCode = -1 // of a program that has not started, or was killed
+	usersTimeout = 15 * time.Second // limit on all the lookups for one report
+	searchTime   = 5 * time.Second  // after this long, a search pauses until the next report
+	maxKnown     = 3
+	// minErrors is the number of other users whose lookups must also return
+	// errors before we conclude that the problem isn't limited to a few
+	// accounts.
+	minErrors = 5
+	// learnInterval is how often we look for more working users, or retry a
+	// passdb that doesn't respond to lookups.
+	learnInterval = time.Hour
+	noExitCode    = -1 // exit code of a program that failed to start or was killed
 )
 
+// userProbe looks up users before each report. It remembers up to maxKnown
+// users who have worked and tries them first. It isn't safe for concurrent use.
 type userProbe struct {
 	*Watchdog
-	memory, saved userMemory
+	state, saved userState
 
-	denied      []string // the known users that the database has denied in this try
-	hasTimedOut bool     // a lookup of this try got no answer
+	denied      []string // known users that Dovecot reported as nonexistent in this run
+	hasTimedOut bool     // a lookup in this run timed out
 
-	// These describe the search for a user who works, after all known ones have failed.
+	// Progress of the search for a working user, which starts when all known
+	// users have failed.
 	listed, pending []string
 	errorCount      int
 	hasFailed       bool
@@ -49,36 +57,40 @@ type userProbe struct {
 	passdbPaused time.Time
 }
 
-// userMemory survives a restart, because a Dovecot whose database is dead lists no users.
-type userMemory struct {
-	Known     []knownUser `json:"known"`      // these users have worked
-	HasPassdb bool        `json:"has_passdb"` // the passdb has answered a lookup
-	StateDir  string      `json:"state_dir"`  // our directory below that of Dovecot
+// userState is the part of userProbe that's saved across restarts. We need it
+// because Dovecot can't list users while its database is down.
+type userState struct {
+	Known     []knownUser `json:"known"`      // users whose lookups have succeeded
+	HasPassdb bool        `json:"has_passdb"` // the passdb has responded to a lookup
+	StateDir  string      `json:"state_dir"`  // mailraft's subdirectory of Dovecot's state directory
 }
 
 type knownUser struct {
 	Name string `json:"name"`
-	Dir  string `json:"dir"` // has the mail; empty if unknown
+	Dir  string `json:"dir"` // mail directory, or "" if unknown
 }
 
 func newUserProbe(w *Watchdog) *userProbe {
 	p := &userProbe{Watchdog: w}
-	w.load(usersFile, &p.memory)
+	w.load(usersFile, &p.state)
 	w.load(usersFile, &p.saved)
 	p.publishDirs()
 	return p
 }
 
-// try reports whether Dovecot can serve a user. With UsersFailed, it also returns the reason, and with UsersUntried
-// it may return errSlowLookup.
-func (p *userProbe) try(ctx context.Context) (api.UserService, error) {
+// run reports whether Dovecot can serve at least one user. With UsersFailed,
+// the error gives the reason. With UsersUntried, it's errSlowLookup if a lookup
+// timed out.
+func (p *userProbe) run(ctx context.Context) (api.UserService, error) {
 	limited, cancel := context.WithTimeout(ctx, usersTimeout)
 	defer cancel()
 
 	p.hasTimedOut = false
 	service, err := p.tryKnownThenOthers(limited)
 
-	// Any stranger can delay the lookups, for example by wrong passwords that wait in PAM, and would follow the users to the other server.
+	// Don't fail over just because lookups are slow. Anyone can slow them down,
+	// for example with wrong passwords that are delayed in PAM, and that load
+	// would follow the users to the other server.
 	isSlow := p.hasTimedOut && service != api.UsersServed && !p.isDatabaseUnreachable(ctx)
 	if isSlow {
 		service, err = api.UsersUntried, errSlowLookup
@@ -88,12 +100,13 @@ func (p *userProbe) try(ctx context.Context) (api.UserService, error) {
 		p.listed, p.pending, p.errorCount, p.hasFailed = nil, nil, 0, false
 	}
 	if service == api.UsersServed {
-		p.forgetDenied()
+		p.dropDenied()
 		p.learnUsers(limited)
 	}
 
-	// An error in Dovecot's files stops doveadm, while Dovecot goes on with the settings that it has read before.
-	// A doveadm that cannot start, or that crashes, says nothing about the users either.
+	// A configuration error breaks doveadm, but the running Dovecot carries on
+	// with its old settings. If doveadm crashes or can't start, that tells us
+	// nothing about the users either.
 	if dovecot.IsConfigError(err) || doveadm.HasExitCode(err, noExitCode) {
 		service = api.UsersUntried
 	}
@@ -102,10 +115,10 @@ func (p *userProbe) try(ctx context.Context) (api.UserService, error) {
 		service, err = api.UsersFailed, missing
 	}
 
-	// The order of the users changes often, and is not worth a write.
+	// Sort before comparing. The order changes often and isn't worth a write.
 	byName := func(a, b knownUser) int { return strings.Compare(a.Name, b.Name) }
-	sorted := p.memory
-	sorted.Known = slices.SortedFunc(slices.Values(p.memory.Known), byName)
+	sorted := p.state
+	sorted.Known = slices.SortedFunc(slices.Values(p.state.Known), byName)
 	if !reflect.DeepEqual(sorted, p.saved) {
 		p.saved = sorted
 		p.publishDirs()
@@ -114,17 +127,18 @@ func (p *userProbe) try(ctx context.Context) (api.UserService, error) {
 	return service, err
 }
 
-// tryKnownThenOthers tries the users that have worked before, and searches all listed users only if each of those fails.
+// tryKnownThenOthers tries the users that have worked before. If they all fail,
+// it searches the full user list.
 func (p *userProbe) tryKnownThenOthers(ctx context.Context) (api.UserService, error) {
-	var failure error // of a known user who still exists
+	var failure error // error for a known user who still exists
 	p.denied = nil
-	for i, u := range slices.Clone(p.memory.Known) {
+	for i, u := range slices.Clone(p.state.Known) {
 		err := p.tryUser(ctx, u.Name)
 		switch {
 		case err == nil:
 			return api.UsersServed, nil
 		case ctx.Err() != nil:
-			p.memory.Known = slices.Concat(p.memory.Known[i+1:], p.memory.Known[:i+1]) // the next try begins with another user
+			p.state.Known = slices.Concat(p.state.Known[i+1:], p.state.Known[:i+1]) // start with a different user next time
 			return api.UsersFailed, err
 		case isDenied(err):
 			p.denied = append(p.denied, u.Name)
@@ -139,14 +153,16 @@ func (p *userProbe) tryKnownThenOthers(ctx context.Context) (api.UserService, er
 		return p.search(ctx, users, failure != nil)
 	case failure != nil:
 		return api.UsersFailed, failure
-	case len(p.memory.Known) > 0:
+	case len(p.state.Known) > 0:
 		return api.UsersFailed, err
 	}
 	return api.UsersUntried, nil
 }
 
-// search tries the listed users in random order. Most of them may be disabled, so the search can span many reports.
-// hasKnownError says that the lookup of a known user has ended with an error, instead of a denial.
+// search tries users in random order until one works. Most accounts may be
+// disabled, so a search can span many reports, returning UsersUntried in the
+// meantime. hasKnownError means that a known user's lookup failed with an error
+// other than "unknown user". users must not be empty.
 func (p *userProbe) search(ctx context.Context, users []string, hasKnownError bool) (api.UserService, error) {
 	slices.Sort(users)
 	if !slices.Equal(users, p.listed) {
@@ -167,16 +183,17 @@ func (p *userProbe) search(ctx context.Context, users []string, hasKnownError bo
 			p.errorCount++
 		}
 
-		// This verdict can cause a failover, so the trouble of a few accounts must not be enough for it.
-		isGeneralFault := hasKnownError && p.errorCount >= errorsMin
+		// This can trigger a failover, so a few broken accounts mustn't be enough.
+		isGeneralFault := hasKnownError && p.errorCount >= minErrors
 		hasTriedAll := len(p.pending) == 0
 		if isGeneralFault || hasTriedAll {
 			p.hasFailed = true
 		}
 
-		// After the verdict, a few lookups for each report are enough, because Dovecot may log each failure.
+		// Once the search has failed, only try a few users per report, because
+		// Dovecot may log every failure.
 		isLate := time.Since(began) > searchTime || ctx.Err() != nil
-		hasTriedEnough := tried >= errorsMin || hasTriedAll
+		hasTriedEnough := tried >= minErrors || hasTriedAll
 		mayEnd := hasTriedEnough || isLate
 		switch {
 		case p.hasFailed && mayEnd:
@@ -187,36 +204,40 @@ func (p *userProbe) search(ctx context.Context, users []string, hasKnownError bo
 	}
 }
 
-// forgetDenied forgets deleted users. It runs only after another one has worked, because an emptied database may be filled again.
-func (p *userProbe) forgetDenied() {
-	others := slices.DeleteFunc(slices.Clone(p.memory.Known), func(u knownUser) bool { return slices.Contains(p.denied, u.Name) })
+// dropDenied removes deleted users from the known list. Only call it after
+// another user has worked. If none do, the database may just be temporarily
+// empty.
+func (p *userProbe) dropDenied() {
+	others := slices.DeleteFunc(slices.Clone(p.state.Known), func(u knownUser) bool { return slices.Contains(p.denied, u.Name) })
 	if len(others) > 0 {
-		p.memory.Known = others
+		p.state.Known = others
 	}
 }
 
-// learnUsers looks for further users who work, so that the failure of one account starts no search.
+// learnUsers occasionally tops up the list of known users, so that one broken
+// account doesn't trigger a search.
 func (p *userProbe) learnUsers(ctx context.Context) {
-	if len(p.memory.Known) >= knownMax || time.Since(p.learned) < learnEvery {
+	if len(p.state.Known) >= maxKnown || time.Since(p.learned) < learnInterval {
 		return
 	}
 	p.learned = time.Now()
 
-	users, _ := p.listUsers(ctx) // one user has worked, and that is enough for now
-	for _, name := range shuffle(users)[:min(len(users), 2*knownMax)] {
-		if len(p.memory.Known) < knownMax {
+	users, _ := p.listUsers(ctx) // best effort; we already have one working user
+	for _, name := range shuffle(users)[:min(len(users), 2*maxKnown)] {
+		if len(p.state.Known) < maxKnown {
 			_ = p.tryUser(ctx, name)
 		}
 	}
 }
 
-// tryUser looks up a user, and remembers one who works.
+// tryUser looks up a user in the userdb and passdb, and checks that their disk
+// responds. On success, it adds them to the known list.
 func (p *userProbe) tryUser(ctx context.Context, name string) error {
 	if strings.ContainsAny(name, "*?") {
 		return &doveadm.Outcome{Failure: "doveadm would treat the username as a wildcard pattern", ExitCode: doveadm.ExitUnknownUser}
 	}
 
-	fields, err := p.askDovecot(ctx, "-f", "tab", "user", "--", name)
+	fields, err := p.runDoveadm(ctx, "-f", "tab", "user", "--", name)
 	if isDenied(err) {
 		return &doveadm.Outcome{Failure: "userdb has no entry for " + name, ExitCode: doveadm.ExitUnknownUser}
 	}
@@ -227,87 +248,96 @@ func (p *userProbe) tryUser(ctx context.Context, name string) error {
 		return err
 	}
 
-	u := knownUser{Name: name, Dir: findMailDir(string(fields))}
-	if u.Dir != "" { // the disk gets its own time, so that a slow lookup does not make it fail
+	u := knownUser{Name: name, Dir: parseMailDir(string(fields))}
+	if u.Dir != "" { // use a separate timeout, so a slow lookup isn't blamed on the disk
 		if _, err := p.readDisk(context.WithoutCancel(ctx), "user", u.Dir); err != nil {
 			return fmt.Errorf("%s: %w", u.Dir, err)
 		}
 	}
 
-	// The next try begins with this user, unless the passdb may know another one better.
-	others := slices.DeleteFunc(p.memory.Known, func(other knownUser) bool { return other.Name == name })
-	others = others[:min(len(others), knownMax-1)]
+	// Start with this user next time, unless the passdb lookup missed and
+	// another user might do better.
+	others := slices.DeleteFunc(p.state.Known, func(other knownUser) bool { return other.Name == name })
+	others = others[:min(len(others), maxKnown-1)]
 	if p.passdbMisses > 0 {
-		p.memory.Known = append(others, u)
+		p.state.Known = append(others, u)
 	} else {
-		p.memory.Known = slices.Insert(others, 0, u)
+		p.state.Known = slices.Insert(others, 0, u)
 	}
 	return nil
 }
 
-// tryPassdb returns an error if a passdb fails that has answered before. Others, such as PAM, answer only with a password.
-// An unknown user is no failure, because some queries find a user only by the password.
+// tryPassdb looks up a user in the passdb. It only returns an error if the
+// passdb has responded to lookups before, because some, such as PAM, require a
+// password. An unknown user isn't an error either, since some queries can't
+// find a user without the password.
 func (p *userProbe) tryPassdb(ctx context.Context, name string) error {
-	if time.Since(p.passdbPaused) < learnEvery {
+	if time.Since(p.passdbPaused) < learnInterval {
 		return nil
 	}
 
-	_, err := p.askDovecot(ctx, "auth", "lookup", "--", name)
+	_, err := p.runDoveadm(ctx, "auth", "lookup", "--", name)
 	if err == nil {
-		p.memory.HasPassdb, p.passdbMisses = true, 0
+		p.state.HasPassdb, p.passdbMisses = true, 0
 		return nil
 	}
-	isUnsupported := strings.Contains(err.Error(), "support credentials lookups") // the exit code is that of any failure
+	isUnsupported := strings.Contains(err.Error(), "support credentials lookups") // there's no distinct exit code for this
 	isFault := !isUnsupported && !isDenied(err)
-	if p.memory.HasPassdb && isFault {
+	if p.state.HasPassdb && isFault {
 		return err
 	}
 
-	// Dovecot may log each lookup that it cannot answer.
-	if p.passdbMisses++; p.passdbMisses >= 2*knownMax {
-		p.memory.HasPassdb, p.passdbMisses, p.passdbPaused = false, 0, time.Now()
+	// Back off after repeated misses, because Dovecot may log each one.
+	if p.passdbMisses++; p.passdbMisses >= 2*maxKnown {
+		p.state.HasPassdb, p.passdbMisses, p.passdbPaused = false, 0, time.Now()
 	}
 	return nil
 }
 
 func (p *userProbe) listUsers(ctx context.Context) ([]string, error) {
-	return doveadm.ParseUsers(p.askDovecot(ctx, doveadm.UserList.Args...))
+	return doveadm.ParseUsers(p.runDoveadm(ctx, doveadm.UserList.Args...))
 }
 
-// askDovecot runs doveadm. await returns errNoAnswer when ctx ends, even if the program hangs, and at once while an earlier call
-// with the same arguments has not returned.
-func (p *userProbe) askDovecot(ctx context.Context, args ...string) ([]byte, error) {
+// runDoveadm runs doveadm and returns its output. It sets p.hasTimedOut and
+// returns errNoResponse if ctx is done first, or if an earlier call with the
+// same arguments is still hanging.
+func (p *userProbe) runDoveadm(ctx context.Context, args ...string) ([]byte, error) {
 	out, err := await(ctx, &p.guard, strings.Join(args, " "), func() ([]byte, error) { return p.Dovecot.Doveadm(ctx, args...) })
 	isInterrupted := err != nil && ctx.Err() != nil
-	if isInterrupted || errors.Is(err, errNoAnswer) {
+	if isInterrupted || errors.Is(err, errNoResponse) {
 		p.hasTimedOut = true
-		return nil, fmt.Errorf("user lookup: %w", errNoAnswer)
+		return nil, fmt.Errorf("user lookup: %w", errNoResponse)
 	}
 	return out, err
 }
 
 var errSlowLookup = fmt.Errorf("no response within %s", usersTimeout)
 
-// connectFailure matches the error of a driver that cannot reach its database. It is anchored, because other errors quote strangers.
+// connectFailure matches the error that Dovecot logs when a driver can't reach
+// its database. It's anchored because other errors can quote text from
+// untrusted clients.
 var connectFailure = regexp.MustCompile(`(?m)^\w+ +\d+ \S+ Error: auth\S*: (mysql|pgsql|ldap)\(\S*\): (Connect failed|Can't connect)`)
 
-// connectFailureAge is how long such an error counts. Dovecot retries at least once a minute while lookups wait.
+// connectFailureAge is how far back we look for a connectFailure. Dovecot
+// retries at least once a minute while lookups are waiting.
 const connectFailureAge = 90 * time.Second
 
-// isDatabaseUnreachable tells a dead SQL server from a slow lookup. Dovecot lets both wait for a minute, and then gives the same
-// answer, so only its recent errors show the difference.
+// isDatabaseUnreachable reports whether Dovecot has recently failed to connect
+// to its database. Its error log is the only way to tell a dead database from a
+// slow lookup, since both block for a minute and then return the same error.
 func (p *userProbe) isDatabaseUnreachable(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, searchTime)
 	defer cancel()
 
 	since := time.Now().Add(-connectFailureAge).Unix()
-	out, _ := p.Dovecot.Doveadm(ctx, "log", "errors", "-s", fmt.Sprint(since)) // without the log, nothing is proven
+	out, _ := p.Dovecot.Doveadm(ctx, "log", "errors", "-s", fmt.Sprint(since)) // if we can't read the log, assume it's reachable
 	return connectFailure.Match(out)
 }
 
-// checkUserList finds a dead user database that the lookups miss, because Dovecot answers them from its cache, or because
-// no user is known yet. Dovecot never caches the list.
-func (w *Watchdog) checkUserList(ctx context.Context, _ turn) []api.Finding {
+// checkUserList verifies that Dovecot can list its users, which it never does
+// from its cache. This catches a dead database that userProbe misses, because
+// the lookups are cached or no users are known yet.
+func (w *Watchdog) checkUserList(ctx context.Context, _ runInfo) []api.Finding {
 	w.mu.Lock()
 	isReported := w.measured.Users == api.UsersFailed
 	w.mu.Unlock()
@@ -321,10 +351,10 @@ func (w *Watchdog) checkUserList(ctx context.Context, _ turn) []api.Finding {
 	return nil
 }
 
-// publishDirs tells the check of the disks where the mail is.
+// publishDirs makes the known users' mail directories available to checkDisks.
 func (p *userProbe) publishDirs() {
 	var dirs []string
-	for _, u := range p.memory.Known {
+	for _, u := range p.state.Known {
 		if u.Dir != "" {
 			dirs = append(dirs, u.Dir)
 		}
@@ -336,8 +366,9 @@ func (p *userProbe) publishDirs() {
 	p.mailDirs = dirs
 }
 
-// findMailDir returns the directory with the mail, from the output of "doveadm user". It is empty if the user has none.
-func findMailDir(output string) string {
+// parseMailDir extracts the mail directory from the output of "doveadm user".
+// It returns "" if that doesn't yield an absolute path.
+func parseMailDir(output string) string {
 	fields := map[string]string{}
 	for line := range strings.Lines(output) {
 		name, value, _ := strings.Cut(strings.TrimSpace(line), "\t")
@@ -359,10 +390,11 @@ func findMailDir(output string) string {
 	return dir
 }
 
+// isDenied reports whether err means that Dovecot doesn't know the user.
 func isDenied(err error) bool { return doveadm.HasExitCode(err, doveadm.ExitUnknownUser) }
 
 func shuffle(users []string) []string {
-	mixed := slices.Clone(users)
-	rand.Shuffle(len(mixed), func(i, j int) { mixed[i], mixed[j] = mixed[j], mixed[i] })
-	return mixed
+	shuffled := slices.Clone(users)
+	rand.Shuffle(len(shuffled), func(i, j int) { shuffled[i], shuffled[j] = shuffled[j], shuffled[i] })
+	return shuffled
 }

@@ -1,7 +1,17 @@
-// Package watchdog runs synthetic health checks. It tries what users use on one server: Postfix, HAProxy, Dovecot, MariaDB,
-// the firewall and the disk. It reports its findings to the member of this host, which judges them.
+// Package watchdog runs synthetic health checks on the programs that a mail
+// server's users depend on: Postfix, HAProxy, Dovecot and MariaDB, as well as
+// the firewall and disks. It reports problems, called findings, to the local
+// cluster member every 10 seconds. The members decide what to do about them,
+// including whether to fail over.
 //
-// It changes nothing but our own table of the firewall. It never logs in, opens no user's mailbox, and sends no mail.
+// The watchdog never logs in, opens a user's mailbox or sends mail. Apart from
+// its own state and self-test files, the only thing it changes is mailraft's
+// firewall table.
+//
+// Start with [Watchdog.Run]. Checks are registered in listChecks and scheduled
+// by check.go, which confirms each finding before it's reported. The user
+// lookups in users.go are separate, and run before every report. DESIGN.md
+// lists all the checks and their limitations.
 package watchdog
 
 import (
@@ -24,33 +34,40 @@ import (
 )
 
 const (
-	// reportEvery does not depend on Watchdog.Every, because the members need these reports to decide about a failover.
-	reportEvery   = 10 * time.Second
-	memberTimeout = 5 * time.Second
+	// reportInterval is independent of Watchdog.Interval, because the members
+	// rely on regular reports to decide when to fail over.
+	reportInterval = 10 * time.Second
+	memberTimeout  = 5 * time.Second
 )
 
-// Watchdog is the service of one server. Set its exported fields, and call Run once.
+// Watchdog monitors one server. Set its exported fields, then call Run once.
 type Watchdog struct {
-	Every   time.Duration    // the usual time between two runs of a check; all slower checks take multiples of it
-	Postfix postfix.Settings // the parameters that must lead to the members; empty if no Postfix is in front of them
-	Dovecot doveadm.Server
-	Logger  hclog.Logger
+	Interval time.Duration    // base time between runs of a check; slower checks use multiples of it
+	Postfix  postfix.Settings // expected parameters for routing mail to the members; empty disables the Postfix checks
+	Dovecot  doveadm.Server
+	Logger   hclog.Logger
 
-	StateDir     string // keeps the names of some users, and which settings were checked
+	StateDir     string // directory for state that survives a restart, such as known users
 	FirewallFile string
-	ProxySocket  string // the stats socket of our HAProxy
+	ProxySocket  string // path of our HAProxy's stats socket
 
-	// Locate asks the member of this host for the place of this server in the boundary.
+	// Locate queries the local member for this server's role in the cluster.
 	Locate func(context.Context) (Site, error)
-	// Send gives a report to that member.
-	Send func(ctx context.Context, database string, order api.ServerOrder) error
-	// Rehearse tries a delivery to a mailbox of our own. It may be nil.
-	Rehearse func(context.Context) error
-	// Compare compares this server with the other one. It may be nil.
+	// Send submits a report to the local member.
+	Send func(ctx context.Context, database string, req api.ServerRequest) error
+	// SelfTest tests delivery to a temporary mailbox. If it's nil, that check
+	// is disabled.
+	SelfTest func(context.Context) error
+	// Compare compares this server's configuration with the other server's. If
+	// it's nil, that check is disabled.
 	Compare func(context.Context) (c api.Comparison, isEqual bool, err error)
-	// CompareFiles returns the paths of configuration files with unaccepted differences. It may be nil.
+	// CompareFiles returns the paths of configuration files that differ between
+	// the servers, except for differences that the admin has accepted. If it's
+	// nil, that check is disabled.
 	CompareFiles func(context.Context) ([]string, error)
-	// ListOldFiles and ListOldPrograms return the names of what an update has not reached. Both may be nil.
+	// ListOldFiles and ListOldPrograms return the files and running programs
+	// that haven't picked up an upgrade. Set both, or neither to disable that
+	// check.
 	ListOldFiles    func(context.Context) ([]string, error)
 	ListOldPrograms func(context.Context) []string
 
@@ -58,35 +75,39 @@ type Watchdog struct {
 	checks []*check
 
 	mu           sync.Mutex
-	measured     api.ServerReport // has no findings, because the checks keep them
+	measured     api.ServerReport // the next report, except for findings, which each check keeps
 	isLookupSlow bool
 	mounts       mountState
-	mailDirs     []string // of the users that have worked
+	mailDirs     []string // mail directories of the known users
 }
 
-// Site is the place of this server in the boundary.
+// Site describes this server's place in the cluster.
 type Site struct {
 	Database, Copy string
-	OwnAddr        string // the IP address of this server
-	ActiveAddr     string // the IP address of the active server; empty while the users move, or if no server is active
-	// IsActiveFaulty is set if the active server itself reports that its Dovecot does not work.
+	OwnAddr        string // this server's IP address
+	ActiveAddr     string // active server's IP address; empty while users are being moved, or if none is active
+	// IsActiveFaulty is set if the active server is reporting a problem with
+	// its own Dovecot, or has stopped reporting.
 	IsActiveFaulty bool
-	// IsPeerUp is set if the other server reports, and its user database answers.
+	// IsPeerUp is set if the other server is sending reports and its user
+	// lookups haven't failed.
 	IsPeerUp bool
 }
 
 func (s Site) isActive() bool { return s.ActiveAddr != "" && s.ActiveAddr == s.OwnAddr }
 
-// Run checks and reports until the context ends. Each signal from reload runs all checks at once.
+// Run runs the checks and sends reports until ctx is done. A signal on reload
+// triggers every check immediately, except for the user and mount checks, which
+// run before each report anyway.
 func (w *Watchdog) Run(ctx context.Context, reload <-chan os.Signal) {
 	w.checks = w.listChecks()
 	users := newUserProbe(w)
 
 	var running sync.WaitGroup
 	defer running.Wait()
-	running.Go(func() { w.keepReporting(ctx, users.try) })
+	running.Go(func() { w.reportLoop(ctx, users.run) })
 	for _, c := range w.checks {
-		running.Go(func() { w.repeat(ctx, c) })
+		running.Go(func() { w.runCheckLoop(ctx, c) })
 	}
 
 	for {
@@ -101,17 +122,18 @@ func (w *Watchdog) Run(ctx context.Context, reload <-chan os.Signal) {
 	}
 }
 
+// listChecks returns the checks that are enabled for this server.
 func (w *Watchdog) listChecks() []*check {
 	settings := &settingsCheck{Watchdog: w}
 	ports := &portCheck{Watchdog: w, settings: settings}
-	walls := newCheck(api.FindingFirewallMissing, (&firewallCheck{Watchdog: w}).run)
-	walls.isUrgent = true
+	firewall := newCheck(api.FindingFirewallMissing, (&firewallCheck{Watchdog: w}).run)
+	firewall.isUrgent = true
 
 	checks := []*check{
-		walls,
+		firewall,
 		newCheck(api.FindingDovecotSettings, settings.run),
-		newCheck(api.FindingProxyDown, ports.tryProxy),
-		newCheck(api.FindingDovecotPort, ports.tryPassiveDovecot),
+		newCheck(api.FindingProxyDown, ports.checkProxy),
+		newCheck(api.FindingDovecotPort, ports.checkPassiveDovecot),
 		newCheck(api.FindingUserList, w.checkUserList),
 		newCheck(api.FindingUserReplication, (&replicationCheck{Watchdog: w}).run),
 		newCheck(api.FindingDiskUnusable, w.checkDisks),
@@ -120,16 +142,16 @@ func (w *Watchdog) listChecks() []*check {
 	if len(w.Postfix) > 0 {
 		p := &postfixCheck{Watchdog: w}
 		checks = append(checks,
-			newCheck(api.FindingPostfixDown, p.tryListeners),
-			newCheck(api.FindingPostfixBypass, p.findBypass),
+			newCheck(api.FindingPostfixDown, p.checkListeners),
+			newCheck(api.FindingPostfixBypass, p.checkBypass),
 			newCheck(api.FindingPostfixFallback, p.checkFallback),
-			newCheck(api.FindingPostfixBacklog, p.findBacklog))
+			newCheck(api.FindingPostfixBacklog, p.checkBacklog))
 	}
 	if w.ListOldFiles != nil {
-		checks = append(checks, newCheck(api.FindingOutdated, w.findOutdated))
+		checks = append(checks, newCheck(api.FindingOutdated, w.checkOutdated))
 	}
-	if w.Rehearse != nil {
-		checks = append(checks, newSlowCheck(api.FindingRehearsal, (&rehearsalCheck{Watchdog: w, settings: settings}).run))
+	if w.SelfTest != nil {
+		checks = append(checks, newSlowCheck(api.FindingSelfTest, (&selfTestCheck{Watchdog: w, settings: settings}).run))
 	}
 	if w.Compare != nil {
 		checks = append(checks, newSlowCheck(api.FindingUncompared, (&comparisonCheck{Watchdog: w}).run))
@@ -140,24 +162,28 @@ func (w *Watchdog) listChecks() []*check {
 	return checks
 }
 
-// keepReporting tries the users before each report. It never repeats a report, because an old one could cause a failover.
-func (w *Watchdog) keepReporting(ctx context.Context, tryUsers func(context.Context) (api.UserService, error)) {
-	// The users are tried before the first report too, so that a failure in that report is not the first one.
-	service, _ := tryUsers(ctx)
+// reportLoop probes the users and sends a report every reportInterval until ctx
+// is done. It never resends a report, because a stale one could trigger a
+// failover.
+func (w *Watchdog) reportLoop(ctx context.Context, probeUsers func(context.Context) (api.UserService, error)) {
+	// Probe once up front. Otherwise an ongoing failure would count as a first
+	// failure below, and be left out of the first report.
+	service, _ := probeUsers(ctx)
 	haveUsersFailed := service == api.UsersFailed
 	w.awaitVerdicts(ctx)
 
-	ticker := time.NewTicker(reportEvery)
+	ticker := time.NewTicker(reportInterval)
 	defer ticker.Stop()
 
 	var hasFailed bool
 	for {
-		service, failure := tryUsers(ctx)
+		service, failure := probeUsers(ctx)
 		if ctx.Err() != nil {
-			return // the failure is our own doing
+			return // we're shutting down, so any failure is our own doing
 		}
 
-		// A single failure may be a restart of Dovecot or of its database.
+		// Don't report the first failure. Dovecot or its database may just be
+		// restarting.
 		isFirstFailure := service == api.UsersFailed && !haveUsersFailed
 		haveUsersFailed = service == api.UsersFailed
 		if isFirstFailure {
@@ -183,6 +209,8 @@ func (w *Watchdog) keepReporting(ctx context.Context, tryUsers func(context.Cont
 	}
 }
 
+// recordUsers stores the user probe's result for the next report, and logs
+// failures and recoveries.
 func (w *Watchdog) recordUsers(service api.UserService, failure error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -211,7 +239,7 @@ func (w *Watchdog) sendReport(ctx context.Context) error {
 
 	ctx, cancel := context.WithTimeout(ctx, memberTimeout)
 	defer cancel()
-	return w.Send(ctx, site.Database, api.ServerOrder{Copy: site.Copy, ServerReport: w.buildReport()})
+	return w.Send(ctx, site.Database, api.ServerRequest{Copy: site.Copy, ServerReport: w.buildReport()})
 }
 
 func (w *Watchdog) locate(ctx context.Context) (Site, error) {
@@ -220,17 +248,20 @@ func (w *Watchdog) locate(ctx context.Context) (Site, error) {
 	return w.Locate(ctx)
 }
 
-// causes lists for some kinds of finding the faults that explain it.
+// causes maps a kind of finding to the kinds that can cause it. A finding is
+// suppressed while any of its causes is present.
 var causes = map[api.FindingKind][]api.FindingKind{
 	api.FindingPostfixBacklog: {api.FindingPostfixDown, api.FindingPostfixBypass},
 	api.FindingUserList:       {api.FindingDovecotSettings, api.FindingLookupSlow},
-	api.FindingRehearsal:      {api.FindingDovecotSettings, api.FindingUserList, api.FindingLookupSlow, api.FindingDiskUnusable},
+	api.FindingSelfTest:       {api.FindingDovecotSettings, api.FindingUserList, api.FindingLookupSlow, api.FindingDiskUnusable},
 	api.FindingStateDisk:      {api.FindingDiskUnusable},
 	api.FindingIMAPBroken:     {api.FindingDovecotSettings},
 	api.FindingOutdated:       {api.FindingDovecotSettings, api.FindingProxyDown, api.FindingProxyMisleads, api.FindingFirewallMissing},
 }
 
-// buildReport returns the measurements, and one finding of each kind that no other finding explains.
+// buildReport combines the latest measurements and confirmed findings. It
+// merges findings of the same kind, and omits any that another finding
+// explains.
 func (w *Watchdog) buildReport() api.ServerReport {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -255,7 +286,7 @@ func (w *Watchdog) buildReport() api.ServerReport {
 	return report
 }
 
-// mergeKinds joins the details of findings that have the same kind.
+// mergeKinds combines findings of the same kind by joining their details.
 func mergeKinds(all []api.Finding) (merged []api.Finding) {
 	for _, f := range all {
 		i := slices.IndexFunc(merged, func(other api.Finding) bool { return other.Kind == f.Kind })
@@ -268,35 +299,39 @@ func mergeKinds(all []api.Finding) (merged []api.Finding) {
 	return merged
 }
 
-// measure changes the numbers of the next reports.
-func (w *Watchdog) measure(change func(*api.ServerReport)) {
+// updateReport calls change, with w.mu held, to update the measurements in
+// subsequent reports.
+func (w *Watchdog) updateReport(change func(*api.ServerReport)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	change(&w.measured)
 }
 
-// servesUsers reports whether a user has worked in the last try.
+// servesUsers reports whether the last user probe succeeded.
 func (w *Watchdog) servesUsers() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.measured.Users == api.UsersServed
 }
 
-// load reads what save has written. A missing or damaged file only means that some work is repeated.
+// load decodes the named JSON state file into value. A missing or corrupt file
+// isn't fatal, since it only means that some work is repeated.
 func (w *Watchdog) load(name string, value any) {
 	path := filepath.Join(w.StateDir, name)
 	text, err := os.ReadFile(path)
 	files.ReportState(path, cmp.Or(err, json.Unmarshal(text, value)))
 }
 
-// save keeps a value for the next start. It does not wait long, because the disk may be the one that hangs.
+// save writes value to the named state file as JSON, and logs any error. It
+// gives up after diskTimeout, because the state disk may be the one that's
+// hanging.
 func (w *Watchdog) save(ctx context.Context, name string, value any) {
 	ctx, cancel := context.WithTimeout(ctx, diskTimeout)
 	defer cancel()
 
-	text, _ := json.Marshal(value) // strings and times cannot fail
+	text, _ := json.Marshal(value) // can't fail for the types that we save
 	path := filepath.Join(w.StateDir, name)
-	// await gives up at the timeout even if the write blocks, and starts no second write to this path until that one returns.
+	// If the write blocks, await also prevents further writes to path until it returns.
 	_, err := await(ctx, &w.guard, path, func() (struct{}, error) { return struct{}{}, files.WriteFile(path, text) })
 	if err != nil {
 		w.Logger.Warn("cannot save watchdog state", "file", path, "error", err)

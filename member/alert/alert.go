@@ -1,10 +1,14 @@
-// Package alert tells administrators when the boundary becomes degraded or critical, and when
-// it is healthy again. It also reports each failover and each lost quorum.
-// It sends a mail to alert-address, and runs alert-command.
+// Package alert notifies administrators when the cluster becomes degraded or
+// critical and when it recovers, and reports failovers and quorum outages.
+// Alerts are emailed to alert-address and passed to alert-command.
 //
-// The mail does not pass through the queue, so it also arrives without a quorum. The leader
-// reports, or without a leader each member that notices it. The members tell each other what
-// was reported last, so that another leader does not repeat it.
+// The leader normally sends the alerts. If there's no leader, every member that
+// notices does. Members share a record of the last alert so that a new leader
+// doesn't repeat it.
+//
+// Start reading at [Alerter.Run]. The debouncing and rate limiting are in
+// watch.go. [Mailer] delivers the email directly instead of queuing it, so
+// alerts can be sent without a quorum.
 package alert
 
 import (
@@ -23,36 +27,38 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Config has what an Alerter needs of the member.
+// Config holds an Alerter's settings and dependencies.
 type Config struct {
 	Self     mail.MemberID
 	Hostname string
-	Command  string        // the setting alert-command; may be empty
-	Address  func() string // the parameter alert-address; may be empty
-	File     string        // keeps the last alert while the member is not running
-	// Leader returns the leader, or 0 if there is none.
+	Command  string        // alert-command, or "" if unset
+	Address  func() string // returns alert-address, or "" if unset
+	File     string        // path where the last alert is saved across restarts
+	// Leader returns the current leader, or 0 if there is none.
 	Leader func() mail.MemberID
 	Status func(context.Context) api.Status
-	// Failovers returns the automatic activations after a time, oldest first.
+	// Failovers returns the failovers after the given time, oldest first.
 	Failovers func(after mail.Time) []api.BoundaryEvent
-	// Outages returns the events about a lost quorum after a time, newest first.
+	// Outages returns the quorum outages after the given time, newest first.
 	Outages func(after mail.Time) []api.BoundaryEvent
-	// LastAlerts returns the last alerts that the members know.
+	// LastAlerts returns the most recent alert known to each reachable member.
 	LastAlerts func(context.Context) []api.Alert
-	// Send delivers a mail without the queue, and returns the replies of the servers.
+	// Send delivers an email, bypassing the queue, and returns the servers'
+	// replies. See Mailer.Send.
 	Send   func(ctx context.Context, to string, text []byte) (replies string, err error)
 	Logger hclog.Logger
 }
 
-// Alerter sends alerts.
+// Alerter monitors the cluster status and sends alerts. Last and Test may be
+// called concurrently with Run.
 type Alerter struct {
 	Config
 	mu      sync.Mutex
-	last    api.Alert // of any member
-	failing bool      // the last alert could not be sent everywhere
+	last    api.Alert // most recent alert sent by any member; guarded by mu
+	failing bool      // the previous alert failed for at least one destination
 }
 
-// New returns an Alerter that knows the last alert from before the start.
+// New returns an Alerter, restoring the last alert from c.File if possible.
 func New(c Config) *Alerter {
 	a := &Alerter{Config: c}
 	text, err := os.ReadFile(c.File)
@@ -60,21 +66,21 @@ func New(c Config) *Alerter {
 		err = json.Unmarshal(text, &a.last)
 	}
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		c.Logger.Warn("cannot read the last alert; it may be sent again", "error", err)
+		c.Logger.Warn("cannot read the last alert; it may be repeated", "error", err)
 	}
 	return a
 }
 
 const (
 	checkInterval = 20 * time.Second
-	retryInterval = 5 * time.Minute // after an alert that could not be sent
+	retryInterval = 5 * time.Minute // delay after failing to send an alert
 	sendTimeout   = time.Minute
 )
 
-// Run sends alerts until ctx ends.
+// Run checks the cluster status periodically and sends alerts until ctx is done.
 func (a *Alerter) Run(ctx context.Context) {
-	var w *watch         // nil while another member is responsible
-	var failed time.Time // when an alert could not be sent last
+	var w *watch              // nil unless this member is responsible for alerts
+	var lastFailure time.Time // time of the last failed send
 	for await.Sleep(ctx, checkInterval) {
 		if !a.isResponsible(ctx) {
 			w = nil
@@ -87,13 +93,14 @@ func (a *Alerter) Run(ctx context.Context) {
 		st := a.Status(ctx)
 		now := time.Now()
 		w.observe(now, &st)
-		if now.Sub(failed) < retryInterval {
+		if now.Sub(lastFailure) < retryInterval {
 			continue
 		}
 
-		// Failovers and outages are reported at once. Other problems only when they have lasted (watch.go).
+		// Failovers and outages are reported right away. Other problems have to
+		// persist for settleTime first.
 		if !a.reportFailovers(ctx, &st) || !a.reportOutages(ctx, &st) {
-			failed = now
+			lastFailure = now
 			continue
 		}
 
@@ -102,44 +109,52 @@ func (a *Alerter) Run(ctx context.Context) {
 		}
 
 		alert := w.newAlert(now)
-		alert.At = max(alert.At, a.Last().At+1) // later than that of a member whose clock is ahead
+		alert.At = max(alert.At, a.Last().At+1) // the previous sender's clock may be ahead of ours
 		if !a.sendAlert(ctx, newMessage(&st, w.changes), alert) {
-			failed = now
+			lastFailure = now
 			continue
 		}
-		w.sent = now
+		w.lastSent = now
 		w.changes = nil
 	}
 }
 
-// eventAgeMax keeps old failovers and outages from being reported when alerts are switched on.
-const eventAgeMax = 24 * time.Hour
+// maxEventAge prevents old failovers and outages from being reported when
+// alerts are first enabled.
+const maxEventAge = 24 * time.Hour
 
-// reportFailovers sends one alert about all failovers that no member has reported. It returns false
-// if that fails. A failover is never undone, so it is reported even if it has ended an outage within
-// seconds. This alert does not count for alertInterval.
+// reportFailovers sends a single alert covering any failovers that haven't been
+// reported yet. It returns false if sending fails.
+//
+// Except after a reboot or revert, failovers aren't reversed automatically, so
+// they're worth reporting even if service was restored within seconds. These
+// alerts don't count toward the alertInterval rate limit.
 func (a *Alerter) reportFailovers(ctx context.Context, st *api.Status) bool {
-	failovers := a.Failovers(max(a.Last().Failover, st.Time.Add(-eventAgeMax)))
+	failovers := a.Failovers(max(a.Last().Failover, st.Time.Add(-maxEventAge)))
 	if len(failovers) == 0 {
 		return true
 	}
 	return a.sendAlert(ctx, newFailoverMessage(st, failovers), api.Alert{Failover: failovers[len(failovers)-1].Time})
 }
 
-// reportOutages sends one alert about all outages that no member has reported. It returns false if that fails.
-// An outage may end before the watch counts it, or stop all members. So that an unreliable network does not
-// cause many alerts, the next outage is reported only after alertInterval.
+// reportOutages sends a single alert covering any quorum outages that haven't
+// been reported yet. It returns false if sending fails.
+//
+// The watch can miss an outage that's brief or that takes down every member, so
+// outages are reported separately, after the fact. To keep a flaky network from
+// causing a flood, at most one such alert is sent per alertInterval.
 func (a *Alerter) reportOutages(ctx context.Context, st *api.Status) bool {
 	last := a.Last().Outage
-	outages := a.Outages(max(last, st.Time.Add(-eventAgeMax)))
+	outages := a.Outages(max(last, st.Time.Add(-maxEventAge)))
 	if len(outages) == 0 || st.Time.Sub(last) < alertInterval {
 		return true
 	}
 	return a.sendAlert(ctx, newOutageMessage(st, outages), api.Alert{Outage: st.Time})
 }
 
-// isResponsible reports whether this member sends the alerts, if there is a place to send them to.
-// It also records what other members have sent.
+// isResponsible reports whether alerts are enabled and it's this member's job
+// to send them. If they're enabled, it also catches up on alerts sent by other
+// members.
 func (a *Alerter) isResponsible(ctx context.Context) bool {
 	if a.Address() == "" && a.Command == "" {
 		return false
@@ -149,19 +164,21 @@ func (a *Alerter) isResponsible(ctx context.Context) bool {
 	return leader == 0 || leader == a.Self
 }
 
-// Last returns the last alert of any member, as far as this one knows.
+// Last returns the most recent alert that this member knows of, regardless of
+// who sent it.
 func (a *Alerter) Last() api.Alert {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.last
 }
 
-// recordLast records the latest of these alerts, and the latest failover and outage that they have reported.
+// recordLast merges alerts into a.last, keeping the latest alert, failover time
+// and outage time. It saves the result to a.File if anything changed.
 func (a *Alerter) recordLast(alerts ...api.Alert) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
-	known := a.last
+	previous := a.last
 	for _, x := range alerts {
 		if x.At > a.last.At {
 			a.last.At, a.last.Problems = x.At, x.Problems
@@ -170,8 +187,8 @@ func (a *Alerter) recordLast(alerts ...api.Alert) {
 		a.last.Outage = max(a.last.Outage, x.Outage)
 	}
 
-	isUnchanged := a.last.At == known.At && a.last.Failover == known.Failover && a.last.Outage == known.Outage
-	if isUnchanged {
+	unchanged := a.last.At == previous.At && a.last.Failover == previous.Failover && a.last.Outage == previous.Outage
+	if unchanged {
 		return
 	}
 
@@ -180,18 +197,21 @@ func (a *Alerter) recordLast(alerts ...api.Alert) {
 		err = files.WriteFile(a.File, text)
 	}
 	if err != nil {
-		a.Logger.Warn("cannot save the last alert; it may be sent again after a restart", "error", err)
+		a.Logger.Warn("cannot save the last alert; it may be repeated after a restart", "error", err)
 	}
 }
 
-// sendAlert sends an alert, and returns true if the command succeeded or a server has accepted the mail for any
-// recipient. One success is enough, because otherwise one wrong address in a group would cause the rest of the
-// group to get the mail again and again. After a success, sendAlert records the alert as the last one.
-// Repeated failures are logged only once.
+// sendAlert sends m and reports whether it got through, meaning that the
+// command succeeded or at least one recipient was accepted. If so, it records
+// alert as the last one sent. Consecutive failures are only logged once.
+//
+// Partial success has to count. Otherwise one bad address in a group would make
+// us resend the alert to the rest of the group indefinitely.
 func (a *Alerter) sendAlert(ctx context.Context, m *api.AlertMessage, alert api.Alert) (succeeded bool) {
 	failing := false
 	for _, r := range a.send(ctx, m) {
-		// A result with both an error and a reply is a mail that only some recipients got.
+		// A result with both an error and a reply means that some of the
+		// recipients were accepted.
 		succeeded = succeeded || r.Error == "" || r.Reply != ""
 		if r.Error == "" {
 			a.Logger.Info("alert sent", "to", r.To, "health", m.Health, "reply", r.Reply)
@@ -209,14 +229,16 @@ func (a *Alerter) sendAlert(ctx context.Context, m *api.AlertMessage, alert api.
 	return succeeded
 }
 
-// ErrNowhere means that neither alert-address nor alert-command is set.
-var ErrNowhere = errors.New("alerts are disabled: neither alert-address nor alert-command is set")
+// ErrDisabled is returned by Test if neither alert-address nor alert-command is set.
+var ErrDisabled = errors.New("alerts are disabled: neither alert-address nor alert-command is set")
 
-// Test sends a test alert with the present status, and returns the results. For a dry run, it
-// only returns the text.
+// Test sends a test alert containing the current status, and returns the
+// message and the result for each destination. If dryRun is set, it returns the
+// message without sending it. It returns ErrDisabled if there are no
+// destinations.
 func (a *Alerter) Test(ctx context.Context, dryRun bool) (api.AlertTest, error) {
 	if a.Address() == "" && a.Command == "" {
-		return api.AlertTest{}, ErrNowhere
+		return api.AlertTest{}, ErrDisabled
 	}
 	st := a.Status(ctx)
 	m := newMessage(&st, nil)
@@ -228,7 +250,8 @@ func (a *Alerter) Test(ctx context.Context, dryRun bool) (api.AlertTest, error) 
 	return t, nil
 }
 
-// send sends an alert to the address and to the command, if they are set.
+// send passes m to alert-command and emails it to alert-address, skipping
+// either if it's unset.
 func (a *Alerter) send(ctx context.Context, m *api.AlertMessage) (results []api.AlertResult) {
 	ctx, cancel := context.WithTimeout(ctx, sendTimeout)
 	defer cancel()
@@ -240,7 +263,7 @@ func (a *Alerter) send(ctx context.Context, m *api.AlertMessage) (results []api.
 		results = append(results, r)
 	}
 
-	if a.Command != "" { // first, because the mail may take all the time
+	if a.Command != "" { // run it first, since the email could use up the whole timeout
 		reply, err := runCommand(ctx, a.Command, m)
 		add("alert-command", reply, err)
 	}

@@ -18,15 +18,16 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// world is a boundary whose problems change at given minutes. Each alert is recorded with its minute.
+// world simulates a cluster whose problems change at given minutes. It records
+// each alert along with the minute it was sent.
 type world struct {
 	start     time.Time
 	problems  func(minute int) (health, problem string)
 	leader    func(minute int) ours.MemberID
 	others    []api.Alert // known to other members
-	fail      bool        // the mail server does not answer
-	partial   bool        // the address is a group, and one of its members does not exist
-	failovers []int       // minutes
+	fail      bool        // the mail server doesn't respond
+	partial   bool        // the address is a group with one nonexistent member
+	failovers []int       // minutes at which they occur
 	outages   []int       // minutes at which they end
 	sent      []string
 }
@@ -159,7 +160,8 @@ func TestAlerts(t *testing.T) {
 	}
 }
 
-// While the mail server does not answer, the alert is tried again. A restart does not repeat it.
+// An alert is retried while the mail server isn't responding, and isn't sent
+// again after a restart.
 func TestAlertIsRetriedAndNotRepeated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := world{fail: true, failovers: []int{1}, leader: func(int) ours.MemberID { return self }, problems: func(int) (string, string) { return degraded, "a" }}
@@ -182,8 +184,9 @@ func TestAlertIsRetriedAndNotRepeated(t *testing.T) {
 	})
 }
 
-// A member without a leader does not know whether the problems of others are solved.
-func TestProblemsAreNotOverWithoutLeader(t *testing.T) {
+// Without a leader, a member can't tell whether other members' problems have
+// been resolved.
+func TestProblemsAreNotClearedWithoutLeader(t *testing.T) {
 	w := newWatch(api.Alert{Problems: []string{degraded, "m2: no answer for"}})
 	st := api.Status{Health: critical, Headline: api.Headline{Text: "Mail has stopped."}, Problems: map[string]string{"no quorum": "no quorum: there is no leader"}}
 	for minute := range 10 {
@@ -211,7 +214,7 @@ func TestMessage(t *testing.T) {
 	}
 }
 
-func TestSubjectDoesNotRepeatTheNameOfTheProgram(t *testing.T) {
+func TestSubjectDoesNotRepeatProgramName(t *testing.T) {
 	st := api.Status{Headline: api.Headline{Text: "Mail flows."}}
 	st.Boundary.Name = "mailraft"
 	if got := newMessage(&st, nil).Subject; got != "mailraft: Mail flows." {
@@ -235,7 +238,7 @@ func TestCommand(t *testing.T) {
 		output, err := runCommand(ctx, c.command, m)
 		cancel()
 		if strings.Contains(c.command, "sleep 60") {
-			if err == nil || !strings.Contains(err.Error(), "timed out") || len(output) > outputMax {
+			if err == nil || !strings.Contains(err.Error(), "timed out") || len(output) > maxOutput {
 				t.Errorf("%s: %d bytes, %v", c.command, len(output), err)
 			}
 			continue

@@ -15,12 +15,13 @@ import (
 
 const (
 	commandTimeout = 30 * time.Second
-	outputMax      = 500 // bytes of the output that are kept
+	maxOutput      = 500 // bytes of command output to keep
 )
 
-// runCommand runs alert-command, with which an operator passes alerts to a pager or a chat. The shell command
-// gets the text of the alert as its input. runCommand returns the beginning of the output, in the error if
-// the command fails.
+// runCommand runs alert-command, which typically forwards alerts to a pager or
+// chat service. The command is run by the shell, with the alert's text on
+// stdin. runCommand returns up to maxOutput bytes of its output, or includes
+// them in the error if it fails.
 func runCommand(ctx context.Context, command string, m *api.AlertMessage) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
@@ -36,12 +37,12 @@ func runCommand(ctx context.Context, command string, m *api.AlertMessage) (strin
 	cmd.Stdin = strings.NewReader(m.Text)
 	cmd.Stdout, cmd.Stderr = &out, &out
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) } // with its children
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) } // kill the whole process group
 	cmd.WaitDelay = time.Second
 
 	err := cmd.Run()
 	if errors.Is(err, exec.ErrWaitDelay) {
-		err = nil // it succeeded, and has left a process in the background
+		err = nil // the command succeeded but left a background process holding its output open
 	}
 	if ctx.Err() != nil {
 		err = errors.New("timed out")
@@ -54,10 +55,11 @@ func runCommand(ctx context.Context, command string, m *api.AlertMessage) (strin
 	return text, nil
 }
 
-// limitedOutput keeps the first bytes that are written to it.
+// limitedOutput is an io.Writer that keeps the first maxOutput bytes and
+// discards the rest.
 type limitedOutput []byte
 
 func (o *limitedOutput) Write(p []byte) (int, error) {
-	*o = append(*o, p[:min(len(p), outputMax-len(*o))]...)
+	*o = append(*o, p[:min(len(p), maxOutput-len(*o))]...)
 	return len(p), nil
 }

@@ -20,27 +20,31 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Mailer delivers alerts directly to the mailbox server or the next hop. It bypasses the queue, because the
-// queue accepts no mail without a quorum, and that is when an alert matters most.
+// Mailer delivers alerts straight to the mailbox server or next hop. It
+// bypasses the queue, which can't accept mail without a quorum, just when an
+// alert matters most.
 type Mailer struct {
 	Hostname   string
 	State      interface{ View() *tables.View }
-	Transports map[string]deliver.Transport      // by the scheme of the address
-	SigningKey func() (*dkim.SignOptions, error) // returns nil if there is no key
+	Transports map[string]deliver.Transport      // keyed by address scheme
+	SigningKey func() (*dkim.SignOptions, error) // returns nil if no DKIM key is configured
 	Logger     hclog.Logger
 }
 
-// membersMax limits to how many members of a group an alert is sent.
-const membersMax = 100
+// maxRecipients limits how many of a group's members receive an alert.
+const maxRecipients = 100
 
-// Send delivers a mail to an address, which may be an alias or a group. It returns the replies of the servers.
+// Send delivers the message text to the given address, which may be an alias or
+// a group. It returns the servers' replies for the accepted recipients, and an
+// error describing any failures. After a partial delivery, both are set.
 func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, error) {
 	v := m.State.View()
-	// The address may be outside of the own domains. Recipients with the same destination share one attempt.
+	// Allow addresses outside our own domains. Recipients with the same
+	// destination are batched into one attempt.
 	const mayRelay = true
-	resolved, _ := directory.Resolve(v.NoticeDirectory(), []string{to}, mayRelay, membersMax)
+	resolved, _ := directory.Resolve(v.DSNDirectory(), []string{to}, mayRelay, maxRecipients)
 
-	jobs := map[mail.QueueKey]*deliver.Attempt{}
+	attempts := map[mail.QueueKey]*deliver.Attempt{}
 	var replies []string
 	var errs []error
 	signed := m.sign(text)
@@ -54,25 +58,25 @@ func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, erro
 			key = mail.QueueDatabase.Key(r.Database)
 		}
 
-		if jobs[key] == nil {
+		if attempts[key] == nil {
 			destination, ok := queue.ResolveDestination(v, key)
 			if !ok {
 				errs = append(errs, fmt.Errorf("%s: database %s has no active copy", r.Address, r.Database))
 				continue
 			}
-			jobs[key] = m.newDirectAttempt(destination, to, signed)
+			attempts[key] = m.newDirectAttempt(destination, to, signed)
 		}
-		job := jobs[key]
-		recipient := deliver.Recipient{Index: len(job.Recipients), Address: r.Address, Original: to}
-		job.Recipients = append(job.Recipients, recipient)
+		attempt := attempts[key]
+		recipient := deliver.Recipient{Index: len(attempt.Recipients), Address: r.Address, Original: to}
+		attempt.Recipients = append(attempt.Recipients, recipient)
 	}
 	v.Close()
 
-	for _, a := range jobs {
+	for _, a := range attempts {
 		scheme, _, _ := strings.Cut(a.Destination.Addr, ":")
-		for i, answer := range m.Transports[scheme].Deliver(ctx, a) {
-			reply := fmt.Sprintf("%s, %s: %s", a.Recipients[i].Address, a.Destination.Addr, &answer.Reply)
-			if answer.Reply.Code/100 == 2 {
+		for i, result := range m.Transports[scheme].Deliver(ctx, a) {
+			reply := fmt.Sprintf("%s, %s: %s", a.Recipients[i].Address, a.Destination.Addr, &result.Reply)
+			if result.Reply.Code/100 == 2 {
 				replies = append(replies, reply)
 			} else {
 				errs = append(errs, errors.New(reply))
@@ -84,22 +88,22 @@ func (m *Mailer) Send(ctx context.Context, to string, text []byte) (string, erro
 	return strings.Join(replies, "; "), errors.Join(errs...)
 }
 
-// newDirectAttempt returns an attempt to deliver a mail that is not in the queue.
+// newDirectAttempt returns a delivery attempt for a message that isn't in the queue.
 func (m *Mailer) newDirectAttempt(to deliver.Destination, address string, text []byte) *deliver.Attempt {
 	now := mail.At(time.Now())
 	return &deliver.Attempt{
 		Job: deliver.Job{
-			ID:          mail.NewID(now, 0, 0),
-			Content:     mail.Content{Size: int64(len(text))},
-			Accepted:    now,
-			Expires:     now,
-			Destination: to,
-			All:         []string{address},
-			Trace:       mail.Trace{Helo: m.Hostname, Address: "127.0.0.1", By: m.Hostname, Protocol: "local"},
+			ID:                 mail.NewID(now, 0, 0),
+			Content:            mail.Content{Size: int64(len(text))},
+			Accepted:           now,
+			Expires:            now,
+			Destination:        to,
+			EnvelopeRecipients: []string{address},
+			Trace:              mail.Trace{Helo: m.Hostname, Address: "127.0.0.1", By: m.Hostname, Protocol: "local"},
 		},
 		Open:  func() (io.ReadSeekCloser, error) { return textReader{bytes.NewReader(text)}, nil },
-		Final: func() error { return nil }, // no lease is needed, because no other member has this mail
-		Last:  true,                        // contact the server even if it is known to be down
+		Final: func() error { return nil }, // no lease needed, since no other member could deliver this message
+		Last:  true,                        // try the server even if it's known to be down
 	}
 }
 
@@ -107,11 +111,12 @@ type textReader struct{ *bytes.Reader }
 
 func (textReader) Close() error { return nil }
 
-// sign adds a DKIM signature if there is a key. Without one, the mail is sent unsigned.
+// sign returns text with a DKIM signature added, or unchanged if there's no key
+// or signing fails.
 func (m *Mailer) sign(text []byte) []byte {
 	key, err := m.SigningKey()
 	if key == nil || err != nil {
-		return text // the status of the member reports the error
+		return text // key errors are reported in the member's status
 	}
 	var signed bytes.Buffer
 	if err := dkim.Sign(&signed, bytes.NewReader(text), key); err != nil {

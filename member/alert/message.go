@@ -15,8 +15,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// newMessage writes the alert that an administrator reads: the summary of the present status, and what to do next.
-// changes are the problems that began or ended since the last alert.
+// newMessage composes an alert with a summary of the current status and what to
+// do next. changes lists the problems that appeared or were resolved since the
+// last alert.
 func newMessage(st *api.Status, changes []string) *api.AlertMessage {
 	m := &api.AlertMessage{
 		Boundary: st.Boundary.Name,
@@ -26,7 +27,7 @@ func newMessage(st *api.Status, changes []string) *api.AlertMessage {
 	}
 	var b strings.Builder
 	st.WriteSummary(&b)
-	if unreachable := findUnreachable(st); unreachable != "" {
+	if unreachable := formatUnreachable(st); unreachable != "" {
 		fmt.Fprintf(&b, "\nThis is the status as seen by %s, which cannot reach %s.\n", st.Member.Name, unreachable)
 	}
 	if len(changes) > 0 {
@@ -39,7 +40,8 @@ func newMessage(st *api.Status, changes []string) *api.AlertMessage {
 	return m
 }
 
-// newFailoverMessage returns a message about failovers, followed by the present status.
+// newFailoverMessage composes an alert describing one or more failovers,
+// followed by the current status.
 func newFailoverMessage(st *api.Status, failovers []api.BoundaryEvent) *api.AlertMessage {
 	var b strings.Builder
 	for _, e := range failovers {
@@ -57,10 +59,11 @@ func newFailoverMessage(st *api.Status, failovers []api.BoundaryEvent) *api.Aler
 	return m
 }
 
-// newOutageMessage returns a message about outages that have ended, followed by the present status.
+// newOutageMessage composes an alert describing one or more past quorum
+// outages, followed by the current status.
 func newOutageMessage(st *api.Status, outages []api.BoundaryEvent) *api.AlertMessage {
 	var b strings.Builder
-	for _, e := range outages[:min(len(outages), changesMax)] {
+	for _, e := range outages[:min(len(outages), maxChanges)] {
 		fmt.Fprintf(&b, "%s. Quorum was restored at %s.\n", e.Text, e.Time)
 	}
 	m := newMessage(st, nil)
@@ -69,7 +72,8 @@ func newOutageMessage(st *api.Status, outages []api.BoundaryEvent) *api.AlertMes
 	return m
 }
 
-// formatSubject puts the names of the program and of the boundary before a text. If the names are equal, it uses one.
+// formatSubject prefixes text with "mailraft" and the cluster's name, omitting
+// the name if it's also "mailraft".
 func formatSubject(st *api.Status, text string) string {
 	if st.Boundary.Name == "mailraft" {
 		return "mailraft: " + text
@@ -77,8 +81,9 @@ func formatSubject(st *api.Status, text string) string {
 	return fmt.Sprintf("mailraft %s: %s", st.Boundary.Name, text)
 }
 
-// findUnreachable names the members that a member without a leader cannot reach.
-func findUnreachable(st *api.Status) string {
+// formatUnreachable lists the members that the reporting member can't reach. It
+// returns "" if there's a leader.
+func formatUnreachable(st *api.Status) string {
 	var names []string
 	for _, m := range st.Members {
 		isUnreachable := m.UnreachableFor != 0 && m.State != api.MemberRetired
@@ -89,9 +94,9 @@ func findUnreachable(st *api.Status) string {
 	return strings.Join(names, " and ")
 }
 
-// encode returns the message as a mail.
+// encode formats m as an RFC 5322 message.
 func encode(m *api.AlertMessage, hostname, to string, now time.Time) ([]byte, error) {
-	var h message.Header // Set adds each field above the previous ones
+	var h message.Header // Set prepends, so fields are listed in reverse order
 	h.SetContentType("text/plain", map[string]string{"charset": "utf-8"})
 	h.Set("Content-Transfer-Encoding", "quoted-printable")
 	h.Set("MIME-Version", "1.0")

@@ -10,116 +10,123 @@ import (
 )
 
 const (
-	// settleTime is how long a problem must last before it counts, and how long it must be gone
-	// before it is over. So short outages and flapping links cause no alerts.
+	// settleTime is how long a problem must be present before it's confirmed,
+	// and how long it must be absent before it's resolved. This keeps brief
+	// outages and flapping links from triggering alerts.
 	settleTime = 2 * time.Minute
-	// alertInterval is the shortest time between two alerts, unless the boundary has become
-	// critical or healthy.
+	// alertInterval is the minimum time between alerts. It doesn't apply when
+	// the cluster becomes critical or healthy.
 	alertInterval = time.Hour
-	changesMax    = 20 // listed in an alert
+	maxChanges    = 20 // maximum number of changes listed in one alert
 )
 
-// The health of the boundary is tracked like a problem, with these names as keys. So bad health must also
-// last for settleTime before it causes an alert.
+// Overall cluster health is debounced like any other problem, using these names
+// as the problem keys.
 var (
 	healthy  = api.HealthName(api.Healthy)
 	degraded = api.HealthName(api.Degraded)
 	critical = api.HealthName(api.Critical)
 )
 
-// watch follows the problems of the boundary, and decides when to send an alert. An administrator should hear
-// of each lasting problem and of its end, but not of short ones. A problem counts when it has lasted for settleTime.
+// watch debounces the cluster's problems and decides when an alert is due.
+// Administrators should hear when a persistent problem starts and ends, but not
+// about transient ones, so a problem is only confirmed once it has lasted for
+// settleTime.
 type watch struct {
-	lasting map[string]string    // texts of the problems that count, by their keys
-	since   map[string]time.Time // when a problem began that does not count yet, or when a problem that counts was gone
-	changes []string             // lines about the problems that began or ended since the last alert
-	sent    time.Time            // when this member has sent its last alert
+	confirmed    map[string]string    // descriptions of confirmed problems, by key
+	pendingSince map[string]time.Time // when each problem appeared or disappeared, if it hasn't settled yet
+	changes      []string             // problems confirmed or resolved since the last alert, one line each
+	lastSent     time.Time            // when this member last sent an alert
 }
 
-// newWatch returns a watch that assumes that the problems of the last alert still exist.
+// newWatch returns a watch that treats the problems in the last alert as confirmed.
 func newWatch(last api.Alert) *watch {
-	w := &watch{lasting: map[string]string{}, since: map[string]time.Time{}}
+	w := &watch{confirmed: map[string]string{}, pendingSince: map[string]time.Time{}}
 	for _, key := range last.Problems {
-		w.lasting[key] = key
+		w.confirmed[key] = key
 	}
 	return w
 }
 
-// observe records which problems exist now.
+// observe updates the watch with the current status.
 //
-// A problem is "present" if the status has it now, and "counts" if it is in w.lasting. While the two differ, w.since
-// has the time at which the difference began. After settleTime, w.lasting follows the status.
+// Whenever a problem's presence in st disagrees with w.confirmed,
+// w.pendingSince records when the disagreement started. If it lasts for
+// settleTime, w.confirmed is updated to match.
 func (w *watch) observe(now time.Time, st *api.Status) {
-	present := w.findProblems(st)
-	for key := range w.since {
+	present := w.currentProblems(st)
+	for key := range w.pendingSince {
 		_, exists := present[key]
-		if _, counts := w.lasting[key]; exists == counts {
-			delete(w.since, key) // it began or ended only for a short time
+		if _, confirmed := w.confirmed[key]; exists == confirmed {
+			delete(w.pendingSince, key) // the change was transient
 		}
 	}
 
 	for _, key := range slices.Sorted(maps.Keys(present)) {
 		text := present[key]
-		if _, counts := w.lasting[key]; !counts && w.hasSettled(now, key) {
-			w.lasting[key] = text
+		if _, confirmed := w.confirmed[key]; !confirmed && w.hasSettled(now, key) {
+			w.confirmed[key] = text
 			w.addChange(now, key, "new: "+text)
 		}
 	}
 
-	for _, key := range slices.Sorted(maps.Keys(w.lasting)) {
-		text := w.lasting[key]
+	for _, key := range slices.Sorted(maps.Keys(w.confirmed)) {
+		text := w.confirmed[key]
 		if _, exists := present[key]; !exists && w.hasSettled(now, key) {
-			delete(w.lasting, key)
+			delete(w.confirmed, key)
 			w.addChange(now, key, "resolved: "+text)
 		}
 	}
 }
 
-// hasSettled reports whether the beginning or the end of a problem was observed settleTime ago.
+// hasSettled reports whether a problem appeared or disappeared at least
+// settleTime ago. It starts the timer if necessary, and clears it once it has
+// expired.
 func (w *watch) hasSettled(now time.Time, key string) bool {
-	if _, ok := w.since[key]; !ok {
-		w.since[key] = now
+	if _, ok := w.pendingSince[key]; !ok {
+		w.pendingSince[key] = now
 	}
-	if now.Sub(w.since[key]) < settleTime {
+	if now.Sub(w.pendingSince[key]) < settleTime {
 		return false
 	}
-	delete(w.since, key)
+	delete(w.pendingSince, key)
 	return true
 }
 
 func (w *watch) addChange(now time.Time, key, text string) {
 	isHealth := key == degraded || key == critical
-	if !isHealth && len(w.changes) < changesMax {
+	if !isHealth && len(w.changes) < maxChanges {
 		w.changes = append(w.changes, now.UTC().Format("15:04 ")+text)
 	}
 }
 
-// isDue reports whether an alert must be sent now: the health has changed since the last one, or
-// there is a new problem.
+// isDue reports whether an alert should be sent now. That requires a change in
+// health or a new problem since the last alert, and is subject to
+// alertInterval.
 func (w *watch) isDue(now time.Time, last api.Alert, st *api.Status) bool {
 	present := w.newAlert(now)
 	health, before := healthOf(present), healthOf(last)
 	if health != st.Health {
-		return false // the status has just changed, so the text would not fit
+		return false // health hasn't settled, so the message would contradict the alert
 	}
 	isNew := func(key string) bool { return !slices.Contains(last.Problems, key) }
 	if health == before && !slices.ContainsFunc(present.Problems, isNew) {
 		return false
 	}
-	passed := present.At.Sub(last.At)
-	if passed < 0 { // this clock was set back, or the clock of another member is ahead
-		passed = now.Sub(w.sent)
+	elapsed := present.At.Sub(last.At)
+	if elapsed < 0 { // our clock was set back, or the previous sender's is ahead
+		elapsed = now.Sub(w.lastSent)
 	}
 	isUrgent := health != before && health != degraded
-	return isUrgent || passed >= alertInterval
+	return isUrgent || elapsed >= alertInterval
 }
 
-// newAlert returns an alert about the problems that count.
+// newAlert returns an alert listing the confirmed problems.
 func (w *watch) newAlert(now time.Time) api.Alert {
-	return api.Alert{At: mail.At(now), Problems: slices.Sorted(maps.Keys(w.lasting))}
+	return api.Alert{At: mail.At(now), Problems: slices.Sorted(maps.Keys(w.confirmed))}
 }
 
-// healthOf returns the health of the boundary at the time of an alert.
+// healthOf returns the cluster health that a reported.
 func healthOf(a api.Alert) string {
 	for _, health := range []string{critical, degraded} {
 		if slices.Contains(a.Problems, health) {
@@ -129,19 +136,22 @@ func healthOf(a api.Alert) string {
 	return healthy
 }
 
-// findProblems returns the texts of all problems by their keys. Without a leader, only the health is
-// taken from the status, because each member sees other problems, and they would repeat the alert.
-// The known problems then count as unchanged.
-func (w *watch) findProblems(st *api.Status) map[string]string {
+// currentProblems returns descriptions of the problems in st, by key.
+//
+// Without a leader, it takes only the overall health from st and assumes that
+// the confirmed problems are unchanged. Each member sees different problems in
+// that situation, so they would keep triggering new alerts.
+func (w *watch) currentProblems(st *api.Status) map[string]string {
 	problems := map[string]string{}
 	if st.Member.Leader == 0 {
-		problems = maps.Clone(w.lasting)
+		problems = maps.Clone(w.confirmed)
 		delete(problems, degraded)
 		delete(problems, critical)
 	} else {
 		maps.Copy(problems, st.Problems)
 	}
-	// A critical boundary has both keys, so that a change between degraded and critical does not count as healthy.
+	// A critical cluster has both keys, so that it doesn't appear healthy while
+	// moving between degraded and critical.
 	if st.Health != healthy {
 		problems[degraded] = degraded
 	}

@@ -18,10 +18,11 @@ import (
 	"mailraft/member/datadir"
 )
 
-// A new member or API client has no certificate yet. It proves its right to join with a token that an
-// administrator has created, and sends a certificate request. This file creates the tokens and answers the requests.
+// This file is the server side of joining a cluster. A new member or API client
+// doesn't have a certificate yet, so it sends a certificate signing request
+// along with a join token that an administrator created.
 
-// ServeJoins answers requests to join until the listener is closed.
+// ServeJoins handles join requests from new members and API clients until l is closed.
 func (auth *Authority) ServeJoins(ctx context.Context, l net.Listener) {
 	for {
 		conn, err := l.Accept()
@@ -31,36 +32,36 @@ func (auth *Authority) ServeJoins(ctx context.Context, l net.Listener) {
 		auth.Spawn(func() {
 			defer conn.Close()
 			from := conn.RemoteAddr().String()
-			enroll.Serve(conn, func(r enroll.Request) enroll.Response { return auth.answerJoin(ctx, from, r) })
+			enroll.Serve(conn, func(r enroll.Request) enroll.Response { return auth.handleJoin(ctx, from, r) })
 		})
 	}
 }
 
-func (auth *Authority) answerJoin(ctx context.Context, from string, r enroll.Request) enroll.Response {
+func (auth *Authority) handleJoin(ctx context.Context, from string, r enroll.Request) enroll.Response {
 	r.Member.JoinedFrom = from
 	admit, name := auth.admitMember, r.Member.Name
 	if r.Client != "" {
 		admit, name = auth.admitClient, r.Client
 	}
-	ctx, cancel := context.WithTimeout(ctx, enroll.Time)
+	ctx, cancel := context.WithTimeout(ctx, enroll.Timeout)
 	defer cancel()
-	a, err := admit(ctx, r)
+	resp, err := admit(ctx, r)
 	if err != nil {
 		auth.Logger.Warn("join request rejected", "name", name, "from", from, "error", err)
 		return enroll.Response{Error: err.Error()}
 	}
-	return a
+	return resp
 }
 
-// admitMember adds a member to the boundary, and signs its certificate. The
-// certificate is made first, because the new row in the state contains its serial
-// number. It is sent only if the state machine accepts the token.
+// admitMember adds a member to the cluster and issues its certificate. The
+// certificate has to be signed first, because its serial number goes in the
+// member's row. It's only returned if the state machine accepts the token.
 func (auth *Authority) admitMember(ctx context.Context, req enroll.Request) (enroll.Response, error) {
 	b, at := auth.boundaryAt()
 	if req.Member.ID == 0 || req.Member.Name == "" || req.Member.Addr == "" {
 		return enroll.Response{}, errors.New("join request is missing the member's ID, name or address")
 	}
-	if b.Format > max(req.Format, 1) { // the new member could not read the log entries that are in use
+	if b.Format > max(req.Format, 1) { // it wouldn't be able to read the cluster's log entries
 		return enroll.Response{}, datadir.ErrTooOld
 	}
 
@@ -88,14 +89,16 @@ func (auth *Authority) admitMember(ctx context.Context, req enroll.Request) (enr
 		return enroll.Response{}, err
 	}
 
-	// The token decides whether the member is a witness, and only the state knows the token.
+	// Whether the member is a witness depends on the token's record in the
+	// state, so read back what the state machine decided.
 	added := auth.State.Settings().Member(req.Member.ID)
 	response.Witness = added != nil && added.Witness
 	auth.Logger.Info("member joined", "member", req.Member.Name, "address", req.Member.Addr)
 	return response, nil
 }
 
-// shareNewSecret encrypts the secret of the new CA for a member that joins during a rotation. It returns nil at other times.
+// shareNewSecret returns the new CA's secret, encrypted to a joining member's
+// public key. It returns nil unless a CA rotation is in progress.
 func (auth *Authority) shareNewSecret(b *tables.Boundary, key string) ([]byte, error) {
 	if b.Rotation == nil {
 		return nil, nil
@@ -107,8 +110,9 @@ func (auth *Authority) shareNewSecret(b *tables.Boundary, key string) ([]byte, e
 	return pki.SealSecret(secret, key)
 }
 
-// newJoinResponse returns what every new member and client receives. b is the boundary at the log index at.
-// While the certificate authority (CA) is being replaced, the host gets both the old and the new one.
+// newJoinResponse returns the response fields common to members and clients. b
+// is the cluster's row as of log index at. During a CA rotation, the response
+// includes both the old and new CAs.
 func newJoinResponse(b *tables.Boundary, at uint64, cert []byte) enroll.Response {
 	r := enroll.Response{Boundary: b.Boundary, Cert: cert, CA: b.CA, Index: at}
 	if b.Rotation != nil {
@@ -117,8 +121,8 @@ func newJoinResponse(b *tables.Boundary, at uint64, cert []byte) enroll.Response
 	return r
 }
 
-// admitClient signs the certificate of an API client. The certificate is sent only if the
-// state machine accepts the token.
+// admitClient enrolls an API client and issues its certificate. The certificate
+// is only returned if the state machine accepts the token.
 func (auth *Authority) admitClient(ctx context.Context, req enroll.Request) (enroll.Response, error) {
 	token, err := pki.ParseToken(req.Token)
 	if err != nil {
@@ -147,23 +151,25 @@ func (auth *Authority) admitClient(ctx context.Context, req enroll.Request) (enr
 	return newJoinResponse(&b, at, cert), nil
 }
 
-// propose proposes a command, and waits until this member has applied it. A refusal is returned as an error.
+// propose proposes a command and waits for this member to apply it. If the
+// state machine rejects the command, propose returns the rejection as an error.
 func (auth *Authority) propose(ctx context.Context, kind command.Kind, c any) error {
-	a, err := auth.Proposer.Propose(ctx, kind, c)
+	result, err := auth.Proposer.Propose(ctx, kind, c)
 	if err != nil {
 		return err
 	}
-	if a.Refused != nil {
-		return errors.New(a.Refused.Text)
+	if result.Rejected != nil {
+		return errors.New(result.Rejected.Text)
 	}
-	// The peer connects with its new certificate at once, perhaps to this member.
-	return auth.Proposer.WaitApplied(ctx, a.Index)
+	// The peer will reconnect with its new certificate immediately, possibly to
+	// this member.
+	return auth.Proposer.WaitApplied(ctx, result.Index)
 }
 
-// NewToken creates a token with which a host can join, and the command that records its
-// hash. The token itself is stored nowhere. If Replace is not empty, the new member takes the
-// place of the member with that name.
-func (auth *Authority) NewToken(ctx context.Context, o api.TokenOrder) (text string, c command.TokenAdd, err error) {
+// NewToken generates a join token and the command that records its hash, which
+// the caller must propose. The token itself is never stored. If req.Replace is
+// set, the host that joins with the token replaces the member with that name.
+func (auth *Authority) NewToken(ctx context.Context, req api.TokenRequest) (text string, c command.TokenAdd, err error) {
 	b, now, err := auth.waitForCA(ctx)
 	if err != nil {
 		return "", c, err
@@ -174,25 +180,26 @@ func (auth *Authority) NewToken(ctx context.Context, o api.TokenOrder) (text str
 	}
 
 	v := auth.State.View()
-	replaced, _ := v.MemberNamed(o.Replace)
+	replaced, _ := v.MemberNamed(req.Replace)
 	v.Close()
-	token.Witness = o.Witness || replaced.Witness
+	token.Witness = req.Witness || replaced.Witness
 
 	return token.String(), command.TokenAdd{
 		Hash:    token.Hash(),
-		Role:    o.Role,
-		Until:   now.Add(o.Lifetime.Std()),
-		Uses:    o.Uses,
-		Replace: o.Replace,
-		By:      o.By,
-		Reason:  o.Reason,
-		Shard:   tables.ShardNumbered(max(o.Shard, 1)),
-		Witness: o.Witness,
+		Role:    req.Role,
+		Until:   now.Add(req.Lifetime.Std()),
+		Uses:    req.Uses,
+		Replace: req.Replace,
+		By:      req.By,
+		Reason:  req.Reason,
+		Shard:   tables.ShardFromNumber(max(req.Shard, 1)),
+		Witness: req.Witness,
 	}, nil
 }
 
-// waitForCA returns the boundary and the state machine time once the boundary has a
-// CA. The first member may have been started only a moment ago.
+// waitForCA waits up to commit-timeout for the cluster to have a CA, which it
+// may not if the first member has only just started. It returns the cluster's
+// row and the state machine's time.
 func (auth *Authority) waitForCA(ctx context.Context) (tables.Boundary, mail.Time, error) {
 	ctx, cancel := auth.Proposer.WithCommitTimeout(ctx)
 	defer cancel()

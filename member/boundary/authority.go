@@ -20,28 +20,30 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Authority signs certificates with the boundary's CA. It admits members and
-// API clients that have a token, and renews their certificates. It also keeps the
-// certificate of this member valid while the CA is being replaced.
+// Authority issues certificates from the cluster's certificate authority (CA).
+// It admits members and API clients that present a join token, renews client
+// certificates, and keeps this member's own certificate valid.
 //
-// The key of the CA is in the replicated state, encrypted with a secret that all members
-// have. So every member can sign certificates, also its own.
+// The CA's private key is stored in the replicated state, encrypted with a
+// secret that all members share. Any member can therefore sign certificates,
+// including its own.
 //
-// The CA is the certificate authority of the boundary. To replace the CA is called a rotation. During a rotation, two
-// CAs are trusted: Boundary.CA, which signs, and Boundary.Rotation.CA.
+// Replacing the CA is called a rotation. During a rotation, both Boundary.CA
+// and Boundary.Rotation.CA are trusted, but only the former signs.
 type Authority struct {
 	Identity *datadir.Identity
 	State    *fsm.FSM
 	Proposer *proposal.Proposer
-	Recheck  func()       // checks all connections again, because the trusted CAs have changed
-	Spawn    func(func()) // runs a function in a goroutine; the member waits for it when it stops
+	Recheck  func()       // revalidates open connections after the trusted CAs change
+	Spawn    func(func()) // starts a goroutine that the member waits for at shutdown
 	Logger   hclog.Logger
 
-	secretMu sync.Mutex // held while the secret of Identity is read or replaced
+	secretMu sync.Mutex // guards the CA secret in Identity
 }
 
-// NewCA creates a new CA for the boundary. Its key is encrypted with a new secret, and
-// that secret is encrypted for each present member.
+// NewCA generates a new CA and returns the command that starts a rotation to
+// it. The CA's key is encrypted with a new secret, which in turn is encrypted
+// to each current member's public key.
 func (auth *Authority) NewCA() (c command.CAChange, err error) {
 	settings := auth.State.Settings()
 	b := settings.Boundary
@@ -74,8 +76,10 @@ func (auth *Authority) NewCA() (c command.CAChange, err error) {
 	}, nil
 }
 
-// openCA returns the CA that signs in the boundary b, and the secret that opens its key. When a new CA has begun to sign,
-// the old secret no longer opens the key. openCA then takes the new secret from the state, and stores it on disk.
+// openCA returns b's signing CA and the secret that decrypts its key. The
+// secret on disk stops working once a rotation switches to the new CA. When
+// that happens, openCA loads the new secret from the state and saves it to
+// disk.
 func (auth *Authority) openCA(b *tables.Boundary) (ca *pki.CA, secret []byte, err error) {
 	auth.secretMu.Lock()
 	defer auth.secretMu.Unlock()
@@ -92,7 +96,8 @@ func (auth *Authority) openCA(b *tables.Boundary) (ca *pki.CA, secret []byte, er
 	return ca, secret, auth.Identity.SetSecret(secret)
 }
 
-// openNewSecret decrypts the secret that the last rotation has stored for this member.
+// openNewSecret decrypts this member's copy of the secret from the most recent
+// rotation.
 func (auth *Authority) openNewSecret() ([]byte, error) {
 	v := auth.State.View()
 	defer v.Close()
@@ -100,8 +105,9 @@ func (auth *Authority) openNewSecret() ([]byte, error) {
 	return pki.OpenSecret(self.NewSecret, auth.Identity.Credentials().Cert.PrivateKey)
 }
 
-// CAEnd returns the pin of a CA certificate, which is a hash that identifies the CA, and when the certificate expires.
-func (auth *Authority) CAEnd(der []byte) (pin string, end mail.Time) {
+// CAExpiry returns the pin (fingerprint) and expiry time of a DER-encoded CA
+// certificate. It returns zero values if der can't be parsed.
+func (auth *Authority) CAExpiry(der []byte) (pin string, expiry mail.Time) {
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
 		return "", 0
@@ -109,7 +115,7 @@ func (auth *Authority) CAEnd(der []byte) (pin string, end mail.Time) {
 	return pki.Pin(der), mail.At(cert.NotAfter)
 }
 
-// boundaryAt returns the boundary's row, and the log index at which it is valid.
+// boundaryAt returns the cluster's row and the log index as of which it was read.
 func (auth *Authority) boundaryAt() (tables.Boundary, uint64) {
 	v := auth.State.View()
 	defer v.Close()
@@ -117,17 +123,18 @@ func (auth *Authority) boundaryAt() (tables.Boundary, uint64) {
 	return b, v.Applied().Index
 }
 
-// isStateOutdated reports whether the state is older than the CA certificates on
-// disk. While a member receives or replays the state, that state may contain CAs that
-// were replaced long ago.
+// isStateOutdated reports whether the state is older than the CA certificates
+// on disk. This can happen while a member is receiving or replaying the state,
+// which may then contain CAs that were replaced long ago.
 func (auth *Authority) isStateOutdated() bool {
 	at, _ := auth.State.Applied()
 	return at < auth.Identity.CAIndex
 }
 
-// certTime returns the time for issuing certificates and for judging their age. It is
-// the later of the wall clock and state machine time. If this machine's clock is
-// slow, a new certificate must not have expired already for the other members.
+// certTime returns the current time for issuing certificates and checking their
+// age. It's the later of the wall clock and the state machine's time, so that a
+// member with a slow clock doesn't issue certificates that the others consider
+// expired.
 func (auth *Authority) certTime() time.Time {
 	_, applied := auth.State.Applied()
 	if wall := cluster.WallTime(); wall.After(applied.Std()) {
@@ -136,7 +143,8 @@ func (auth *Authority) certTime() time.Time {
 	return applied.Std()
 }
 
-// issue signs a certificate request with the current CA of the boundary b. It sets who.Boundary.
+// issue is like issueCertificate, but signs with b's current CA and fills in
+// who.Boundary.
 func (auth *Authority) issue(b *tables.Boundary, csr []byte, who pki.Identity, now time.Time) ([]byte, pki.Identity, error) {
 	ca, _, err := auth.openCA(b)
 	if err != nil {
@@ -146,14 +154,15 @@ func (auth *Authority) issue(b *tables.Boundary, csr []byte, who pki.Identity, n
 	return issueCertificate(ca, csr, who, now)
 }
 
-// issueCertificate signs a certificate request. issued is the identity in the new certificate, with the serial number
-// and the key that the state records.
+// issueCertificate signs csr with ca. It returns the certificate and the
+// identity it contains, including the serial number and key to record in the
+// state.
 func issueCertificate(ca *pki.CA, csr []byte, who pki.Identity, now time.Time) (cert []byte, issued pki.Identity, err error) {
-	life := pki.CertLife
+	lifetime := pki.CertLifetime
 	if who.Role == pki.RoleClient {
-		life = pki.ClientLife
+		lifetime = pki.ClientLifetime
 	}
-	cert, err = ca.Issue(csr, who, now, life)
+	cert, err = ca.Issue(csr, who, now, lifetime)
 	if err != nil {
 		return nil, who, err
 	}
@@ -165,12 +174,13 @@ func issueCertificate(ca *pki.CA, csr []byte, who pki.Identity, now time.Time) (
 	return cert, issued, err
 }
 
-// memberIdentity returns what the certificate of a member says about the member.
+// memberIdentity returns the identity to put in a member's certificate.
 func memberIdentity(id *datadir.Identity) pki.Identity {
 	return pki.Identity{Boundary: id.Boundary, Role: pki.RoleMember, Member: id.ID, Name: id.Name}
 }
 
-// trustedCAs returns the CA that signs, and during a rotation also the other one.
+// trustedCAs returns the signing CA's certificate, followed by the other CA's
+// if a rotation is in progress.
 func trustedCAs(b *tables.Boundary) [][]byte {
 	if b.Rotation == nil {
 		return [][]byte{b.CA}

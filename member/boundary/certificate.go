@@ -16,42 +16,49 @@ import (
 	"mailraft/internal/await"
 )
 
-// This file keeps the certificate of this member valid. It must be renewed before it expires, and when an operator
-// replaces (rotates) the certificate authority (CA) of the cluster. A rotation has three steps:
+// This file keeps this member's certificate valid. The certificate is renewed
+// before it expires, and also when an administrator rotates (replaces) the
+// cluster's certificate authority (CA). A rotation has three steps:
 //
-//  1. The new CA is trusted too, as Rotation.CA. The old one still signs.
-//  2. The two change places (NewCASigns), and each member gets a certificate from the new CA.
-//  3. The old CA is no longer trusted, and Rotation is nil again.
+//   - Trust: the new CA is added as Rotation.CA, while the old one continues to
+//     sign.
+//   - Switch: the two CAs swap places (NewCASigns), and each member gets a
+//     certificate from the new one.
+//   - Finish: the old CA is no longer trusted, and Rotation is reset to nil.
 
 const (
-	renewEvery = time.Hour        // between two attempts to renew the certificate
-	recordTime = time.Minute      // timeout for recording the certificate in the state
-	renewPause = 10 * time.Second // after a failed step of a CA rotation
-	caEvery    = time.Second      // between two checks whether the boundary's CA has changed
+	renewInterval      = time.Hour        // minimum time between renewal attempts
+	recordTimeout      = time.Minute      // for recording the certificate in the state
+	rotationRetryDelay = 10 * time.Second // after a failed CA rotation step
+	caCheckInterval    = time.Second      // how often to check for CA changes
 )
 
-// MaintainCertificate renews this member's certificate after two thirds of its
-// lifetime, and follows rotations of the boundary's CA. Every member can sign its own
-// certificate, because the CA's key is in the replicated state. So a member that was
-// down until its certificate expired can return without help.
+// MaintainCertificate renews this member's certificate two thirds of the way
+// through its lifetime and follows CA rotations. It runs until ctx is done.
+//
+// The CA's key is in the replicated state, so a member signs its own
+// certificate. One that was down for so long that its certificate expired can
+// recover unaided.
 func (auth *Authority) MaintainCertificate(ctx context.Context) {
 	var lastAttempt time.Time
 	for {
-		// The age is checked in each round, because a jump of the clocks can end the certificate at any moment.
-		if time.Since(lastAttempt) >= renewEvery && !auth.isStateOutdated() && auth.renewIfDue() {
+		// Check the expiry on every pass, since a clock jump could invalidate
+		// the certificate at any time.
+		if time.Since(lastAttempt) >= renewInterval && !auth.isStateOutdated() && auth.renewIfDue() {
 			lastAttempt = time.Now()
 		}
 		if err := auth.followCA(ctx); err != nil && ctx.Err() == nil {
 			auth.Logger.Warn("cannot apply CA rotation, will retry", "error", err)
-			await.Sleep(ctx, renewPause)
+			await.Sleep(ctx, rotationRetryDelay)
 		}
-		if !await.Sleep(ctx, caEvery) {
+		if !await.Sleep(ctx, caCheckInterval) {
 			return
 		}
 	}
 }
 
-// renewIfDue renews the certificate after two thirds of its lifetime. It reports whether that was due.
+// renewIfDue renews the certificate if two thirds of its lifetime have passed.
+// It reports whether renewal was attempted, and logs any failure.
 func (auth *Authority) renewIfDue() bool {
 	now := auth.certTime()
 	leaf := auth.Identity.Credentials().Cert.Leaf
@@ -66,8 +73,8 @@ func (auth *Authority) renewIfDue() bool {
 	return true
 }
 
-// RenewCertificate issues a new certificate for the member's key. It is used from the
-// next handshake on.
+// RenewCertificate issues and saves a new certificate for this member's
+// existing key. It takes effect with the next TLS handshake.
 func (auth *Authority) RenewCertificate(now time.Time) error {
 	b, _ := auth.boundaryAt()
 	if b.CA == nil {
@@ -88,9 +95,10 @@ func (auth *Authority) RenewCertificate(now time.Time) error {
 	return nil
 }
 
-// recordCertificate updates the state if it does not yet contain the serial number of
-// this member's certificate, its signer, and the newest CA that this member trusts. A rotation
-// of the CA takes its next step only when the state shows that the members have followed.
+// recordCertificate updates the state, if necessary, with this member's
+// certificate serial number, the CA that signed it, and the newest CA that the
+// member trusts. A rotation can't move on to its next step until the state
+// shows that the members have caught up.
 func (auth *Authority) recordCertificate(ctx context.Context) {
 	peer, err := pki.IdentityOf(auth.Identity.Credentials().Cert.Leaf)
 	settings := auth.State.Settings()
@@ -102,7 +110,7 @@ func (auth *Authority) recordCertificate(ctx context.Context) {
 	if self.Serial == peer.Serial && self.TrustedCA == newest && self.SigningCA == signer {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, recordTime)
+	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
 	defer cancel()
 	change := command.MemberCert{Member: auth.Identity.ID, Serial: peer.Serial, SigningCA: signer, TrustedCA: newest}
 	if _, err := auth.Proposer.Propose(ctx, command.KindMemberCert, change); err != nil {
@@ -110,13 +118,16 @@ func (auth *Authority) recordCertificate(ctx context.Context) {
 	}
 }
 
-// followCA does this member's part when the boundary's CA is rotated. It trusts the
-// CAs in the state, has its certificate signed by the current one, and records that.
-// If the process dies between two steps, the files always contain a certificate
-// together with the CA that signed it.
+// followCA carries out this member's part of a CA rotation. It trusts the CAs
+// listed in the state, reissues the member's certificate if the signing CA has
+// changed, and records its progress.
+//
+// The steps are ordered so that the files on disk always include the CA that
+// signed the certificate, even after a crash.
 func (auth *Authority) followCA(ctx context.Context) error {
 	b, at := auth.boundaryAt()
-	// A state that is older than the CA files on disk may name CAs that were replaced long ago.
+	// If the state is older than the CA files on disk, it may list CAs that
+	// were replaced long ago.
 	if b.CA == nil || at < auth.Identity.CAIndex {
 		return nil
 	}
@@ -127,10 +138,11 @@ func (auth *Authority) followCA(ctx context.Context) error {
 		return err
 	}
 
-	// A new certificate is needed when another CA signs. Before that step of a rotation,
-	// there is nothing to renew.
+	// Reissue the certificate if the signing CA has changed, which doesn't
+	// happen until a rotation's switch step.
 	if !signed && (b.Rotation == nil || b.Rotation.NewCASigns) {
-		// The CA of the present certificate stays trusted until the new certificate is on disk.
+		// Keep trusting the current certificate's CA until the new certificate
+		// is on disk.
 		if err := auth.trustCAs(append(trustedCAs(&b), creds.CADER), at); err != nil {
 			return err
 		}
@@ -146,13 +158,13 @@ func (auth *Authority) followCA(ctx context.Context) error {
 	return nil
 }
 
-// trustCAs makes this member accept certificates of the given CAs, and of no others.
-// It also checks the connections that are open. at is the log index at which the
-// state named these CAs.
+// trustCAs replaces this member's set of trusted CAs and, if it changed,
+// revalidates open connections. at is the log index as of which cas was read
+// from the state.
 func (auth *Authority) trustCAs(cas [][]byte, at uint64) error {
 	cas = slices.CompactFunc(slices.SortedFunc(slices.Values(cas), bytes.Compare), bytes.Equal)
-	was := slices.SortedFunc(slices.Values(auth.Identity.Credentials().CAs), bytes.Compare)
-	if slices.EqualFunc(cas, was, bytes.Equal) {
+	current := slices.SortedFunc(slices.Values(auth.Identity.Credentials().CAs), bytes.Compare)
+	if slices.EqualFunc(cas, current, bytes.Equal) {
 		return nil
 	}
 	if err := auth.Identity.SetCAs(cas, at); err != nil {
@@ -163,8 +175,10 @@ func (auth *Authority) trustCAs(cas [][]byte, at uint64) error {
 	return nil
 }
 
-// signedBy reports whether a CA has signed this member's own certificate. It compares the IDs of the keys, because it is
-// called every second, and checking the signature would cost several times as much.
+// signedBy reports whether leaf was issued by the given CA. It compares key IDs
+// rather than verifying the signature, which would cost several times as much
+// on a check that runs every second. Only use it on this member's own
+// certificate.
 func signedBy(leaf *x509.Certificate, caDER []byte) (bool, error) {
 	ca, err := x509.ParseCertificate(caDER)
 	if err != nil {
@@ -173,8 +187,8 @@ func signedBy(leaf *x509.Certificate, caDER []byte) (bool, error) {
 	return bytes.Equal(leaf.AuthorityKeyId, ca.SubjectKeyId), nil
 }
 
-// trustedPins returns the pin (a hash that identifies a CA) of the newest CA that this member trusts,
-// and the pin of the CA that signed its certificate.
+// trustedPins returns the pins (fingerprints) of the newest CA that this member
+// trusts and the CA that signed its certificate.
 func (auth *Authority) trustedPins(b *tables.Boundary) (newest, signer string) {
 	creds := auth.Identity.Credentials()
 	newest, signer = pki.Pin(b.CA), pki.Pin(creds.CADER)

@@ -16,11 +16,14 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The command line can manage a boundary from a host that is no member. It then needs a client certificate,
-// which it keeps in a directory of the user. No daemon runs there, so each command renews the certificate when due.
+// This file manages the client certificate that lets the CLI administer a
+// cluster from a host that isn't a member. The certificate is kept in a
+// per-user directory. There's no daemon to renew it, so each command does that
+// when it's due.
 
-// Enroll gives this user's command line access to a boundary. It writes the key and
-// the certificate to dir.
+// Enroll uses a join token to register an API client called name with the
+// member at addr. It writes the client's key and certificate to dir, creating
+// the directory if necessary.
 func Enroll(ctx context.Context, dir, name, addr, tokenText string) error {
 	token, err := pki.ParseToken(tokenText)
 	if err != nil {
@@ -38,35 +41,38 @@ func Enroll(ctx context.Context, dir, name, addr, tokenText string) error {
 	return err
 }
 
-// ErrExpired reports an expired certificate of a client. The members do not renew it, because a
-// forgotten key must lose its access.
+// ErrExpired is wrapped by the error that DialAPI returns for an expired client
+// certificate. Expired certificates can't be renewed, so that a forgotten key
+// eventually loses access.
 var ErrExpired = errors.New("has expired")
 
-// DialAPI returns a function that connects to the API of a member, with the
-// certificate in dir.
+// DialAPI returns a function that connects to a member's API using the client
+// certificate in dir. The error wraps ErrExpired if the certificate has
+// expired.
 func DialAPI(dir string) (func(ctx context.Context, addr string) (net.Conn, error), error) {
 	creds, err := enroll.Open(dir)
 	if err != nil {
 		return nil, err
 	}
 	if leaf := creds.Current().Cert.Leaf; time.Now().After(leaf.NotAfter) {
-		self, _ := pki.IdentityOf(leaf) // only for the text
+		self, _ := pki.IdentityOf(leaf) // only needed for the error message
 		remove := mail.ShellCommand("mailraft boundary client remove", self.Name)
 		enrollAgain := mail.ShellCommand("mailraft boundary enroll --identity", dir, "--name", self.Name, "HOST:PORT")
 		return nil, fmt.Errorf("the certificate in %s %w; on a member, run: %s; "+
 			"mailraft boundary token --role ROLE (the client's previous role); then on this host, run: %s",
 			dir, ErrExpired, remove, enrollAgain)
 	}
-	p, err := port.Dialer(port.Config{Credentials: creds.Current})
+	p, err := port.NewDialer(port.Config{Credentials: creds.Current})
 	if err != nil {
 		return nil, err
 	}
 	return func(ctx context.Context, addr string) (net.Conn, error) { return p.Dial(ctx, addr, port.API) }, nil
 }
 
-// RenewClient renews the certificate in dir after two thirds of its lifetime. It
-// returns an error only if the certificate expires within weeks. Before that, the
-// next use tries again.
+// RenewClient renews the client certificate in dir if two thirds of its
+// lifetime have passed. A failed renewal is only reported if the certificate is
+// within weeks of expiring (see pki.WarnAt). Until then, it's left for the next
+// command to retry.
 func RenewClient(ctx context.Context, dir string, c *api.Client, now time.Time) error {
 	creds, err := enroll.Read(dir)
 	if err != nil || now.Before(pki.RenewAt(creds.Cert.Leaf)) {
@@ -80,9 +86,9 @@ func RenewClient(ctx context.Context, dir string, c *api.Client, now time.Time) 
 		dir, creds.Cert.Leaf.NotAfter.Format(time.DateOnly), err)
 }
 
-// renewClient renews the certificate while it holds the lock of dir. If two processes
-// renewed the same certificate, the boundary would know only the later one, but the
-// files might contain the earlier one.
+// renewClient locks dir and renews the certificate. Without the lock, two
+// processes could renew concurrently and leave the earlier certificate on disk,
+// while the cluster only recognizes the later one.
 func renewClient(ctx context.Context, dir string, c *api.Client, now time.Time) error {
 	unlock, err := lockClient(dir)
 	if errors.Is(err, syscall.EWOULDBLOCK) {
@@ -95,7 +101,7 @@ func renewClient(ctx context.Context, dir string, c *api.Client, now time.Time) 
 
 	creds, err := enroll.Open(dir)
 	if err != nil || now.Before(pki.RenewAt(creds.Current().Cert.Leaf)) {
-		return err // another process has renewed it meanwhile
+		return err // if err is nil, another process has already renewed it
 	}
 	if err := enroll.CheckOwner(dir); err != nil {
 		return err
@@ -106,7 +112,7 @@ func renewClient(ctx context.Context, dir string, c *api.Client, now time.Time) 
 		return err
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, ClientRenewTime+time.Second)
+	ctx, cancel := context.WithTimeout(ctx, ClientRenewTimeout+time.Second)
 	defer cancel()
 	var r enroll.Renewal
 	if err := c.Post(ctx, api.PathRenew, nil, req, &r); err != nil {
@@ -115,18 +121,20 @@ func renewClient(ctx context.Context, dir string, c *api.Client, now time.Time) 
 	return creds.Replace(r)
 }
 
-// ClientRenewTime limits how long a command waits for the renewal. It is short,
-// because the command may be used to find out why there is no quorum. Tests set it
-// higher.
-var ClientRenewTime = 2 * time.Second
+// ClientRenewTimeout limits how long a CLI command waits for a certificate
+// renewal. It's short because the user may be trying to diagnose a lost quorum.
+// Tests increase it.
+var ClientRenewTimeout = 2 * time.Second
 
-// lockClient prevents other processes from changing the files in dir.
+// lockClient takes an exclusive lock on dir, which must be writable. If another
+// process holds the lock, it fails immediately with an error wrapping
+// syscall.EWOULDBLOCK.
 func lockClient(dir string) (unlock func(), err error) {
 	f, err := os.Open(dir)
 	if err != nil {
 		return nil, fmt.Errorf("lock certificate: %w", err)
 	}
-	const write = 2 // W_OK of access(2)
+	const write = 2 // W_OK in access(2)
 	if err = syscall.Access(dir, write); err == nil {
 		err = syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 	}

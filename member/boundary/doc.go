@@ -1,17 +1,19 @@
-// Package boundary founds boundaries, and decides who belongs to one. A boundary is a group of servers that
-// share one mail queue and one certificate authority (CA). The package creates and joins boundaries, admits
-// members and API clients, and keeps certificates valid. It refuses peers that the state does not list.
+// Package boundary manages membership of a boundary, a cluster of servers that
+// share a mail queue and a certificate authority (CA). It creates and joins
+// clusters, admits members and API clients, and keeps their certificates valid.
 //
-// It knows no mail. What a peer may do after it was let in is decided by the packages
-// that serve it.
+// [Init] and [Join] set up a new member's data directory. On a running member,
+// [Authority] issues certificates and [Peers] decides who may connect. The
+// package knows nothing about mail. What a peer can do once connected is up to
+// the packages that serve it.
 //
-//	found.go        creating a boundary
-//	join.go         joining a boundary, as the new member sees it
+//	found.go        creating a cluster
+//	join.go         joining a cluster, from the new member's side
 //	authority.go    signing certificates
-//	admission.go    admitting members and clients, and their tokens
-//	certificate.go  renewing this member's certificate, and replacing the CA
-//	renewal.go      renewing the certificates of clients
-//	peers.go        refusing peers that the state does not list
-//	remote.go       what a remote API client may do
-//	client.go       the certificate of a command line that is not on a member
+//	admission.go    creating join tokens and handling join requests
+//	certificate.go  renewing this member's certificate and rotating the CA
+//	renewal.go      renewing client certificates, from the member's side
+//	peers.go        rejecting peers that aren't in the replicated state
+//	remote.go       authorizing remote API clients
+//	client.go       enrolling a remote CLI and renewing its certificate
 package boundary

@@ -23,10 +23,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Init creates a new boundary with this member as its first. It creates the member's
-// identity, the CA of the boundary, and the first command of its log, which the first
-// start of the member proposes. set contains parameters of the boundary that differ
-// from their defaults.
+// Init initializes the data directory as the first member of a new cluster. It
+// creates the member's identity and the cluster's CA, and saves the founding
+// command for CompleteInit to propose when the member first starts. set
+// overrides the defaults of the named cluster parameters.
 func Init(c config.Config, boundaryName string, set map[string]string) (*datadir.Identity, error) {
 	set, err := params.AllFromExchange(set)
 	if err == nil {
@@ -61,20 +61,20 @@ func Init(c config.Config, boundaryName string, set map[string]string) (*datadir
 	return f.Identity, f.Identity.Create(c.Dir, f.Files)
 }
 
-// Founder contains what the first member of a new boundary needs, including the
-// boundary's CA.
+// Founder holds the identity and CA for the first member of a new cluster.
 type Founder struct {
 	Identity *datadir.Identity
 	Row      tables.Member
-	CA       []byte            // certificate
-	CAKey    []byte            // encrypted, because it becomes part of the replicated state
-	Files    map[string][]byte // for Identity.Create
+	CA       []byte            // DER-encoded certificate
+	CAKey    []byte            // encrypted, since it's stored in the replicated state
+	Files    map[string][]byte // to pass to Identity.Create
 }
 
-// NewFounder creates the identity of the first member, and the CA of its boundary.
+// NewFounder generates a cluster ID, a CA, and the first member's identity and
+// certificate. It doesn't write anything to disk.
 func NewFounder(c config.Config) (*Founder, error) {
 	var random [8]byte
-	_, _ = rand.Read(random[:]) // never fails: crypto/rand ends the process instead
+	_, _ = rand.Read(random[:]) // crypto/rand crashes rather than returning an error
 	boundary := fmt.Sprintf("%x", random)
 	ca, sealed, secret, err := newCA(boundary, cluster.WallTime())
 	if err != nil {
@@ -110,16 +110,17 @@ func NewFounder(c config.Config) (*Founder, error) {
 	}, nil
 }
 
-// checkParameters returns an error if the state machine would reject the parameters.
-// Without this check, the error would appear only when the member starts.
+// checkParameters returns an error if the state machine would reject the
+// parameters. Otherwise the mistake wouldn't be noticed until the member
+// started.
 func checkParameters(set map[string]string) error {
-	p := params.Standard
+	p := params.Defaults
 	for name, text := range set {
-		d, ok := params.FindParameter(name)
+		d, ok := params.Lookup(name)
 		if !ok {
 			return fmt.Errorf("unknown parameter %q", name)
 		}
-		if d.SinceFormat > 1 { // a new boundary begins with the first format
+		if d.SinceFormat > 1 { // new clusters start at format 1
 			return fmt.Errorf("%s: can only be set once the cluster is running: %s",
 				name, mail.ShellCommand("mailraft config set", name+"="+text))
 		}
@@ -130,13 +131,13 @@ func checkParameters(set map[string]string) error {
 	return nil
 }
 
-// newIdentity creates an identity with a new ID.
+// newIdentity returns an identity with a random member ID.
 func newIdentity(c config.Config, boundary string) (*datadir.Identity, error) {
 	id, err := mail.NewMemberID(rand.Reader)
 	return &datadir.Identity{ID: id, Name: c.Name, Boundary: boundary, Addr: c.Cluster.Advertise}, err
 }
 
-// memberRow returns the row that describes this member in the replicated state.
+// memberRow returns this member's initial row for the replicated state.
 func memberRow(c *config.Config, id mail.MemberID) tables.Member {
 	return tables.Member{
 		ID:   id,
@@ -148,9 +149,10 @@ func memberRow(c *config.Config, id mail.MemberID) tables.Member {
 	}
 }
 
-// CompleteInit completes Init on the first start: it creates a Raft configuration
-// with this member only, and proposes the first command. If the process dies before
-// the end, the next start repeats both, which does no harm.
+// CompleteInit finishes the work of Init when the member first starts. It
+// bootstraps a single-member Raft cluster and proposes the founding command.
+// Both steps are safe to repeat after a crash. It does nothing if there's no
+// founding command pending.
 func CompleteInit(ctx context.Context, id *datadir.Identity, node *cluster.Node, state *fsm.FSM) error {
 	path := id.Path(datadir.FileFound)
 	entry, err := os.ReadFile(path)
@@ -172,13 +174,13 @@ func CompleteInit(ctx context.Context, id *datadir.Identity, node *cluster.Node,
 	if err != nil {
 		return err
 	}
-	a, err := command.DecodeAnswer(b)
+	result, err := command.DecodeResult(b)
 	if err != nil {
 		return err
 	}
-	// The command is also refused if a previous start has founded the boundary.
-	if a.Refused != nil && state.Settings().Boundary.Boundary != id.Boundary {
-		return a.Refused
+	// A rejection is expected if an earlier startup already founded this cluster.
+	if result.Rejected != nil && state.Settings().Boundary.Boundary != id.Boundary {
+		return result.Rejected
 	}
 
 	if err := os.Remove(path); err != nil {
@@ -187,8 +189,8 @@ func CompleteInit(ctx context.Context, id *datadir.Identity, node *cluster.Node,
 	return files.SyncDir(filepath.Dir(path))
 }
 
-// newCA creates a CA for a boundary. It also returns the CA's key encrypted for
-// the replicated state, and the secret that decrypts it.
+// newCA generates a cluster CA. It also returns the CA's private key, encrypted
+// for storage in the replicated state, and the secret that decrypts it.
 func newCA(boundary string, now time.Time) (ca *pki.CA, sealed, secret []byte, err error) {
 	if ca, err = pki.NewCA(boundary, now); err != nil {
 		return nil, nil, nil, err

@@ -15,16 +15,18 @@ import (
 	"mailraft/member/datadir"
 )
 
-// Join makes this data directory a member of the boundary that issued the token. The
-// member at addr receives the token only after it has proved that it belongs to this
-// boundary. It never receives the private key.
+// Join initializes the data directory as a new member of the cluster that
+// issued the token. The token isn't sent until the member at addr has proved
+// that it belongs to that cluster, and the new member's private key is never
+// sent. It's safe to call Join again if it was interrupted.
 func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadir.Identity, error) {
 	unlock, err := files.LockDir(c.Dir)
 	if err != nil {
 		return nil, err
 	}
 	defer unlock()
-	// The request may replace a member, so it must not be sent in vain.
+	// Check the directory first. The request may replace an existing member, so
+	// we mustn't send it unless we can use the response.
 	if err := datadir.CheckUnused(c.Dir); err != nil {
 		return nil, err
 	}
@@ -37,32 +39,32 @@ func Join(ctx context.Context, c config.Config, addr, tokenText string) (*datadi
 		return nil, err
 	}
 
-	// The directory has no identity, so a key in it is from a command that was killed.
+	// The directory has no identity yet, so any key in it was left by an
+	// interrupted join. Reuse it.
 	enroll.ResumeJoin(datadir.IdentityDir(c.Dir))
 	request := enroll.Request{Member: memberRow(&c, id.ID), Format: fsm.Format}
-	a, err := enroll.Join(ctx, datadir.IdentityDir(c.Dir), addr, token, request)
+	resp, err := enroll.Join(ctx, datadir.IdentityDir(c.Dir), addr, token, request)
 	if err != nil {
 		return nil, err
 	}
-	id.Boundary = a.Boundary
-	id.CAIndex = a.Index
-	id.Witness = a.Witness
-	if err := id.Create(c.Dir, map[string][]byte{datadir.FileSecret: a.Secret}); err != nil {
+	id.Boundary = resp.Boundary
+	id.CAIndex = resp.Index
+	id.Witness = resp.Witness
+	if err := id.Create(c.Dir, map[string][]byte{datadir.FileSecret: resp.Secret}); err != nil {
 		return nil, err
 	}
 	return id, os.Remove(id.Path(datadir.FilePending))
 }
 
-// IsWitnessToken reports whether a text is a well-formed token for a witness.
+// IsWitnessToken reports whether text is a well-formed join token for a witness.
 func IsWitnessToken(text string) bool {
 	token, err := pki.ParseToken(text)
 	return err == nil && token.Witness
 }
 
-// pendingIdentity returns the identity with which this data directory asks to join.
-// It is saved, and stays the same if Join is repeated. If the answer to the first
-// request was lost, the boundary has already added the member, and would reject a
-// second one with the same name.
+// pendingIdentity returns the identity to join with, saving it so that a retry
+// uses the same one. If the first response was lost, the cluster has already
+// added the member and would reject a different identity with the same name.
 func pendingIdentity(c config.Config) (*datadir.Identity, error) {
 	dir := datadir.IdentityDir(c.Dir)
 	path := filepath.Join(dir, datadir.FilePending)

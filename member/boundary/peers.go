@@ -14,23 +14,30 @@ import (
 	"mailraft/internal/mail"
 )
 
-// ErrFormer reports a member that was removed from the boundary or replaced.
-var ErrFormer = errors.New("is no longer a member of this cluster")
+// ErrFormerMember indicates that a member was removed from the cluster or replaced.
+var ErrFormerMember = errors.New("is no longer a member of this cluster")
 
-// Peers decides which members and API clients may connect to this member. A valid certificate is not
-// enough, because it stays valid after its owner was removed. And the thief of a member's disk can sign
-// certificates with any name. So the replicated state must list the owner, with the key of the certificate.
+// Peers decides which members and API clients may connect to this member.
+//
+// A valid certificate isn't enough. Certificates remain valid after their
+// owners are removed, and an attacker with a member's disk could sign one with
+// any name. The replicated state must also list the peer, with the same key as
+// its certificate.
 type Peers struct {
 	State *fsm.FSM
-	// Accept returns an error if this member must not exchange content or requests with another one; see package peering.
+	// Accept returns an error if it isn't safe to exchange content or RPCs with
+	// the given member. See package peering.
 	Accept func(mail.MemberID) error
 }
 
-// Allow returns an error if the other side of a connection on the cluster port must not use a
-// protocol. The port calls it in every handshake, whichever side opened the connection.
+// Allow returns an error if peer isn't allowed to use the given protocol on the
+// cluster port. It's called during every handshake, for both incoming and
+// outgoing connections.
 //
-// Members that the state does not list can still open Raft connections, where package peering decides. A removed
-// member learns there why it is refused. An unknown member may be a leader that has joined while this one was away.
+// Members that aren't in the state can still open Raft connections, which
+// package peering vets instead. That's how a removed member finds out why it's
+// being rejected. An unknown member could also be a leader that joined while
+// this one was down.
 func (p *Peers) Allow(peer pki.Identity, protocol string) error {
 	if peer.Role == pki.RoleClient {
 		_, err := p.ClientRole(peer)
@@ -49,7 +56,7 @@ func (p *Peers) Allow(peer pki.Identity, protocol string) error {
 	if err := p.checkFormer(peer); err != nil {
 		return err
 	}
-	hasState := settings.Boundary.Boundary != "" // a new member knows no other member yet
+	hasState := settings.Boundary.Boundary != "" // false on a new member, which doesn't know the others yet
 	if row == nil && hasState {
 		return fmt.Errorf("%s (%s) is not currently a member of this cluster", peer.Name, peer.Member)
 	}
@@ -57,26 +64,29 @@ func (p *Peers) Allow(peer pki.Identity, protocol string) error {
 		return nil
 	}
 
-	// For content and requests, Accept must agree too, which refuses for example a member whose history differs from ours.
+	// Content and RPC connections have to pass further checks. For example, the
+	// peer's history must not have diverged from ours.
 	return p.Accept(peer.Member)
 }
 
-// checkFormer returns ErrFormer if a member was removed or replaced.
+// checkFormer returns an error wrapping ErrFormerMember if peer was removed or
+// replaced.
 func (p *Peers) checkFormer(peer pki.Identity) error {
 	v := p.State.View()
 	defer v.Close()
-	f, isFormer := v.Former(peer.Member)
+	f, isFormer := v.FormerMember(peer.Member)
 	if !isFormer {
 		return nil
 	}
 	command := "mailraft boundary token"
-	if f.Cause != tables.CauseRemoved { // the name is not free
+	if f.Cause != tables.CauseRemoved { // its name is still in use
 		command = mail.ShellCommand(command+" --replace", f.Name)
 	}
-	return fmt.Errorf("%s (%s) was %s and %w; rejoin with a token from: %s", f.Name, f.ID, f.Cause, ErrFormer, command)
+	return fmt.Errorf("%s (%s) was %s and %w; rejoin with a token from: %s", f.Name, f.ID, f.Cause, ErrFormerMember, command)
 }
 
-// isRemoved reports whether a peer must lose its open connections.
+// isRemoved reports whether peer's access has been revoked, so that its open
+// connections should be closed.
 func (p *Peers) isRemoved(peer pki.Identity) bool {
 	if peer.Role == pki.RoleMember {
 		return p.checkFormer(peer) != nil
@@ -84,19 +94,19 @@ func (p *Peers) isRemoved(peer pki.Identity) bool {
 	return p.Allow(peer, port.API) != nil
 }
 
-// DropRemoved closes the connections of members and clients that
-// were removed, as soon as this member has applied their removal. From then on
-// Allow refuses their handshakes.
+// DropRemoved closes connections to members and clients as soon as this member
+// applies their removal. Allow handles any attempts to reconnect. DropRemoved
+// runs until ctx is done.
 func (p *Peers) DropRemoved(ctx context.Context, conns *port.Port) {
 	const interval = 100 * time.Millisecond
 	for await.Sleep(ctx, interval) {
 		changed := p.State.Changed()
-		refused := map[pki.Identity]bool{} // a peer may have many connections
+		removed := map[pki.Identity]bool{} // cached, since a peer may have many connections
 		conns.Drop(func(peer pki.Identity) bool {
-			if _, known := refused[peer]; !known {
-				refused[peer] = p.isRemoved(peer)
+			if _, known := removed[peer]; !known {
+				removed[peer] = p.isRemoved(peer)
 			}
-			return refused[peer]
+			return removed[peer]
 		})
 		select {
 		case <-changed:
@@ -106,8 +116,9 @@ func (p *Peers) DropRemoved(ctx context.Context, conns *port.Port) {
 	}
 }
 
-// ClientRole returns the role of an API client, one of tables.ClientRoles. It returns an error if
-// the boundary does not know the client's certificate, or has removed the client.
+// ClientRole returns an API client's role, which is one of tables.ClientRoles.
+// It returns an error if the client's certificate is unknown or the client has
+// been removed.
 func (p *Peers) ClientRole(peer pki.Identity) (tables.Role, error) {
 	v := p.State.View()
 	defer v.Close()

@@ -13,26 +13,32 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Clients decides what a remote user of the admin API may do. It implements admin.Clients. Such requests arrive on
-// the cluster port, which has already done the TLS handshake. So the HTTP server does not see the client's
-// certificate, and Clients takes it from the connection.
+// Clients authorizes remote users of the admin API. It implements
+// admin.Clients.
+//
+// Remote requests arrive on the cluster port, which performs the TLS handshake
+// itself. The HTTP server never sees the client's certificate, so Clients gets
+// it from the underlying connection. The server must use ConnContext to make
+// that possible.
 type Clients struct {
 	Peers     *Peers
 	Authority *Authority
 }
 
-// ConnContext lets Clients find the connection of a request. It is for the field of http.Server with this name.
+// ConnContext stores c in the context for Clients to use. Assign it to
+// http.Server.ConnContext.
 func ConnContext(ctx context.Context, c net.Conn) context.Context {
-	return context.WithValue(ctx, peerKey{}, c)
+	return context.WithValue(ctx, connKey{}, c)
 }
 
-// peerKey is the context key of the connection that a request came from.
-type peerKey struct{}
+// connKey is the context key for a request's underlying connection.
+type connKey struct{}
 
-// Role returns what the sender of a request may do, according to the current state. It also sets r.TLS,
-// because changes are recorded under the name in the client's certificate.
+// Role returns the role of the client that sent r, according to the current
+// state. It also sets r.TLS, so that changes can be attributed to the name in
+// the client's certificate.
 func (cl Clients) Role(r *http.Request) (tables.Role, error) {
-	c, ok := r.Context().Value(peerKey{}).(*port.Conn)
+	c, ok := r.Context().Value(connKey{}).(*port.Conn)
 	if !ok {
 		return "", errors.New("no certificate")
 	}
@@ -44,10 +50,10 @@ func (cl Clients) Role(r *http.Request) (tables.Role, error) {
 	return cl.Peers.ClientRole(peer)
 }
 
-// Renew implements admin.Clients. It renews the certificate with which the client has
-// connected.
+// Renew renews the client certificate that r was sent with, and returns an
+// enroll.Renewal. It implements admin.Clients.
 func (cl Clients) Renew(r *http.Request, csr []byte) (any, error) {
-	c, ok := r.Context().Value(peerKey{}).(*port.Conn)
+	c, ok := r.Context().Value(connKey{}).(*port.Conn)
 	if !ok || c.Peer().Role != pki.RoleClient {
 		return nil, mail.Replyf(501, "5.5.4", "not a client certificate")
 	}

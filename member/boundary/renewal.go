@@ -12,24 +12,27 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// RenewClient renews the certificate leaf of an API client, but only when this is due. Otherwise a client with
-// read access could fill the log. A client lacks the key of the CA, so it must ask a member.
+// RenewClient issues a replacement for leaf, an API client's current
+// certificate. Unlike members, clients don't have the CA's key and can't do
+// this themselves. csr must be for the same key as leaf. Early renewals are
+// rejected, since even a read-only client could otherwise flood the log.
 //
-// Members accept only certificates whose serial numbers are in the replicated state, so the new number is
-// recorded before the certificate is sent.
+// Members only accept client certificates whose serial numbers are in the
+// replicated state, so the new serial is recorded before the certificate is
+// returned.
 func (auth *Authority) RenewClient(
 	ctx context.Context, peer pki.Identity, leaf *x509.Certificate, csr []byte,
 ) (r enroll.Renewal, err error) {
 	switch {
 	case !pki.SameKey(csr, leaf):
 		return r, mail.Replyf(501, "5.5.4", "request does not match the certificate's key")
-	case auth.certTime().Before(pki.RenewAt(leaf)) || auth.renewedLately(peer):
+	case auth.certTime().Before(pki.RenewAt(leaf)) || auth.renewedRecently(peer):
 		return r, mail.Replyf(450, "4.5.0", "certificate is not due for renewal yet")
 	case auth.isStateOutdated():
 		return r, mail.Replyf(450, "4.3.2", "this member has not caught up yet; try another member")
 	}
-	ctx, cancel := context.WithTimeout(ctx, ClientRenewTime)
-	defer cancel() // a command that is applied later could undo a renewal by another member
+	ctx, cancel := context.WithTimeout(ctx, ClientRenewTimeout)
+	defer cancel() // a late command could undo a newer renewal made through another member
 	b, _ := auth.boundaryAt()
 	cert, issued, err := auth.issue(&b, csr, pki.Identity{Role: peer.Role, Name: peer.Name}, auth.certTime())
 	if err != nil {
@@ -42,16 +45,15 @@ func (auth *Authority) RenewClient(
 	return enroll.Renewal{Cert: cert, CAs: trustedCAs(&b)}, nil
 }
 
-// renewedLately reports whether the client has renewed this certificate less than
-// renewAgain ago. After that it may do so again, because the answer may have been
-// lost.
-func (auth *Authority) renewedLately(peer pki.Identity) bool {
+// renewedRecently reports whether peer's certificate was already renewed within
+// the last minRenewInterval. After that, the client may renew it again, in case
+// the response was lost.
+func (auth *Authority) renewedRecently(peer pki.Identity) bool {
 	v := auth.State.View()
 	defer v.Close()
 	f, ok := v.Peer(peer.Name)
-	return ok && f.PreviousSerial == peer.Serial && v.Applied().Time < f.Renewed.Add(renewAgain)
+	return ok && f.PreviousSerial == peer.Serial && v.Applied().Time < f.Renewed.Add(minRenewInterval)
 }
 
-// renewAgain is how long a client must wait before it renews the same certificate
-// again.
-const renewAgain = time.Minute
+// minRenewInterval is the minimum time between renewals of the same client certificate.
+const minRenewInterval = time.Minute

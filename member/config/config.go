@@ -1,8 +1,12 @@
-// Package config reads the configuration file of a member. It sets defaults, and
-// checks every value and the files that the configuration refers to.
+// Package config reads a member's TOML configuration file, applies defaults and
+// validates it.
 //
-// The file contains only settings that may differ between members. The settings of the
-// boundary are replicated; see package fsm/params.
+// The file only holds settings that can differ between members. Cluster-wide
+// settings are replicated instead; see package fsm/params.
+//
+// [Load] returns a validated [Config], and [Config.Check] verifies the files
+// that it refers to. [Draft] edits an incomplete configuration while preserving
+// its comments.
 package config
 
 import (
@@ -23,25 +27,26 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// The packages install the configuration file and the systemd unit of a member with these names.
+// The configuration file path and systemd unit name used by the installation packages.
 const (
 	DefaultPath = "/etc/mailraft/mailraft.toml"
 	ServiceName = "mailraft"
 )
 
-// Config is the configuration file of a member. It contains only settings that may
-// differ between members. The others are replicated; see "mailraft config show".
+// Config is a member's configuration file. It only holds settings that can
+// differ between members. For the replicated settings, see "mailraft config
+// show".
 type Config struct {
-	Name     string `toml:"name"`     // of the member, a single word
-	Site     string `toml:"site"`     // data centre or rack; may be empty
-	Hostname string `toml:"hostname"` // used in SMTP and in header fields; default: the name of the host
-	Dir      string `toml:"dir"`      // data directory, absolute
-	Socket   string `toml:"socket"`   // for the command line; default DIR/mailraft.sock
+	Name     string `toml:"name"`     // member name; a single word
+	Site     string `toml:"site"`     // data center or rack; optional
+	Hostname string `toml:"hostname"` // used in SMTP and message headers; defaults to the system hostname
+	Dir      string `toml:"dir"`      // absolute path of the data directory
+	Socket   string `toml:"socket"`   // Unix socket for the CLI; defaults to DIR/mailraft.sock
 	LogLevel string `toml:"log-level"`
 	LogJSON  bool   `toml:"log-json"`
-	// AlertCommand is a shell command that gets alerts about the health of the boundary. It is no
-	// replicated parameter, because then every administrator of the boundary could run programs
-	// on all hosts.
+	// AlertCommand is a shell command that receives cluster health alerts. It's
+	// deliberately not a replicated parameter, which would let any cluster
+	// administrator run programs on every host.
 	AlertCommand string `toml:"alert-command"`
 
 	SMTP     ingress.Config `toml:"smtp"`
@@ -53,77 +58,80 @@ type Config struct {
 	Log      Log            `toml:"log"`
 	Content  Content        `toml:"content"`
 
-	Text     string `toml:"-"` // of the file
-	Restored bool   `toml:"-"` // Text is an earlier version of the file, because the present one is invalid
-	file     string // path of the file that was read; empty in tests
+	Text     string `toml:"-"` // raw contents of the file
+	Restored bool   `toml:"-"` // the file is invalid, so this is the last known good version
+	file     string // path it was loaded from; empty in tests
 }
 
-// Cluster configures the port for connections between members.
+// Cluster configures the cluster port, which carries traffic between members.
 type Cluster struct {
 	Listen    string `toml:"listen"`
-	Advertise string `toml:"advertise"` // address that the other members connect to; default: listen
-	// Peers are addresses to try if another member does not answer at its last one. They are
-	// needed only if all members have moved at the same time.
+	Advertise string `toml:"advertise"` // address that other members connect to; defaults to Listen
+	// Peers lists fallback addresses to try when a member can't be reached at
+	// its last known address. It's only needed if all members change addresses
+	// at the same time.
 	Peers []string `toml:"peers"`
 }
 
 // HTTP configures the listener for health checks and metrics.
 type HTTP struct {
 	Listen string   `toml:"listen"`
-	Names  []string `toml:"names"` // further host names for which /metrics is served; hostname and IP addresses always are
-	Pprof  bool     `toml:"pprof"` // serve Go's profiles below /debug/pprof/, without authentication
+	Names  []string `toml:"names"` // hostnames to serve /metrics on, in addition to Config.Hostname and IP addresses
+	Pprof  bool     `toml:"pprof"` // serve profiles under /debug/pprof/, without authentication
 }
 
-// Disk configures how much disk space must stay free.
+// Disk configures the free disk space thresholds.
 type Disk struct {
-	SpaceMin    string `toml:"space-min"`    // below this, new mail is rejected; default 1GiB
-	SpaceMedium string `toml:"space-medium"` // below this, resubmission pauses; default twice space-min
-	MinBytes    int64  `toml:"-"`            // SpaceMin as a number
-	MediumBytes int64  `toml:"-"`            // SpaceMedium as a number
+	MinSpace    string `toml:"space-min"`    // new mail is rejected below this; default 1GiB
+	SpaceMedium string `toml:"space-medium"` // resubmission pauses below this; default twice space-min
+	MinBytes    int64  `toml:"-"`            // parsed from MinSpace
+	MediumBytes int64  `toml:"-"`            // parsed from SpaceMedium
 }
 
-// Pressure configures the levels of back pressure. At the medium level, resubmission
-// pauses. At the high level, new mail is rejected. The levels for disk space are in
-// Disk.
+// Pressure configures the back pressure thresholds for memory use and queue
+// length. Resubmission pauses at the medium level, and new mail is rejected at
+// the high level. The disk space thresholds are in Disk.
 type Pressure struct {
-	MemoryMax    string `toml:"memory-max"`    // for this process; default: the limit of its control group, or of the machine
-	MemoryMedium int    `toml:"memory-medium"` // heap in use, in percent of memory-max; default 50
+	MaxMemory    string `toml:"memory-max"`    // process memory limit; defaults to the cgroup limit or total RAM
+	MemoryMedium int    `toml:"memory-medium"` // live heap as a percentage of memory-max; default 50
 	MemoryHigh   int    `toml:"memory-high"`   // default 75
-	QueueMedium  int64  `toml:"queue-medium"`  // active messages in the boundary; default 100,000
+	QueueMedium  int64  `toml:"queue-medium"`  // active messages in the cluster; default 100,000
 	QueueHigh    int64  `toml:"queue-high"`    // default 1,000,000
-	MemoryBytes  int64  `toml:"-"`             // MemoryMax as a number; 0 if it is unknown or unlimited
+	MemoryBytes  int64  `toml:"-"`             // parsed from MaxMemory; 0 if unknown or unlimited
 }
 
-// Log configures how much of the Raft log is kept for members that are down. A member
-// that is down for longer receives a snapshot of the state.
+// Log configures how much of the Raft log is retained for members that are
+// down. A member that falls further behind is sent a snapshot instead.
 type Log struct {
-	SizeMax  string `toml:"size-max"` // default 1GiB; a larger log makes starts slower
-	MaxBytes int64  `toml:"-"`        // SizeMax as a number
+	MaxSize  string `toml:"size-max"` // default 1GiB; a larger log slows down startup
+	MaxBytes int64  `toml:"-"`        // parsed from MaxSize
 
-	// Only tests set these, to get snapshots after few entries. If they are zero,
-	// the defaults of package cluster apply.
-	EntriesMax      uint64        `toml:"-"` // kept after a snapshot
-	SnapshotEntries uint64        `toml:"-"` // between two snapshots
-	SnapshotEvery   time.Duration `toml:"-"` // between two checks whether a snapshot is due
+	// Tests set these to trigger snapshots sooner. Zero selects the default
+	// from package cluster.
+	MaxEntries       uint64        `toml:"-"` // entries kept after a snapshot
+	SnapshotEntries  uint64        `toml:"-"` // entries between snapshots
+	SnapshotInterval time.Duration `toml:"-"` // how often to check whether a snapshot is due
 
-	// EraseEvery is the time between two passes that erase expired mail from the files. Only tests change it.
-	EraseEvery time.Duration `toml:"-"`
+	// EraseInterval is how often expired mail is erased from the files on disk.
+	// It defaults to 6 hours, and only tests change it.
+	EraseInterval time.Duration `toml:"-"`
 }
 
-// Content configures how fast content is fetched and checked in the background, in
-// bytes per second.
+// Content limits the background tasks that fetch missing message content
+// (refill) and check it for corruption (scrub). Rates are in bytes per second.
 type Content struct {
-	RefillRate string `toml:"refill-rate"` // default 200MiB; does not apply to messages that are still to be delivered
-	ScrubRate  string `toml:"scrub-rate"`  // default 8MiB; 0 disables the regular check for damage
-	ScrubEvery string `toml:"scrub-every"` // time from the end of one check to the next; default 1d
+	RefillRate string `toml:"refill-rate"` // default 200MiB; undelivered messages are exempt
+	ScrubRate  string `toml:"scrub-rate"`  // default 8MiB; 0 disables periodic scrubs
+	ScrubEvery string `toml:"scrub-every"` // delay between the end of one scrub and the next; default 1d
 
-	// Complete sets these from the texts above.
-	RefillBytes int64         `toml:"-"`
-	ScrubBytes  int64         `toml:"-"`
-	ScrubPause  time.Duration `toml:"-"`
+	// Parsed from the fields above by Config.Complete.
+	RefillBytes   int64         `toml:"-"`
+	ScrubBytes    int64         `toml:"-"`
+	ScrubInterval time.Duration `toml:"-"`
 }
 
-// Load reads and checks a configuration file. Errors name the line or the key.
+// Load reads and validates the configuration file at path, and applies
+// defaults. Validation errors identify the offending line or key.
 func Load(path string) (Config, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -132,28 +140,29 @@ func Load(path string) (Config, error) {
 	return Parse(path, string(text))
 }
 
-// Parse reads and checks the text of a configuration file.
+// Parse is like Load, but takes the file's contents as text instead of reading
+// them from path.
 func Parse(path, text string) (Config, error) {
 	c := Config{file: path, Text: text}
 	err := ingress.Parse(path, text, &c)
 	return c, err
 }
 
-// LoadChanged reads the configuration file again. changed is false if it has the same settings
-// as c.
+// LoadChanged rereads the file that c was loaded from and reports whether its
+// settings differ from c's. A file that fails to load counts as changed.
 func (c *Config) LoadChanged() (next Config, changed bool, err error) {
 	if c.file == "" {
 		return *c, false, nil
 	}
 	next, err = Load(c.file)
-	next.Text = c.Text // so that a changed comment is no change
+	next.Text = c.Text // ignore changes to comments and formatting
 	return next, err != nil || !reflect.DeepEqual(&next, c), err
 }
 
-// FindDir returns the data directory that a configuration file names. It also works if other
-// lines of the file are invalid. It returns an empty text if there is no valid line for dir, or
-// more than one.
-func FindDir(text string) (dir string) {
+// ExtractDir returns the dir setting from a configuration file's text, even if
+// other lines are invalid. It returns "" unless there's exactly one valid
+// top-level dir line.
+func ExtractDir(text string) (dir string) {
 	for line := range strings.Lines(text) {
 		var top struct {
 			Dir string `toml:"dir"`
@@ -172,9 +181,12 @@ func FindDir(text string) (dir string) {
 	return dir
 }
 
-// Check reads the files that the configuration refers to. Without the files for SMTP,
-// listeners stay closed. Without a password file, mail for its next hop stays
-// queued. Without the DKIM key, notices are sent unsigned.
+// Check verifies that the files the configuration refers to are usable, and
+// returns the first error.
+//
+// The member can run without them, but with reduced functionality. Missing SMTP
+// files keep listeners closed, a missing password leaves its next hop's mail
+// queued, and a missing DKIM key means that DSNs are sent unsigned.
 func (c *Config) Check() error {
 	if err := c.SMTP.Check(); err != nil {
 		return err
@@ -186,7 +198,7 @@ func (c *Config) Check() error {
 	return err
 }
 
-// Warnings returns problems that do not prevent the member from running.
+// Warnings describes likely mistakes that don't prevent the member from running.
 func (c *Config) Warnings() (list []string) {
 	if name := cmp.Or(c.Deliver.Hello, c.Hostname); !strings.Contains(name, ".") {
 		list = append(list, fmt.Sprintf("HELO name %q is not fully qualified, so other servers will reject mail from this host; "+
@@ -198,8 +210,9 @@ func (c *Config) Warnings() (list []string) {
 	return list
 }
 
-// Complete sets defaults and checks all values. Its error names the first invalid
-// key. Load has called it already.
+// Complete applies defaults and validates every setting. The error identifies
+// the first invalid key, or is ErrNoMember if the host hasn't been set up yet.
+// Load and Parse already call Complete, so don't call it again on their result.
 func (c *Config) Complete() error {
 	if c.Name == "" && c.Cluster.Listen == "" {
 		return ErrNoMember
@@ -252,11 +265,11 @@ func (c *Config) Complete() error {
 	return c.parseQuantities()
 }
 
-// parseQuantities parses sizes and durations.
+// parseQuantities parses and validates the size and duration settings.
 func (c *Config) parseQuantities() error {
 	err := cmp.Or(
-		parseSize("disk.space-min", &c.Disk.SpaceMin, "1GiB", &c.Disk.MinBytes),
-		parseSize("log.size-max", &c.Log.SizeMax, "1GiB", &c.Log.MaxBytes),
+		parseSize("disk.space-min", &c.Disk.MinSpace, "1GiB", &c.Disk.MinBytes),
+		parseSize("log.size-max", &c.Log.MaxSize, "1GiB", &c.Log.MaxBytes),
 		parseSize("content.refill-rate", &c.Content.RefillRate, "200MiB", &c.Content.RefillBytes),
 		parseSize("content.scrub-rate", &c.Content.ScrubRate, "8MiB", &c.Content.ScrubBytes),
 	)
@@ -264,7 +277,7 @@ func (c *Config) parseQuantities() error {
 		return err
 	}
 
-	c.Log.EraseEvery = cmp.Or(c.Log.EraseEvery, 6*time.Hour)
+	c.Log.EraseInterval = cmp.Or(c.Log.EraseInterval, 6*time.Hour)
 	if c.Content.RefillBytes < 1 || c.Log.MaxBytes < 1 {
 		return errors.New("content.refill-rate and log.size-max: must be greater than 0")
 	}
@@ -281,11 +294,12 @@ func (c *Config) parseQuantities() error {
 	if err != nil {
 		return fmt.Errorf("content.scrub-every: %w", err)
 	}
-	c.Content.ScrubPause = d
+	c.Content.ScrubInterval = d
 	return nil
 }
 
-// parseSize reads the text of a key into size. If the text is empty, it sets the default first.
+// parseSize parses *text into *size, first setting *text to defaultText if it's
+// empty. key is used in the error message.
 func parseSize(key string, text *string, defaultText string, size *int64) (err error) {
 	*text = cmp.Or(*text, defaultText)
 	if *size, err = mail.ParseSize(*text); err != nil {
@@ -294,12 +308,12 @@ func parseSize(key string, text *string, defaultText string, size *int64) (err e
 	return nil
 }
 
-// parseLevels parses the levels of back pressure.
+// parseLevels parses and validates the back pressure thresholds.
 func (c *Config) parseLevels() error {
 	p := &c.Pressure
 	err := cmp.Or(
 		parseSize("disk.space-medium", &c.Disk.SpaceMedium, mail.FormatSize(2*c.Disk.MinBytes), &c.Disk.MediumBytes),
-		parseSize("pressure.memory-max", &p.MemoryMax, mail.FormatSize(memoryMax()), &p.MemoryBytes),
+		parseSize("pressure.memory-max", &p.MaxMemory, mail.FormatSize(maxMemory()), &p.MemoryBytes),
 	)
 	if err != nil {
 		return err
@@ -309,7 +323,7 @@ func (c *Config) parseLevels() error {
 	p.QueueMedium, p.QueueHigh = cmp.Or(p.QueueMedium, 100_000), cmp.Or(p.QueueHigh, 1_000_000)
 	switch {
 	case c.Disk.MediumBytes < c.Disk.MinBytes:
-		return fmt.Errorf("disk.space-medium: %s is less than space-min (%s)", c.Disk.SpaceMedium, c.Disk.SpaceMin)
+		return fmt.Errorf("disk.space-medium: %s is less than space-min (%s)", c.Disk.SpaceMedium, c.Disk.MinSpace)
 	case p.MemoryMedium < 1 || p.MemoryHigh < p.MemoryMedium || p.MemoryHigh > 100:
 		return fmt.Errorf("pressure.memory-medium and memory-high: %d and %d: must be percentages, with memory-high >= memory-medium",
 			p.MemoryMedium, p.MemoryHigh)
@@ -320,15 +334,16 @@ func (c *Config) parseLevels() error {
 	return nil
 }
 
-// Path returns the path of a file or directory in the data directory.
+// Path joins names into a path under the data directory.
 func (c *Config) Path(names ...string) string {
 	return filepath.Join(append([]string{c.Dir}, names...)...)
 }
 
-// Space returns the limits together with the free space of the disk.
+// Space combines the configured thresholds with the current free space, in bytes.
 func (d *Disk) Space(free int64) mail.Space {
 	return mail.Space{Free: free, Min: d.MinBytes, Medium: d.MediumBytes}
 }
 
-// Short returns the free disk space in bytes below which the largest clients are deferred.
-func (d *Disk) Short() int64 { return mail.Space{Medium: d.MediumBytes}.ShortBelow() }
+// LowSpaceThreshold returns the free space, in bytes, below which mail is
+// deferred from the clients that are using the most space.
+func (d *Disk) LowSpaceThreshold() int64 { return mail.Space{Medium: d.MediumBytes}.LowThreshold() }

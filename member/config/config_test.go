@@ -81,21 +81,21 @@ func TestCgroupFiles(t *testing.T) {
 	if got := cgroupFiles(self+"-away", "/cg"); got != nil {
 		t.Errorf("without the file: %q", got)
 	}
-	if n := memoryMax(); n < 1<<20 {
+	if n := maxMemory(); n < 1<<20 {
 		t.Errorf("this machine has %d bytes", n)
 	}
 }
 
-func TestLevelsOfPressure(t *testing.T) {
+func TestPressureLevels(t *testing.T) {
 	valid := func() Config { return Config{Name: "m1", Dir: "/d", Cluster: Cluster{Listen: "127.0.0.1:1"}} }
 	c := valid()
-	c.Disk.SpaceMin = "1MiB"
-	if err := c.Complete(); err != nil || c.Disk.MediumBytes != 2<<20 || c.Pressure.MemoryBytes != memoryMax() || c.Pressure.QueueMedium != 100_000 {
+	c.Disk.MinSpace = "1MiB"
+	if err := c.Complete(); err != nil || c.Disk.MediumBytes != 2<<20 || c.Pressure.MemoryBytes != maxMemory() || c.Pressure.QueueMedium != 100_000 {
 		t.Errorf("defaults: %v, %+v %+v", err, c.Disk, c.Pressure)
 	}
 	for want, change := range map[string]func(*Config){
-		"disk.space-medium":     func(c *Config) { c.Disk.SpaceMin, c.Disk.SpaceMedium = "2GiB", "1GiB" },
-		"pressure.memory-max":   func(c *Config) { c.Pressure.MemoryMax = "much" },
+		"disk.space-medium":     func(c *Config) { c.Disk.MinSpace, c.Disk.SpaceMedium = "2GiB", "1GiB" },
+		"pressure.memory-max":   func(c *Config) { c.Pressure.MaxMemory = "much" },
 		"pressure.memory-medi":  func(c *Config) { c.Pressure.MemoryMedium = 80 },
 		"pressure.memory-high":  func(c *Config) { c.Pressure.MemoryHigh = 101 },
 		"pressure.queue-medium": func(c *Config) { c.Pressure.QueueMedium = -1 },
@@ -109,8 +109,9 @@ func TestLevelsOfPressure(t *testing.T) {
 	}
 }
 
-// Strict servers refuse mail from a client whose name in EHLO has no domain (RFC 5321 §4.1.1.1).
-func TestWarningAboutNameInEHLO(t *testing.T) {
+// Strict servers reject clients whose EHLO name isn't fully qualified (RFC 5321
+// §4.1.1.1).
+func TestUnqualifiedEHLONameWarns(t *testing.T) {
 	for _, tt := range []struct {
 		hostname, hello string
 		warns           bool
@@ -127,7 +128,7 @@ func TestWarningAboutNameInEHLO(t *testing.T) {
 	}
 }
 
-func TestKeyForNotices(t *testing.T) {
+func TestDKIMKeyForDSNs(t *testing.T) {
 	dir := t.TempDir()
 	_, private, _ := ed25519.GenerateKey(rand.Reader)
 	der, err := x509.MarshalPKCS8PrivateKey(private)

@@ -14,36 +14,38 @@ import (
 	"mailraft/deliver/remote"
 )
 
-// Deliver configures how this member connects to other servers: its addresses, its
-// DNS resolvers and its passwords. How mail is delivered to a next hop is part of the
-// replicated state; see "mailraft directory next-hop".
+// Deliver configures this member's outgoing connections, including source
+// addresses, DNS resolvers and credentials. Per-next-hop delivery settings are
+// replicated instead; see "mailraft directory next-hop".
 type Deliver struct {
-	Hello           string                `toml:"hello"`           // name in EHLO; default: hostname
-	SourceAddresses []string              `toml:"source-address"`  // local; one IPv4 and one IPv6 at most; default: chosen by the system
-	Resolvers       []string              `toml:"resolvers"`       // host:port of DNS resolvers; default: those of /etc/resolv.conf
-	ConnectionsMax  int                   `toml:"connections-max"` // simultaneous deliveries; default 100
-	ConnectionsHost int                   `toml:"connections-per-host"`
-	MessagesMax     int                   `toml:"messages-per-connection"`
-	Credentials     map[string]Credential `toml:"credential"`
-	DKIM            []DKIM                `toml:"dkim"` // keys for the notices that this member writes
-	IMAP            []IMAP                `toml:"imap"`
-	Sources         []netip.Addr          `toml:"-"` // SourceAddresses, parsed
+	Hello                 string                `toml:"hello"`           // EHLO name; defaults to Config.Hostname
+	SourceAddresses       []string              `toml:"source-address"`  // at most one IPv4 and one IPv6; chosen by the OS if unset
+	Resolvers             []string              `toml:"resolvers"`       // DNS resolvers as IP[:port]; default from /etc/resolv.conf
+	MaxConnections        int                   `toml:"connections-max"` // concurrent deliveries; default 100
+	MaxConnectionsPerHost int                   `toml:"connections-per-host"`
+	MaxMessages           int                   `toml:"messages-per-connection"`
+	Credentials           map[string]Credential `toml:"credential"`
+	DKIM                  []DKIM                `toml:"dkim"` // keys for signing DSNs and alerts
+	IMAP                  []IMAP                `toml:"imap"`
+	Sources               []netip.Addr          `toml:"-"` // parsed from SourceAddresses
 }
 
-// Credential is a login at a next hop. The password is the first line of a file of
-// its own, so that it is neither in the configuration nor in the replicated state.
-// The file is read at each login, so a new password needs no restart.
+// Credential is a username and password for a next hop. The password is the
+// first line of a separate file, which keeps it out of both the configuration
+// and the replicated state. The file is read on every login, so changing the
+// password doesn't require a restart.
 //
-// The servers that may get the password are listed here, and not in the replicated state,
-// because every administrator of the boundary can change that state.
+// Hosts restricts which servers the password can be sent to. It's configured
+// locally because any cluster administrator can change the replicated state.
 type Credential struct {
-	Hosts        []string `toml:"hosts"` // as in the addresses of next hops and copies; host:port allows only this port
+	Hosts        []string `toml:"hosts"` // as written in next hop or copy addresses; host:port also restricts the port
 	User         string   `toml:"user"`
 	PasswordFile string   `toml:"password-file"`
-	TokenFile    string   `toml:"token-file"` // instead of PasswordFile: an OAuth token, which another program renews
+	TokenFile    string   `toml:"token-file"` // alternative to PasswordFile; an OAuth token that another program refreshes
 }
 
-// complete reads the addresses. Its error names the first invalid key.
+// complete parses and validates the [deliver] section. The error identifies the
+// invalid key.
 func (d *Deliver) complete() error {
 	for _, s := range d.SourceAddresses {
 		a, err := netip.ParseAddr(s)
@@ -64,7 +66,7 @@ func (d *Deliver) complete() error {
 		d.Resolvers[i] = s
 	}
 
-	if d.ConnectionsMax < 0 || d.ConnectionsHost < 0 || d.MessagesMax < 0 {
+	if d.MaxConnections < 0 || d.MaxConnectionsPerHost < 0 || d.MaxMessages < 0 {
 		return fmt.Errorf("deliver.connections-max, connections-per-host and messages-per-connection: must be greater than 0")
 	}
 
@@ -78,14 +80,16 @@ func (d *Deliver) complete() error {
 	return errors.Join(d.completeIMAP(), d.completeDKIM())
 }
 
-// Check returns an error if a credential cannot be used.
+// Check returns an error if a credential is incomplete or its password or CA
+// file can't be read. Token files are allowed to be unreadable.
 func (d *Deliver) Check() error {
 	for _, name := range slices.Sorted(maps.Keys(d.Credentials)) {
 		c := d.Credentials[name]
 		if len(c.Hosts) == 0 {
 			return fmt.Errorf("deliver.credential.%s: requires hosts, the list of servers the password may be sent to", name)
 		}
-		// A token may not have been fetched yet. That must not keep the member from starting.
+		// Ignore an unreadable token file. The token may not have been fetched
+		// yet, and that shouldn't prevent startup.
 		if _, err := c.readPassword(); err != nil && c.TokenFile == "" {
 			return fmt.Errorf("deliver.credential.%s: %w", name, err)
 		}
@@ -98,22 +102,24 @@ func (d *Deliver) Check() error {
 	return nil
 }
 
-// Login reads the user and the password of a credential for the server at addr, which is host:port.
+// Login loads the named credential for use with the server at addr (host:port).
+// It returns an error if the credential doesn't exist, isn't allowed for that
+// server, or can't be read.
 func (d *Deliver) Login(name, addr string) (remote.Credential, error) {
 	c, ok := d.Credentials[name]
 	if !ok {
 		return remote.Credential{}, fmt.Errorf("[deliver.credential.%s] is missing from the configuration", name)
 	}
-	if !c.isFor(addr) {
+	if !c.allows(addr) {
 		return remote.Credential{}, fmt.Errorf("%s is not listed under hosts in [deliver.credential.%s]", addr, name)
 	}
 	password, err := c.readPassword()
 	return remote.Credential{User: c.User, Password: password, IsToken: c.TokenFile != ""}, err
 }
 
-// isFor reports whether the password may be sent to the server at addr.
-func (c Credential) isFor(addr string) bool {
-	host, _, _ := net.SplitHostPort(addr) // the path of a socket has no host
+// allows reports whether the password may be sent to the server at addr.
+func (c Credential) allows(addr string) bool {
+	host, _, _ := net.SplitHostPort(addr) // host is empty if addr is a socket path
 	return slices.ContainsFunc(c.Hosts, func(name string) bool { return strings.EqualFold(name, host) || strings.EqualFold(name, addr) })
 }
 

@@ -18,17 +18,21 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 )
 
-// DKIM is the private key of a domain (RFC 6376). This member signs the mail that it writes itself with the key,
-// such as bounces (notices), because receivers may reject unsigned mail. The key
-// is in a file of its own, so that it is neither in the configuration nor in the replicated state.
-// The file is read for each notice, so a new key needs no restart.
+// DKIM configures a domain's signing key (RFC 6376). The member uses it to sign
+// the mail it generates, such as bounces, because receivers may reject unsigned
+// mail.
+//
+// The key is stored in a separate file, which keeps it out of both the
+// configuration and the replicated state. The file is read for every message,
+// so changing the key doesn't require a restart.
 type DKIM struct {
-	Domain   string `toml:"domain"`   // of the DNS record
-	Selector string `toml:"selector"` // the record is SELECTOR._domainkey.DOMAIN
-	KeyFile  string `toml:"key-file"` // RSA or Ed25519, PEM
+	Domain   string `toml:"domain"`   // signing domain
+	Selector string `toml:"selector"` // the DNS record is SELECTOR._domainkey.DOMAIN
+	KeyFile  string `toml:"key-file"` // PEM-encoded RSA or Ed25519 private key
 }
 
-// completeDKIM checks the names of the keys.
+// completeDKIM normalizes and validates the DKIM settings, without reading the
+// key files.
 func (d *Deliver) completeDKIM() error {
 	seen := map[string]bool{}
 	for i := range d.DKIM {
@@ -48,9 +52,12 @@ func (d *Deliver) completeDKIM() error {
 	return nil
 }
 
-// SigningKey returns the key for notices, whose From field contains the hostname. It is the key of
-// this name or of the closest domain above it, because DMARC accepts both. SigningKey returns nil
-// if the configuration has no keys, and an error if none can be used.
+// SigningKey loads the DKIM key for DSNs and alerts, whose From address is at
+// c.Hostname. It picks the key for that name or its closest parent domain,
+// since DMARC's relaxed alignment accepts either.
+//
+// It returns nil if no keys are configured, and an error if none matches or the
+// matching key can't be loaded.
 func (c *Config) SigningKey() (*dkim.SignOptions, error) {
 	if len(c.Deliver.DKIM) == 0 {
 		return nil, nil
@@ -82,19 +89,21 @@ func (c *Config) SigningKey() (*dkim.SignOptions, error) {
 	}, nil
 }
 
-// signedFields are the header fields of notices and alerts, and others that mail programs show. A signature lists each
-// field twice, which is more often than it occurs. So a stranger who gets a notice cannot add a field, and send the notice
-// to others with a valid signature (RFC 6376 §8.15).
+// signedFields lists the headers used in DSNs and alerts, plus others that mail
+// clients display. We oversign by listing each one twice. That prevents a DSN's
+// recipient from adding a header and replaying the message with a valid
+// signature (RFC 6376 §8.15).
 var signedFields = []string{
 	"From", "Sender", "Reply-To", "To", "Cc", "Subject", "Date", "Message-ID", "In-Reply-To", "References", "Auto-Submitted",
 	"MIME-Version", "Content-Type", "Content-Transfer-Encoding", "Content-Disposition", "List-Unsubscribe",
 }
 
-// rsaBitsMin is the size below which receivers ignore a signature (RFC 8301 §3.2).
-const rsaBitsMin = 1024
+// minRSABits is the smallest RSA key size that verifiers accept (RFC 8301 §3.2).
+const minRSABits = 1024
 
-// readPrivateKey refuses a file that all users of the host can read, because any of them could
-// sign mail of the domain.
+// readPrivateKey loads a PEM-encoded RSA or Ed25519 key. It rejects
+// world-readable files, which would let any local user sign mail for the
+// domain.
 func readPrivateKey(file string) (crypto.Signer, error) {
 	info, err := os.Stat(file)
 	if err != nil {
@@ -123,7 +132,7 @@ func readPrivateKey(file string) (crypto.Signer, error) {
 
 	switch key := key.(type) {
 	case *rsa.PrivateKey:
-		if key.N.BitLen() < rsaBitsMin {
+		if key.N.BitLen() < minRSABits {
 			return nil, fmt.Errorf("key is only %d bits; generate a 2048-bit key", key.N.BitLen())
 		}
 		return key, nil
@@ -133,12 +142,12 @@ func readPrivateKey(file string) (crypto.Signer, error) {
 	return nil, fmt.Errorf("unsupported key type %T; use RSA or Ed25519", key)
 }
 
-// FormatRecord returns the DNS record with the public key, as a line of a zone file.
+// FormatRecord returns the DNS TXT record for o's public key, in zone file format.
 func FormatRecord(o *dkim.SignOptions) (string, error) {
 	kind, public := "ed25519", []byte(nil)
 	switch key := o.Signer.Public().(type) {
 	case ed25519.PublicKey:
-		public = key // RFC 8463 §4
+		public = key // the raw key, per RFC 8463 §4
 	default:
 		var err error
 		if public, err = x509.MarshalPKIXPublicKey(key); err != nil {
@@ -147,9 +156,9 @@ func FormatRecord(o *dkim.SignOptions) (string, error) {
 		kind = "rsa"
 	}
 	text := "v=DKIM1; k=" + kind + "; p=" + base64.StdEncoding.EncodeToString(public)
-	const stringMax = 255 // the longest string in a TXT record
+	const maxString = 255 // maximum length of one string in a TXT record
 	var parts []string
-	for part := range slices.Chunk([]byte(text), stringMax) {
+	for part := range slices.Chunk([]byte(text), maxString) {
 		parts = append(parts, string(part))
 	}
 	return fmt.Sprintf("%s._domainkey.%s. TXT \"%s\"", o.Selector, o.Domain, strings.Join(parts, `" "`)), nil

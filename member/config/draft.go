@@ -15,26 +15,29 @@ import (
 	"mailraft/smtpd/ingress"
 )
 
-// ErrNoMember reports a configuration file without the name and the address of the host, as
-// the packages install it.
+// ErrNoMember is returned for a configuration that has neither a name nor a
+// cluster address, as is the case right after installation.
 var ErrNoMember = errors.New(`this host is not a member yet; ` +
 	`run "mailraft boundary init" or "mailraft boundary join" to set name, hostname and cluster.listen`)
 
-// Draft is a configuration file in which values may still be missing. "mailraft boundary init" and "join" use it
-// to fill in the file that the package has installed, without losing the comments and settings of the operator.
+// Draft is an editable configuration file that may be incomplete. "mailraft
+// boundary init" and "mailraft boundary join" use it to fill in the installed
+// file while preserving the administrator's comments and settings.
 type Draft struct {
-	Values Config // as written, without defaults
+	Values Config // settings as written, without defaults
 	path   string
 	text   string
 	edited bool
 }
 
-// withoutDefaults is a Config that ingress.Parse reads without checking its values.
+// withoutDefaults is a Config with a no-op Complete method, so that
+// ingress.Parse skips defaults and validation.
 type withoutDefaults Config
 
 func (*withoutDefaults) Complete() error { return nil }
 
-// LoadDraft reads a configuration file.
+// LoadDraft reads the configuration file at path without applying defaults or
+// validating the values.
 func LoadDraft(path string) (*Draft, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -51,18 +54,20 @@ func (d *Draft) parse() error {
 	return err
 }
 
-var assignedText = regexp.MustCompile(`=\s*("[^"]*"|'[^']*'|\[[^]]*])`)
+// assignedValue matches an equals sign followed by a TOML string or single-line array.
+var assignedValue = regexp.MustCompile(`=\s*("[^"]*"|'[^']*'|\[[^]]*])`)
 
-// Set changes or adds a line with a text value, such as "cluster.listen". Other lines and all
-// comments stay as they are.
+// Set sets a key, such as "cluster.listen", to a string value. It edits or adds
+// one line and leaves the rest of the text alone. Call Save to write the change
+// to disk.
 func (d *Draft) Set(key, value string) error { return d.setLiteral(key, strconv.Quote(value)) }
 
-// SetList is Set for a list of texts.
+// SetList is like Set, but for a list of strings.
 func (d *Draft) SetList(key string, values []string) error {
 	return d.setLiteral(key, strings.ReplaceAll(fmt.Sprintf("%q", values), `" "`, `", "`))
 }
 
-// Text returns the file with all changes.
+// Text returns the file's contents, including unsaved changes.
 func (d *Draft) Text() string { return d.text }
 
 func (d *Draft) setLiteral(key, value string) error {
@@ -71,13 +76,15 @@ func (d *Draft) setLiteral(key, value string) error {
 		table, name = table+"."+inner, rest
 	}
 	lines := strings.SplitAfter(d.text, "\n")
-	// If the key has a line, its value is replaced. Otherwise a line is added below the header of its table. Without
-	// such a table, the full key goes to the top of the file, where it belongs to no other table.
+	// Replace the value if the key already has a line. Otherwise add a line
+	// under its table's header. If the table doesn't exist either, put the
+	// dotted key at the top of the file, where it can't end up inside another
+	// table.
 	if n := ingress.FindKeyLine(d.text, key); n > 0 {
-		if !assignedText.MatchString(lines[n-1]) {
+		if !assignedValue.MatchString(lines[n-1]) {
 			return fmt.Errorf("%s:%d: cannot change this line; set %s to %s manually", d.path, n, key, value)
 		}
-		lines[n-1] = assignedText.ReplaceAllLiteralString(lines[n-1], "= "+value)
+		lines[n-1] = assignedValue.ReplaceAllLiteralString(lines[n-1], "= "+value)
 	} else if n := ingress.FindKeyLine(d.text, table); inTable && n > 0 {
 		lines = slices.Insert(lines, n, name+" = "+value+"\n")
 	} else {
@@ -87,12 +94,11 @@ func (d *Draft) setLiteral(key, value string) error {
 	return d.parse()
 }
 
-// Complete checks all values and sets the defaults, as Load does.
+// Complete returns the draft as a validated Config with defaults applied, like Load.
 func (d *Draft) Complete() (Config, error) { return Parse(d.path, d.text) }
 
-// Save writes the file if Set has changed it. It keeps its owner and its permissions. If the path is
-// a symbolic link, Save writes its target. If the process is interrupted, the file has either the old
-// or the new text.
+// Save atomically writes the file if it has been edited, preserving its owner
+// and permissions. If the path is a symlink, Save replaces its target.
 func (d *Draft) Save() error {
 	if !d.edited {
 		return nil
@@ -103,10 +109,10 @@ func (d *Draft) Save() error {
 	return nil
 }
 
-// replaceFile replaces an existing file in one step, and keeps its owner and its permissions. The new text is durable
-// when it returns.
+// replaceFile atomically and durably replaces an existing file, preserving its
+// owner and permissions.
 func replaceFile(path, text string) error {
-	path, err := filepath.EvalSymlinks(path) // otherwise Rename would replace the link
+	path, err := filepath.EvalSymlinks(path) // otherwise the rename would replace the symlink itself
 	if err != nil {
 		return err
 	}

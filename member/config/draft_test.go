@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// Draft.Set changes one line, and keeps the rest of the file.
+// Draft.Set changes a single line and preserves the rest of the file.
 func TestDraftSet(t *testing.T) {
 	for _, test := range []struct{ name, text, key, want string }{
 		{"empty value", "name = \"\" # word\ndir = \"/d\"\n", "name", "name = \"new\" # word\ndir = \"/d\"\n"},
@@ -35,7 +35,7 @@ func TestDraftSet(t *testing.T) {
 	}
 }
 
-// Save keeps the permissions, and writes nothing if nothing was changed.
+// Save preserves the file's permissions, and skips the write if nothing changed.
 func TestDraftSave(t *testing.T) {
 	d := loadDraft(t, "dir = \"/d\"\n")
 	if err := os.Chmod(d.path, 0o640); err != nil {
@@ -63,8 +63,8 @@ func TestDraftSave(t *testing.T) {
 	}
 }
 
-// Configuration management often links the file to another directory.
-func TestDraftSaveWritesTargetOfLink(t *testing.T) {
+// Configuration management tools often replace the file with a symlink.
+func TestDraftSaveFollowsSymlink(t *testing.T) {
 	target := loadDraft(t, "dir = \"/d\"\n").path
 	link := filepath.Join(t.TempDir(), "mailraft.toml")
 	if err := os.Symlink(target, link); err != nil {
@@ -98,7 +98,7 @@ func loadDraft(t *testing.T, text string) *Draft {
 	return d
 }
 
-func TestDraftSetsAListInAnInnerTable(t *testing.T) {
+func TestDraftSetsListInNestedTable(t *testing.T) {
 	for _, text := range []string{"[smtp]\n", "[smtp]\n[smtp.limits]\n", "[smtp.limits]\nexempt-networks = [\"old\"] # word\n"} {
 		d := loadDraft(t, text)
 		want := []string{"::1", "192.0.2.1"}

@@ -10,14 +10,15 @@ import (
 	"mailraft/deliver/inventory"
 )
 
-// IMAP is a master user, with which this member asks mailbox servers which messages a mailbox has. After a
-// failover, the member then delivers only the missing messages again.
+// IMAP configures a master user login for the mailbox servers. After a
+// failover, the member uses it to see which messages a mailbox already has, so
+// that it only redelivers the missing ones.
 type IMAP struct {
 	Credential
-	CAFile string `toml:"ca-file"` // CAs of the servers' certificates, PEM; default: those of the system
+	CAFile string `toml:"ca-file"` // PEM bundle for verifying the servers; defaults to the system roots
 }
 
-// completeIMAP checks that no key is missing.
+// completeIMAP checks that each IMAP login has its required settings.
 func (d *Deliver) completeIMAP() error {
 	for _, c := range d.IMAP {
 		if len(c.Hosts) == 0 || c.User == "" || c.PasswordFile == "" {
@@ -27,10 +28,12 @@ func (d *Deliver) completeIMAP() error {
 	return nil
 }
 
-// MasterLogin implements inventory.LoginFunc. It reads the files each time, so a new password needs no restart.
+// MasterLogin returns the master user login for the given server, or an error
+// if none is configured for it. The files are read on every call, so changing
+// the password doesn't require a restart. It implements inventory.LoginFunc.
 func (d *Deliver) MasterLogin(host, port string) (inventory.Login, error) {
 	for _, c := range d.IMAP {
-		if c.isFor(net.JoinHostPort(host, port)) {
+		if c.allows(net.JoinHostPort(host, port)) {
 			return c.readLogin()
 		}
 	}

@@ -10,10 +10,13 @@ import (
 	"mailraft/internal/platform"
 )
 
-// memoryMax returns how much memory this process may use: the limit of its control group, or the memory of the
-// machine. It returns 0 if neither is known. This is the default of pressure.memory-max, so that a member in a
-// container rejects new mail before the kernel kills it for lack of memory.
-func memoryMax() int64 {
+// maxMemory returns the number of bytes of memory available to this process,
+// which is the lower of its cgroup limit and the machine's RAM. It returns 0 if
+// neither is known.
+//
+// This is the default for pressure.memory-max, so that a member in a container
+// starts rejecting new mail before it's OOM-killed.
+func maxMemory() int64 {
 	const cgroup1File = "/sys/fs/cgroup/memory/memory.limit_in_bytes"
 	limit := int64(math.MaxInt64)
 	for _, path := range append(cgroupFiles("/proc/self/cgroup", "/sys/fs/cgroup"), cgroup1File) {
@@ -22,7 +25,7 @@ func memoryMax() int64 {
 			continue
 		}
 		n, err := strconv.ParseInt(string(bytes.TrimSpace(b)), 10, 64)
-		if err == nil && n > 0 { // the file contains "max" if there is no limit
+		if err == nil && n > 0 { // an unlimited cgroup contains "max"
 			limit = min(limit, n)
 		}
 	}
@@ -37,8 +40,9 @@ func memoryMax() int64 {
 	return limit
 }
 
-// cgroupFiles returns the files with the memory limits of the control group of the
-// process (version 2), and of the groups around it.
+// cgroupFiles returns the paths of the memory.max files for the process's
+// cgroup v2 group and its ancestors. self is the path of /proc/self/cgroup, and
+// root is the cgroup mount point.
 func cgroupFiles(self, root string) []string {
 	b, err := os.ReadFile(self)
 	if err != nil {

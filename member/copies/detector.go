@@ -18,48 +18,60 @@ import (
 	"mailraft/resubmit"
 )
 
-// A program that restarts, hangs or waits for its disk deserves patience, but a host without power does not. A TCP ping tells
-// them apart, because a living kernel accepts or refuses a connection whatever the programs do. See resubmit/DESIGN.md.
+// This file detects dead hosts. A mailbox server that's restarting, hung or
+// waiting for its disk should get time to recover, but there's no point in
+// waiting for a host that has lost power. A TCP ping tells the two apart,
+// because a running kernel accepts or refuses connections whatever state its
+// processes are in. See resubmit/DESIGN.md.
 
 const (
-	pingInterval = 500 * time.Millisecond // it is also the timeout of a ping
-	pingsPerList = 10                     // rounds of pings after which the hosts are read from the state again
-	pollTimeout  = time.Second
-	// blockedAfter is how long pings must fail to count as blocked. By then, the connections to a dead member have ended too.
+	pingInterval     = 500 * time.Millisecond // also the timeout for each ping
+	roundsPerRefresh = 10                     // ping rounds between reloads of the host list
+	pollTimeout      = time.Second
+	// blockedAfter is how long pings must fail before they're considered
+	// blocked. It's long enough that a dead member's other connections will
+	// have dropped too.
 	blockedAfter = 30 * time.Second
 )
 
-// Detector is the failure detector for the hosts of copies. It runs on each voter, also on a witness, and needs no leader,
-// because the leader's host may be the dead one. The exported fields must be set before any method is called.
+// Detector is a failure detector for the hosts that run database copies. It
+// runs on every voter, including witnesses, and works without a leader, since
+// the dead host may be the leader's.
+//
+// Set the exported fields before calling any methods. The methods are safe for
+// concurrent use.
 type Detector struct {
 	Self     mail.MemberID
 	State    *fsm.FSM
 	Caller   link.Caller
 	Manager  *resubmit.Manager
 	Pressure func() resubmit.Pressure
-	// Ping opens and closes a TCP connection to an address, or to the contact of a member.
+	// Ping opens and closes a TCP connection to addr, which is either host:port
+	// or a member's contact (ID@ADDRESS).
 	Ping func(ctx context.Context, addr string) error
 
 	mu         sync.Mutex
-	watch      *resubmit.Watch // nil until Run
+	watch      *resubmit.Watch // nil until Run is called
 	histories  map[mail.MemberID]pingHistory
-	majorityAt time.Time // start of the last round in which a majority of the voters has answered
+	majorityAt time.Time // start of the last round in which a majority of the voters responded
 }
 
-// host is the host of another member.
+// host holds the addresses at which another member's host can be pinged.
 type host struct {
 	contact  string
-	copyAddr string // host and port of a copy on this host; empty if there is none
+	copyAddr string // host:port of a database copy on this host, if any
 }
 
-// pingHistory sums up the pings of a host. Its durations add up rounds instead of reading a clock, so that a member
-// that was paused itself suspects no other host.
+// pingHistory summarizes a host's recent ping failures. The durations are
+// accumulated one round at a time rather than read from a clock, so a member
+// that was itself paused won't suspect the others when it resumes.
 type pingHistory struct {
-	silentFor  time.Duration // no port of the host has answered, while a majority has
-	failingFor time.Duration // the cluster port has accepted no ping
+	silentFor  time.Duration // no response on any port, counting only rounds that reached a majority
+	failingFor time.Duration // no successful ping to the cluster port
 }
 
-// Run pings the hosts until ctx ends. watch has the findings of this member about the copies.
+// Run pings the hosts until ctx is done. watch supplies the probe results that
+// are sent with this member's votes.
 func (d *Detector) Run(ctx context.Context, watch *resubmit.Watch) {
 	d.mu.Lock()
 	d.watch = watch
@@ -67,16 +79,18 @@ func (d *Detector) Run(ctx context.Context, watch *resubmit.Watch) {
 
 	for ctx.Err() == nil {
 		hosts := d.listHosts()
-		for range pingsPerList {
-			began := time.Now()
+		for range roundsPerRefresh {
+			start := time.Now()
 			d.pingAll(ctx, hosts)
-			await.Sleep(ctx, pingInterval-time.Since(began))
+			await.Sleep(ctx, pingInterval-time.Since(start))
 		}
 	}
 }
 
-// listHosts returns the hosts of copies, and those of the voters, which show whether this member is cut off itself.
-// It returns none if no database could use the result.
+// listHosts returns the hosts to ping: those that run database copies, plus the
+// voters, whose responses show whether this member is itself partitioned. It
+// returns nil if this member isn't a voter, or if no database with multiple
+// copies has one on a member's host.
 func (d *Detector) listHosts() map[mail.MemberID]host {
 	v := d.State.View()
 	defer v.Close()
@@ -95,36 +109,37 @@ func (d *Detector) listHosts() map[mail.MemberID]host {
 	}
 
 	s := v.Settings()
-	if len(copyAddrs) == 0 || !s.Voter(d.Self) {
+	if len(copyAddrs) == 0 || !s.IsVoter(d.Self) {
 		return nil
 	}
 
 	hosts := map[mail.MemberID]host{}
 	for _, m := range s.Members {
-		if addr, hasCopy := copyAddrs[m.ID]; m.ID != d.Self && (hasCopy || s.Voter(m.ID)) {
+		if addr, hasCopy := copyAddrs[m.ID]; m.ID != d.Self && (hasCopy || s.IsVoter(m.ID)) {
 			hosts[m.ID] = host{contact: m.Contact(), copyAddr: addr}
 		}
 	}
 	return hosts
 }
 
-// pingAll runs one round of pings, and records the results.
+// pingAll runs one round of pings and updates the histories.
 func (d *Detector) pingAll(ctx context.Context, hosts map[mail.MemberID]host) {
-	began, s := time.Now(), d.State.Settings()
+	start, s := time.Now(), d.State.Settings()
 	ctx, cancel := context.WithTimeout(ctx, pingInterval)
 	defer cancel()
 
-	answered, accepted := map[mail.MemberID]bool{d.Self: true}, map[mail.MemberID]bool{}
+	responded, accepted := map[mail.MemberID]bool{d.Self: true}, map[mail.MemberID]bool{}
 	ping := func(id mail.MemberID, addr string) {
 		err := d.Ping(ctx, addr)
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		answered[id] = answered[id] || err == nil || errors.Is(err, syscall.ECONNREFUSED)
+		responded[id] = responded[id] || err == nil || errors.Is(err, syscall.ECONNREFUSED)
 		accepted[id] = accepted[id] || err == nil && addr == hosts[id].contact
 	}
 
-	// A firewall or a full listen backlog may silence only the cluster port. So a suspect is also pinged at the port of its
-	// copy, except by a witness, which has no access to mailbox servers.
+	// A firewall or full listen backlog could silence just the cluster port, so
+	// also ping a silent host on its copy's port. Witnesses skip this because
+	// they don't have access to the mailbox servers.
 	self := s.Member(d.Self)
 	mayPingCopies := self != nil && !self.Witness
 	var pings sync.WaitGroup
@@ -138,9 +153,9 @@ func (d *Detector) pingAll(ctx context.Context, hosts map[mail.MemberID]host) {
 
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	reachesMajority := isMajority(s.Boundary.Voters, answered)
+	reachesMajority := isMajority(s.Boundary.Voters, responded)
 	if reachesMajority {
-		d.majorityAt = began
+		d.majorityAt = start
 	}
 
 	histories := map[mail.MemberID]pingHistory{}
@@ -149,7 +164,7 @@ func (d *Detector) pingAll(ctx context.Context, hosts map[mail.MemberID]host) {
 		switch {
 		case accepted[id]:
 			continue
-		case answered[id]:
+		case responded[id]:
 			h.silentFor = 0
 		case reachesMajority:
 			h.silentFor += pingInterval
@@ -165,22 +180,28 @@ func isMajority(voters []mail.MemberID, members map[mail.MemberID]bool) bool {
 	return len(counted) > len(voters)/2
 }
 
-// SilentFor returns for how long the host of a member has not answered the pings of this member. It is zero if the host answers.
+// SilentFor returns how long the given member's host has gone without
+// responding to our pings, or zero if it's responding. A refused connection
+// counts as a response.
 func (d *Detector) SilentFor(id mail.MemberID) time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.histories[id].silentFor
 }
 
-// IsBlocked reports whether the pings of a member have long been dropped or refused. That is a fault if the member is connected.
+// IsBlocked reports whether pings to a member's cluster port have been dropped
+// or refused for at least 30 seconds. If the member is otherwise connected,
+// that indicates a configuration problem, such as a firewall rule.
 func (d *Detector) IsBlocked(id mail.MemberID) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.histories[id].failingFor >= blockedAfter
 }
 
-// hostVote is a voter's answer to the question whether a host is dead. It comes with the voter's findings, because a new leader
-// must know at once which copies work, and the next report may be seconds away.
+// hostVote is a voter's verdict on whether a host is dead. A vote for dead
+// includes the voter's latest probe results, because a new leader needs to know
+// right away which copies are working, and the next regular report may be
+// seconds away.
 type hostVote struct {
 	IsDead   bool     `json:"dead"`
 	Findings findings `json:"findings"`
@@ -188,7 +209,8 @@ type hostVote struct {
 
 var hostVoteMethod = link.Method[mail.MemberID, hostVote]{Kind: 0x39}
 
-// HandleRequests lets the leader ask for the vote of this member.
+// HandleRequests registers the RPC handler that the leader calls to get this
+// member's vote.
 func (d *Detector) HandleRequests(mux link.Mux) {
 	hostVoteMethod.Handle(mux, func(_ context.Context, _ pki.Identity, id mail.MemberID) (hostVote, error) {
 		return d.voteOn(id), nil
@@ -206,12 +228,14 @@ func (d *Detector) voteOn(id mail.MemberID) hostVote {
 	return hostVote{IsDead: true, Findings: findings{Copies: watch.Findings(), Pressure: d.Pressure()}}
 }
 
-// ConfirmDead polls the voters, and reports whether a majority finds the host of a member dead. The leader calls it.
+// ConfirmDead polls the voters and reports whether a majority consider the
+// given member's host dead. It passes their probe results on to d.Manager. It's
+// called on the leader, and blocks for up to a second.
 func (d *Detector) ConfirmDead(id mail.MemberID) bool {
 	s := d.State.Settings()
 	contacts := map[mail.MemberID]string{}
 	for _, m := range s.Members {
-		if m.ID != d.Self && s.Voter(m.ID) && d.SilentFor(m.ID) == 0 {
+		if m.ID != d.Self && s.IsVoter(m.ID) && d.SilentFor(m.ID) == 0 {
 			contacts[m.ID] = m.Contact()
 		}
 	}

@@ -15,44 +15,52 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Inventories asks the copies of a mailbox database which mail they have. After a failover, the new active copy
-// may lack the latest mail. The answer (an inventory) shows what is missing, so that nothing else is delivered twice.
+// Inventories looks up which messages a mailbox already has in a given database
+// copy. After a failover, the newly active copy may be missing recent mail. An
+// inventory shows exactly what's missing, so that nothing else is delivered
+// twice.
 type Inventories struct {
 	State  *fsm.FSM
-	Reader *inventory.Reader // remembers for each server why it could not be asked
+	Reader *inventory.Reader // also tracks each server's last failure
 }
 
-// Read returns the messages that a mailbox has in a copy, as a map from the queue ID to a folder with the message. It includes
-// all messages that were accepted at since or later. If the copy is a Maildir, it is read directly, otherwise by IMAP.
+// Read returns the inventory of a mailbox in copy c, mapping each message's
+// queue ID to a folder that contains it. It covers at least the messages
+// accepted at or after since. Maildir copies are read directly, and others over
+// IMAP.
+//
+// If some folders can't be read, Read returns a partial inventory along with an
+// error.
 func (in *Inventories) Read(ctx context.Context, c tables.Copy, mailbox string, since mail.Time) (map[mail.ID]string, error) {
 	if dir, ok := strings.CutPrefix(c.Addr, maildir.Scheme+":"); ok {
 		return maildir.ListMessages(dir, mailbox, since)
 	}
-	found, err := in.Reader.ReadQuietly(ctx, c.IMAP, mailbox, since)
+	found, err := in.Reader.ReadUntracked(ctx, c.IMAP, mailbox, since)
 	if err != nil {
 		return nil, err
 	}
 	return found.Folders, found.Unreadable
 }
 
-// Times between two logins that test whether a copy can be asked by IMAP.
+// Intervals between IMAP test logins.
 const (
-	imapProbeInterval = 30 * time.Minute // each login writes two lines into the log of Dovecot
+	imapProbeInterval = 30 * time.Minute // kept long because each login adds two lines to Dovecot's log
 	imapRetryInterval = 10 * time.Second // after a failure
 )
 
-// ProbeIMAP logs in at each copy now and then, so that status reports a wrong password before a failover needs it.
-// The result has no influence on the health of the copy.
+// ProbeIMAP periodically logs in to each copy's IMAP server until ctx is done,
+// so that a wrong password shows up in the status before a failover depends on
+// it. The results don't affect the copy's health.
 func (in *Inventories) ProbeIMAP(ctx context.Context) {
-	succeeded := map[string]time.Time{} // by address
+	lastSuccess := map[string]time.Time{} // last successful login, by IMAP address
 	for await.Sleep(ctx, imapRetryInterval) {
-		for _, c := range in.findIMAPCopies() {
-			if time.Since(succeeded[c.IMAP]) < imapProbeInterval && in.Reader.Failure(c.IMAP) == nil {
+		for _, c := range in.imapCopies() {
+			if time.Since(lastSuccess[c.IMAP]) < imapProbeInterval && in.Reader.Failure(c.IMAP) == nil {
 				continue
 			}
 			for _, mailbox := range c.mailboxes {
 				if in.testIMAP(ctx, c, mailbox) == nil {
-					succeeded[c.IMAP] = time.Now()
+					lastSuccess[c.IMAP] = time.Now()
 					break
 				}
 			}
@@ -60,38 +68,39 @@ func (in *Inventories) ProbeIMAP(ctx context.Context) {
 	}
 }
 
-// testIMAP logs in for a mailbox. On the active copy it also opens the folders, which shows a wrong ACL.
+// testIMAP tries logging in to a mailbox. On the active copy, it also opens the
+// folders to catch ACL problems.
 func (in *Inventories) testIMAP(ctx context.Context, c imapCopy, mailbox string) error {
 	if !c.isActive {
 		return in.Reader.TestLogin(ctx, c.IMAP, mailbox)
 	}
 	_, now := in.State.Applied()
-	nextWeek := now.Add(7 * 24 * time.Hour) // so that no message is read
+	nextWeek := now.Add(7 * 24 * time.Hour) // a future cutoff, so that no messages are fetched
 	_, err := in.Reader.Read(ctx, c.IMAP, mailbox, nextWeek)
 	return err
 }
 
-// FindIMAPFaults describes the copies that this member cannot ask by IMAP.
-func (in *Inventories) FindIMAPFaults() (faults []string) {
-	for _, c := range in.findIMAPCopies() {
+// IMAPFaults describes each healthy copy that this member is unable to query over IMAP.
+func (in *Inventories) IMAPFaults() (faults []string) {
+	for _, c := range in.imapCopies() {
 		if err := in.Reader.Failure(c.IMAP); err != nil {
 			faults = append(faults, fmt.Sprintf("cannot check copy %s of %s for existing messages, "+
 				"so resubmitted mail will be delayed by %s and may be duplicated: %v",
-				c.Name, c.database, mail.FormatDuration(inventory.WaitMax), err))
+				c.Name, c.database, mail.FormatDuration(inventory.MaxWait), err))
 		}
 	}
 	return faults
 }
 
-// imapCopy is a healthy copy with an IMAP address.
+// imapCopy is a healthy copy that has an IMAP address.
 type imapCopy struct {
 	tables.Copy
 	database  string
 	isActive  bool
-	mailboxes []string // with which the login can be tested
+	mailboxes []string // candidates for a test login
 }
 
-func (in *Inventories) findIMAPCopies() (copies []imapCopy) {
+func (in *Inventories) imapCopies() (copies []imapCopy) {
 	v := in.State.View()
 	defer v.Close()
 	for d := range v.Databases() {
@@ -109,14 +118,15 @@ func (in *Inventories) findIMAPCopies() (copies []imapCopy) {
 	return copies
 }
 
-// sampleMailboxes returns a few mailboxes of a database. It takes them from the oldest deliveries, because a
-// replica may not have new mailboxes yet.
+// sampleMailboxes returns a few of d's mailboxes. It takes them from the oldest
+// deliveries in the Safety Net, because newer mailboxes may not have been
+// replicated to every copy yet.
 func sampleMailboxes(v *tables.View, d tables.Database) (mailboxes []string) {
-	const wanted, deliveriesMax = 3, 30
+	const wanted, maxDeliveries = 3, 30
 	n := 0
 	for x := range v.SafetyNet(d.Name, 0, 0) {
 		n++
-		if n > deliveriesMax || len(mailboxes) == wanted {
+		if n > maxDeliveries || len(mailboxes) == wanted {
 			break
 		}
 		if m, ok := v.Message(x.ID); ok && !slices.Contains(mailboxes, m.Recipients[x.Recipient].Address) {

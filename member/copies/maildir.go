@@ -8,12 +8,12 @@ import (
 	"mailraft/fsm/tables"
 )
 
-// MayCreateMaildir reports whether the directory of a Maildir copy may be created. This
-// is allowed only until the copy was healthy for the first time. If the directory is
-// missing after that, its disk is probably not mounted, and mail must not be
-// delivered to an empty directory in its place.
+// MayCreateMaildir reports whether path is the directory of a Maildir copy that
+// has never been healthy, and can therefore be created.
 //
-// A path that no copy has is never created.
+// If the directory goes missing after the copy has been in use, its disk
+// probably isn't mounted. Creating it would cause mail to be delivered to an
+// empty directory instead of the real mailboxes.
 func MayCreateMaildir(state *fsm.FSM, path string) bool {
 	v := state.View()
 	defer v.Close()

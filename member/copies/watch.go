@@ -1,12 +1,18 @@
-// Package copies watches the mailbox servers from one member, so that the boundary can fail over when a server dies.
-// The package tells package resubmit which copies to probe, and sends the findings to the leader. It also checks that
-// each copy can be asked by IMAP. Its Detector pings the hosts, so that a dead host is noticed sooner than a dead program.
+// Package copies monitors mailbox database copies from one member's point of
+// view, so that the cluster can fail over when a mailbox server dies. It only
+// gathers evidence. The leader decides whether a copy is healthy, based on
+// reports from a majority of the members.
 //
-// The package decides nothing. Whether a copy is healthy is decided by the leader, from the findings of a majority.
+// [NewWatch] sets up the health checks and reports their results (findings) to
+// the leader. [Detector] pings the servers' hosts, so that a dead host can be
+// failed over sooner than an unresponsive process. [Inventories] looks up which
+// messages a copy already has, and verifies that its IMAP login works.
 //
-// There are two checks. A probe only asks whether a server answers. A test delivers a message to the test mailbox of
-// the database, because a server can answer and still store nothing. The leader asks for tests of the "suspects": the
-// databases for which the results of deliveries (signs) suggest this.
+// There are two kinds of health check. A probe only checks that the server
+// responds. A test delivers a message to the database's test mailbox, to catch
+// a server that responds but can't store mail. The leader requests tests for
+// "suspects", the databases whose recent delivery results (signs) suggest that
+// problem.
 package copies
 
 import (
@@ -26,41 +32,43 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// WatchConfig contains what a watch needs from its member.
+// WatchConfig holds the dependencies for NewWatch.
 type WatchConfig struct {
 	Self       mail.MemberID
 	State      *fsm.FSM
-	Leader     func() (id mail.MemberID, addr string) // id is zero if there is no leader
+	Leader     func() (id mail.MemberID, addr string) // id is 0 if there's no leader
 	Caller     link.Caller
-	Manager    *resubmit.Manager // receives the findings while this member is the leader
+	Manager    *resubmit.Manager // receives the findings directly while this member is the leader
 	Pressure   func() resubmit.Pressure
 	Deliverer  *deliver.Deliverer
-	Transports map[string]deliver.Transport // by the scheme of the address
+	Transports map[string]deliver.Transport // keyed by address scheme
 	Logger     hclog.Logger
 }
 
-// NewWatch returns the watch that probes all copies of all databases, if their transport supports that.
+// NewWatch returns a watch that checks every database copy whose transport
+// supports probing, and reports its findings to the leader. The caller must run
+// it.
 func NewWatch(c WatchConfig) *resubmit.Watch {
 	return &resubmit.Watch{
 		Targets: func() ([]resubmit.Target, time.Duration) {
 			return c.targets(), c.State.Settings().Params.FailoverAfter
 		},
-		Probe:    func(ctx context.Context, addr string) error { return deliver.Probe(ctx, c.Transports, addr) },
-		Test:     c.sendTest,
-		Send:     c.sendFindings,
-		Returned: c.Deliverer.ProbeNow,
-		Logger:   c.Logger,
+		Probe:     func(ctx context.Context, addr string) error { return deliver.Probe(ctx, c.Transports, addr) },
+		Test:      c.sendTest,
+		Send:      c.sendFindings,
+		OnRecover: c.Deliverer.ProbeNow,
+		Logger:    c.Logger,
 	}
 }
 
-// targets returns the copies that can be probed. A witness probes none, and a new member waits until it knows that it
-// is no witness.
+// targets returns the copies to probe. Witnesses don't probe, so it returns nil
+// on a witness, or on a new member that doesn't know yet whether it is one.
 func (w WatchConfig) targets() (list []resubmit.Target) {
 	if self := w.State.Settings().Member(w.Self); self == nil || self.Witness {
 		return nil
 	}
 
-	signs := w.Deliverer.Signs()
+	signs := w.Deliverer.StorageSigns()
 	v := w.State.View()
 	defer v.Close()
 	for d := range v.Databases() {
@@ -90,29 +98,32 @@ func (w WatchConfig) targets() (list []resubmit.Target) {
 	return list
 }
 
-// sendTest sends a test message to a copy, and returns the result and the reply.
+// sendTest delivers a test message to a copy and returns the outcome and the
+// server's reply.
 func (w WatchConfig) sendTest(ctx context.Context, t resubmit.Target) (resubmit.TestResult, string) {
-	a := w.Deliverer.SendTest(ctx, deliver.CopyID{Database: t.Database, Addr: t.Addr}, t.TestMailbox)
+	result := w.Deliverer.SendTest(ctx, deliver.CopyID{Database: t.Database, Addr: t.Addr}, t.TestMailbox)
 	switch {
-	case a.Reply.Code/100 == 2:
-		return resubmit.TestStored, a.Reply.String()
-	case a.BlamesServer():
-		return resubmit.TestRefused, a.Reply.String()
+	case result.Reply.Code/100 == 2:
+		return resubmit.TestStored, result.Reply.String()
+	case result.BlamesServer():
+		return resubmit.TestRejected, result.Reply.String()
 	}
-	return resubmit.TestUnclear, a.Reply.String()
+	return resubmit.TestInconclusive, result.Reply.String()
 }
 
-// findings are what a member reports to the leader: the health of the database
-// copies, and its own back pressure.
+// findings is a member's report to the leader, containing its health check
+// results and its own back pressure.
 type findings struct {
 	Copies   []resubmit.Finding `json:"copies"`
 	Pressure resubmit.Pressure  `json:"pressure"`
 }
 
-// findingsMethod reports to the leader, and returns the databases that must be tested.
+// findingsMethod is the RPC that sends findings to the leader. The response
+// lists the databases to test.
 var findingsMethod = link.Method[findings, []string]{Kind: 0x28}
 
-// sendFindings reports to the leader, which replies with the databases that must be tested.
+// sendFindings reports to the leader and returns the names of the databases
+// that it wants tested.
 func (w WatchConfig) sendFindings(ctx context.Context, found []resubmit.Finding) (suspects []string, err error) {
 	leader, addr := w.Leader()
 	switch leader {
@@ -125,7 +136,8 @@ func (w WatchConfig) sendFindings(ctx context.Context, found []resubmit.Finding)
 	return findingsMethod.Call(ctx, w.Caller, addr, findings{Copies: found, Pressure: w.Pressure()})
 }
 
-// HandleFindings passes the findings of other members to the manager. Only the leader uses them.
+// HandleFindings registers the RPC handler that passes other members' findings
+// to manager. They're only acted on while this member is the leader.
 func HandleFindings(mux link.Mux, manager *resubmit.Manager) {
 	findingsMethod.Handle(mux, func(_ context.Context, peer pki.Identity, f findings) ([]string, error) {
 		if peer.Role != pki.RoleMember {

@@ -20,18 +20,22 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Archive is a data directory that is not in use, opened for reading. "mailraft salvage" uses it to rescue mail
-// that only this directory has. So it can be opened even if no member may start with it any more.
+// Archive is a read-only view of a stopped member's data directory. "mailraft
+// salvage" uses it to rescue mail that exists nowhere else, so it can be opened
+// even if the directory has been marked unusable.
 type Archive struct {
-	State   tables.Tables  // as if the whole log was applied
-	Content *content.Store // nil if the directory has no content
-	// Damage is the first error of reading State. Reads return no errors, and only leave out the rows that they
-	// cannot read. So the caller must look here after it has read.
+	State   tables.Tables  // the state with the entire log applied
+	Content *content.Store // nil if there's no content directory
+	// Damage is the first error encountered while reading State. Reads skip
+	// corrupt rows instead of failing, so callers must check Damage after
+	// reading.
 	Damage  error
 	closers []func()
 }
 
-// OpenArchive opens a data directory, and applies the whole log in memory. It changes nothing.
+// OpenArchive locks the data directory dir and applies its entire log in
+// memory, without modifying anything on disk. It can succeed even if the state
+// is corrupt; see [Archive.Damage]. The caller must close the archive.
 func OpenArchive(dir string, log hclog.Logger) (_ *Archive, err error) {
 	a := &Archive{}
 	defer func() {
@@ -69,8 +73,8 @@ func OpenArchive(dir string, log hclog.Logger) (_ *Archive, err error) {
 	return a, nil
 }
 
-// openState sets a.State. It also applies entries that may not have been committed, because their messages may
-// exist nowhere else.
+// openState loads a.State. Entries that may never have been committed are
+// applied too, because this could be the only record of their messages.
 func (a *Archive) openState(dir string) error {
 	fatal := func(err error) { a.Damage = cmp.Or(a.Damage, err) }
 	db, err := state.OpenReadOnly(state.Options{
@@ -83,7 +87,7 @@ func (a *Archive) openState(dir string) error {
 		return err
 	}
 	a.closers = append(a.closers, func() { _ = db.Close() })
-	hole := a.Damage // commits are missing, but all rows can be read
+	openErr := a.Damage // if set, some commits were lost, but every row is readable
 
 	machine := fsm.New(db, fatal, hclog.NewNullLogger())
 	if err := checkFormat(machine); err != nil {
@@ -103,10 +107,10 @@ func (a *Archive) openState(dir string) error {
 		}
 	}
 
-	// Apply the entries that the state lacks, but stop at any further damage.
-	var end func()
-	a.State, end = machine.Preview(func(yield func(*raft.Log) bool) {
-		for i := at + 1; i <= last && a.Damage == hole; i++ {
+	// Apply the rest of the log, stopping if we hit any new corruption.
+	var release func()
+	a.State, release = machine.Preview(func(yield func(*raft.Log) bool) {
+		for i := at + 1; i <= last && a.Damage == openErr; i++ {
 			var l raft.Log
 			if err := log.GetLog(i, &l); err != nil {
 				fatal(fmt.Errorf("read entry %d: %w", i, err))
@@ -115,15 +119,15 @@ func (a *Archive) openState(dir string) error {
 			}
 		}
 	})
-	a.closers = append(a.closers, end)
+	a.closers = append(a.closers, release)
 
-	if a.Damage == hole {
-		return nil // the caller decides whether the rows that are left will do
+	if a.Damage == openErr {
+		return nil // let the caller decide whether an incomplete state is good enough
 	}
 	return a.Damage
 }
 
-// Close closes the directory.
+// Close closes the stores and unlocks the directory.
 func (a *Archive) Close() {
 	for _, f := range slices.Backward(a.closers) {
 		f()

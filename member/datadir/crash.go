@@ -7,14 +7,15 @@ import (
 	"runtime/debug"
 )
 
-// crashFile receives the report of the Go runtime when the process crashes, for
-// example by a panic or because it is out of memory. It stays empty if the process is
-// killed from outside. So the next process can tell a crash, which a message may have caused, from a
-// kill; see InFlight.
+// crashFile receives the Go runtime's report when the process crashes, for
+// example from a panic or a failed allocation. It remains empty if the process
+// is killed by a signal such as SIGKILL. This lets the next process distinguish
+// a crash, which a poison message may have caused, from a kill. See [InFlight].
 const crashFile = "crash"
 
-// OpenCrashReport makes the runtime write crash reports into dir. If the last process has
-// left a report, OpenCrashReport keeps it and returns its path in last.
+// OpenCrashReport directs the runtime's crash output to a file in dir. If the
+// previous process crashed, its report is renamed and the new path is returned
+// in last. Otherwise last is empty.
 func OpenCrashReport(dir string) (last string, err error) {
 	path := filepath.Join(dir, crashFile)
 	if info, err := os.Stat(path); err == nil && info.Size() > 0 {
@@ -27,7 +28,7 @@ func OpenCrashReport(dir string) (last string, err error) {
 	if err != nil {
 		return "", fmt.Errorf("create crash report file: %w", err)
 	}
-	defer f.Close() // the runtime has duplicated the file descriptor
+	defer f.Close() // SetCrashOutput duplicates the file descriptor
 	if err := debug.SetCrashOutput(f, debug.CrashOptions{}); err != nil {
 		return "", fmt.Errorf("set crash report file: %w", err)
 	}

@@ -16,48 +16,56 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// The other members have all that is in the log and the state. So a member heals damage in either: it puts both aside,
-// keeps its identity and its content, and returns like a member whose disk was rolled back. This file changes the
-// directory. Package peering decides whether that is safe.
+// The log and state are fully replicated, so a member can recover from
+// corruption in either by moving both aside and fetching them again. We call
+// this healing. The member keeps its identity and message content, and catches
+// up as if its disk had been rolled back.
+//
+// This file handles the on-disk steps. Package peering decides when it's safe
+// to take them.
 
-// Healing records that the log and the state were put aside.
+// Healing is the on-disk record of a member's most recent healing.
 type Healing struct {
 	At     mail.Time `json:"at"`
 	Damage string    `json:"damage"`
-	Start  uint64    `json:"start"` // Identity.Starts of the process that did it
-	Term   uint64    `json:"term"`  // the highest that the other voters knew; the member must follow no older leader
-	Index  uint64    `json:"index"` // the end of the leader's log, which has all that the member has lost
+	Start  uint64    `json:"start"` // Identity.Starts of the process that healed
+	Term   uint64    `json:"term"`  // highest term known to the other voters; older leaders must not be followed
+	Index  uint64    `json:"index"` // leader's last log index, which covers everything the member lost
 }
 
 const (
-	// DirDamaged has the log and the state that were put aside, and links to the content of that time.
-	// "mailraft salvage" can read it like a data directory.
+	// DirDamaged holds the corrupt log and state, plus hard links to the
+	// content files that existed at the time. "mailraft salvage" can read it
+	// like a data directory.
 	DirDamaged = "damaged"
-	dirMoving  = "damaged.new"     // becomes DirDamaged when it has all three
-	dirLinking = "damaged.content" // gets the links before anything is moved
+	dirMoving  = "damaged.new"     // renamed to DirDamaged once it has the log, state and content
+	dirLinking = "damaged.content" // staging area for the hard links, filled before anything is moved
 
-	markDamaged = "damaged"         // a running member has found damage, which the next start may not read
-	markHealing = "healing"         // has a Healing whose files have not moved yet, so that a failed attempt does not count
-	markHealed  = "healed"          // has the last Healing
-	markRestart = "restart-to-heal" // has the time at which the member has last restarted in order to heal
+	markDamaged = "damaged"         // corruption found while running, which startup might not detect
+	markHealing = "healing"         // pending Healing; separate from markHealed so that a failed attempt doesn't count
+	markHealed  = "healed"          // most recent Healing
+	markRestart = "restart-to-heal" // time of the last restart to heal
 
-	healPause    = 7 * 24 * time.Hour // a disk that damages more within this time must be replaced
-	restartPause = time.Hour          // between two restarts in order to heal, because each one that fails may interrupt mail
+	minHealInterval    = 7 * 24 * time.Hour // a disk that's corrupted again this soon must be replaced
+	minRestartInterval = time.Hour          // between restarts to heal, since each failed attempt can interrupt mail
 )
 
-// IsDamage reports whether an error is due to damage in the log or the state.
+// IsDamage reports whether err was caused by a corrupt log or state, or by a
+// mismatch between the two.
 func IsDamage(err error) bool {
 	return errors.Is(err, state.ErrDamaged) || errors.Is(err, raftlog.ErrDamaged) || errors.Is(err, raftlog.ErrMismatch)
 }
 
-// RecordDamage tells the next start about an error that ends the process, if the error is due to damage.
+// RecordDamage saves a fatal error for the next process to retrieve with
+// [Identity.KnownDamage]. It does nothing unless [IsDamage] is true for err.
 func (id *Identity) RecordDamage(err error) {
 	if IsDamage(err) {
-		_ = id.SetMark(markDamaged, err.Error()) // without the mark, the next process finds the damage again
+		_ = id.SetMark(markDamaged, err.Error()) // best effort; otherwise the next process will rediscover it
 	}
 }
 
-// KnownDamage returns the damage that opening the stores may not show, or nil.
+// KnownDamage returns the error saved by [Identity.RecordDamage], or nil. The
+// stores may open successfully despite this corruption.
 func (id *Identity) KnownDamage() error {
 	if text, ok := id.Mark(markDamaged); ok {
 		return errors.New(text)
@@ -65,7 +73,9 @@ func (id *Identity) KnownDamage() error {
 	return nil
 }
 
-// LastHealing returns the zero value if the member has never healed itself, or if it has caught up long ago.
+// LastHealing returns the most recent healing. It returns the zero value if the
+// member has never healed, or if [Identity.ExpireHealing] has removed the
+// record. If the record is corrupt, the error wraps [ErrIdentityDamaged].
 func (id *Identity) LastHealing() (h Healing, err error) {
 	if text, ok := id.Mark(markHealed); ok {
 		if err := unmarshalChecked([]byte(text), &h); err != nil {
@@ -75,44 +85,55 @@ func (id *Identity) LastHealing() (h Healing, err error) {
 	return h, nil
 }
 
-// isRecent reports whether the healing is less than a time ago. It is not if the clock was wrong by more than that.
+// isRecent reports whether h happened within the given duration of now. A time
+// in the future counts too, as long as the clock error is smaller than the
+// duration.
 func (h Healing) isRecent(within time.Duration) bool {
 	return h.At != 0 && cluster.WallNow().Sub(h.At).Abs() < within
 }
 
-// MayHeal returns why the member must not put its log and its state aside, or nil.
-func (id *Identity) MayHeal() error {
-	if _, waits := id.Mark(MarkWaiting); waits {
+// CheckCanHeal returns an error if the member isn't allowed to heal, because
+// it's waiting for an administrator, has healed in the last week, or hasn't
+// caught up since it last healed. It doesn't check whether the other members
+// have a quorum.
+func (id *Identity) CheckCanHeal() error {
+	if _, waiting := id.Mark(MarkWaiting); waiting {
 		return errors.New("it is waiting for an administrator")
 	}
 	h, err := id.LastHealing()
-	if _, isRolledBack := id.Mark(MarkRolledBack); h.isRecent(healPause) || h.At != 0 && isRolledBack {
+	if _, isRolledBack := id.Mark(MarkRolledBack); h.isRecent(minHealInterval) || h.At != 0 && isRolledBack {
 		return fmt.Errorf("it already repaired corruption at %s, so its disk is unreliable", h.At)
 	}
 	return err
 }
 
-// RecordRestartToHeal records that the member restarts now in order to heal.
+// RecordRestartToHeal records that the member is about to restart in order to heal.
 func (id *Identity) RecordRestartToHeal() error {
 	return id.SetMark(markRestart, strconv.FormatInt(int64(cluster.WallNow()), 10))
 }
 
-// HasJustRestartedToHeal reports whether such a restart is too recent for another one.
-func (id *Identity) HasJustRestartedToHeal() bool {
+// RecentlyRestartedToHeal reports whether the member restarted to heal within
+// the last hour, in which case it shouldn't try again yet.
+func (id *Identity) RecentlyRestartedToHeal() bool {
 	text, _ := id.Mark(markRestart)
 	at, err := strconv.ParseInt(text, 10, 64)
-	return err == nil && cluster.WallNow().Sub(mail.Time(at)).Abs() < restartPause
+	return err == nil && cluster.WallNow().Sub(mail.Time(at)).Abs() < minRestartInterval
 }
 
-// Heal puts the log and the state aside. The stores must be closed. If the process ends meanwhile, either nothing
-// has moved, or FinishHealing moves the rest.
+// Heal moves the log and state to [DirDamaged] and marks the member as rolled
+// back. It sets h.At and h.Start before saving h. The stores must be closed,
+// and [Identity.CheckCanHeal] must have succeeded.
+//
+// Heal is crash-safe: either nothing has been moved, or
+// [Identity.FinishHealing] will complete the move.
 func (id *Identity) Heal(c *config.Config, fs vfs.FS, h Healing) error {
 	h.At, h.Start = cluster.WallNow(), id.Starts
 	text, err := marshalChecked(h)
 	if err != nil {
 		return err
 	}
-	// The state of an earlier healing is of no use, because MayHeal has shown that the member has caught up since.
+	// Files from an earlier healing can be deleted, because CheckCanHeal has
+	// confirmed that the member caught up afterwards.
 	if err := errors.Join(fs.RemoveAll(c.Path(DirDamaged)), id.SetMark(MarkRolledBack, "its log or state was corrupt")); err != nil {
 		return err
 	}
@@ -128,8 +149,9 @@ func (id *Identity) Heal(c *config.Config, fs vfs.FS, h Healing) error {
 	return id.FinishHealing(c, fs)
 }
 
-// linkContent gives each file of the content a second name. The member deletes content that its new state does not
-// need, but the old state may need it if the other members lose their disks.
+// linkContent hard-links the content files into dirLinking. After healing, the
+// member deletes any content that its new state doesn't reference. The links
+// keep it available for salvage in case the other members lose their disks.
 func linkContent(c *config.Config, fs vfs.FS) error {
 	if err := errors.Join(fs.RemoveAll(c.Path(dirLinking)), fs.MkdirAll(c.Path(dirLinking), 0o700)); err != nil {
 		return err
@@ -139,7 +161,7 @@ func linkContent(c *config.Config, fs vfs.FS) error {
 		return err
 	}
 	for _, name := range names {
-		if name == "LOCK" { // two names of one lock would keep salvage out
+		if name == "LOCK" { // sharing the running member's lock would block salvage
 			continue
 		}
 		if err := fs.Link(c.Path(DirContent, name), c.Path(dirLinking, name)); err != nil {
@@ -149,7 +171,8 @@ func linkContent(c *config.Config, fs vfs.FS) error {
 	return syncDir(fs, c.Path(dirLinking))
 }
 
-// FinishHealing moves the log and the state, if Heal has begun to. It must be called before the stores are opened.
+// FinishHealing completes the move started by [Identity.Heal], and does nothing
+// if there isn't one in progress. It must be called before opening the stores.
 func (id *Identity) FinishHealing(c *config.Config, fs vfs.FS) error {
 	if _, err := fs.Stat(c.Path(dirMoving)); errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -186,10 +209,11 @@ func syncDir(fs vfs.FS, path string) error {
 	return errors.Join(dir.Sync(), dir.Close())
 }
 
-// ForgetHealing deletes what was put aside, because it has personal data. That happens a week after the healing, and
-// only if the member has caught up, which shows that the boundary has all that was committed.
-func (id *Identity) ForgetHealing(c *config.Config) error {
-	if h, _ := id.LastHealing(); h.At == 0 || id.MayHeal() != nil {
+// ExpireHealing deletes [DirDamaged], which contains personal data, and the
+// record of the healing. It does nothing until a week has passed and the member
+// has caught up, which proves that the cluster has every committed entry.
+func (id *Identity) ExpireHealing(c *config.Config) error {
+	if h, _ := id.LastHealing(); h.At == 0 || id.CheckCanHeal() != nil {
 		return nil
 	}
 	if err := os.RemoveAll(c.Path(DirDamaged)); err != nil {
@@ -198,8 +222,10 @@ func (id *Identity) ForgetHealing(c *config.Config) error {
 	return id.ClearMark(markHealed)
 }
 
-// DescribeDamage returns notices about damage in the log or the state, each with its remedy. The remedy depends on the
-// number of voters, because a member heals only while the others have a quorum without it.
+// DescribeDamage returns status notices about current corruption and any
+// healing in the last 24 hours, each with a suggested fix. The fix depends on
+// the number of voters in the cluster, because a member can only heal if the
+// others have a quorum without it.
 func (id *Identity) DescribeDamage(voters int) (notices []string) {
 	replace := mail.ShellCommand("mailraft boundary token --replace", id.Name)
 	if h, _ := id.LastHealing(); h.isRecent(24 * time.Hour) {
@@ -212,20 +238,20 @@ func (id *Identity) DescribeDamage(voters int) (notices []string) {
 		return notices
 	}
 
-	var remedy string
-	switch reason := id.MayHeal(); {
+	var hint string
+	switch reason := id.CheckCanHeal(); {
 	case voters == 1:
-		remedy = `it is the only voter, so it cannot repair itself; run "mailraft snapshot save FILE", stop the member, ` +
+		hint = `it is the only voter, so it cannot repair itself; run "mailraft snapshot save FILE", stop the member, ` +
 			`move its data directory aside, run "mailraft snapshot restore FILE" with this backup or an older one, and salvage its mail`
 	case voters == 2:
-		remedy = `automatic repair is impossible with only two voters; stop both and run "mailraft boundary recover" on the other one; ` +
+		hint = `automatic repair is impossible with only two voters; stop both and run "mailraft boundary recover" on the other one; ` +
 			"then rejoin this member with an empty data directory and salvage its mail: " + replace
 	case reason != nil:
-		remedy = fmt.Sprintf("%v; replace it and salvage its mail: %s", reason, replace)
-	case id.HasJustRestartedToHeal():
-		remedy = "it will retry within an hour (see its log for the cause); if this persists, replace it and salvage its mail: " + replace
+		hint = fmt.Sprintf("%v; replace it and salvage its mail: %s", reason, replace)
+	case id.RecentlyRestartedToHeal():
+		hint = "it will retry within an hour (see its log for the cause); if this persists, replace it and salvage its mail: " + replace
 	default:
-		remedy = "it will repair itself once the other members have a quorum without it; start any that are down"
+		hint = "it will repair itself once the other members have a quorum without it; start any that are down"
 	}
-	return append(notices, fmt.Sprintf("could not repair its corrupt log or state (%v); %s", damage, remedy))
+	return append(notices, fmt.Sprintf("could not repair its corrupt log or state (%v); %s", damage, hint))
 }

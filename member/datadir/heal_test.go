@@ -7,8 +7,9 @@ import (
 	"mailraft/store/raftlog"
 )
 
-// With fewer than three voters, the other members never have a quorum without the damaged one.
-func TestRemedyForDamageFitsTheNumberOfVoters(t *testing.T) {
+// With fewer than three voters, the others can't form a quorum without the
+// corrupt member.
+func TestCorruptionAdviceDependsOnVoterCount(t *testing.T) {
 	id := &Identity{ID: 1, Name: "m1"}
 	if err := id.Create(t.TempDir(), nil); err != nil {
 		t.Fatal(err)

@@ -1,9 +1,14 @@
-// Package datadir opens what a member keeps in its data directory: its identity, and the
-// stores for state, content and log. It completes what a crash has interrupted, and
-// refuses a directory that must not be used any more. Verify checks a directory whose
-// member is not running.
+// Package datadir manages a member's data directory. It opens the files in it,
+// finishes operations that were interrupted by a crash, and rejects directories
+// that are no longer safe to use. It never connects to other members.
 //
-// It does not connect to other members.
+// Start with [Identity], which holds the member's ID, credentials and marker
+// files, and [Stores], which holds the Raft log, replicated state and message
+// content. [InFlight] tracks deliveries across restarts to detect poison
+// messages and restart loops.
+//
+// Tools that work on a stopped member use [Offline] to modify the directory,
+// [Archive] to read it, and [Verify] to check it for corruption.
 package datadir
 
 import (
@@ -27,55 +32,63 @@ import (
 	"mailraft/member/config"
 )
 
-// Identity identifies the member that a data directory belongs to. It is created
-// once, when the member founds or joins a boundary. If the data directory is lost,
-// the host can only join again as a new member.
+// Identity identifies the member that owns a data directory. It's created once,
+// when the member founds or joins a cluster. A host that loses its data
+// directory can only rejoin as a new member.
 //
-// All members of a boundary share one certificate authority (CA).
+// The member's certificate is issued by a certificate authority (CA) that the
+// whole cluster shares.
 type Identity struct {
 	ID       mail.MemberID `json:"queue_database_id"`
 	Name     string        `json:"name"`
 	Boundary string        `json:"boundary"`
 	Addr     string        `json:"address"`
-	Starts   uint64        `json:"starts"` // how often the member was started
-	// Witness repeats what the state says, because a new member opens its ports before it has the state.
+	Starts   uint64        `json:"starts"` // number of times the member has started
+	// Witness is duplicated from the replicated state, because a new member has
+	// to open its ports before it receives the state.
 	Witness bool `json:"witness,omitempty"`
-	// CAIndex is the log index at which the CA certificates in this directory were
-	// valid. A state that has not reached it contains older CAs, and must not be used
-	// to change them.
+	// CAIndex is the log index that this directory's CA certificates are
+	// current as of. A state that hasn't reached it has older CAs, and must not
+	// be used to update them.
 	CAIndex uint64 `json:"ca_index,omitempty"`
-	Layout  int    `json:"layout"` // of all files in the data directory, see checkLayout
+	Layout  int    `json:"layout"` // version of the directory's on-disk format; see checkLayout
 
 	dir         string
 	credentials *enroll.Credentials
 	secret      []byte
 }
 
-// Files in DIR/identity, beside those of package enroll.
+// Files in [IdentityDir]. Package enroll keeps its files there too.
 const (
-	FileSecret  = "boundary.secret" // decrypts the CA key in the state
-	FilePending = "pending.json"    // identity of a member that has asked to join, until it is admitted
-	FileFound   = "found.entry"     // first command of a new boundary, until it is applied
-	// FileAddresses has the addresses at which the other members were reached last.
+	FileSecret  = "boundary.secret" // decrypts the CA key in the replicated state
+	FilePending = "pending.json"    // identity of a member whose join request hasn't been accepted yet
+	FileFound   = "found.entry"     // a new cluster's first command, kept until it's applied
+	// FileAddresses caches the address where each of the other members was last
+	// reached.
 	FileAddresses = "addresses.json"
 
 	fileMember = "member.json"
 )
 
-// ErrNoIdentity reports a data directory without a member. The message does not suggest to create
-// one, because the disk of an existing member may only be missing.
+// ErrNoIdentity means that a data directory doesn't belong to a member. Its
+// text deliberately doesn't suggest creating one, since an existing member's
+// disk may just not be mounted.
 var ErrNoIdentity = errors.New("no member found in the data directory")
 
-// ErrIdentityDamaged reports a file of the identity that is missing or damaged. No other member has these files.
+// ErrIdentityDamaged means that an identity file is missing or corrupt. These
+// files aren't replicated, so they can't be fetched from another member.
 var ErrIdentityDamaged = errors.New("this member's identity is corrupt")
 
-// ErrOtherMember reports a data directory that belongs to a member with another name.
+// ErrOtherMember means that the name in a data directory doesn't match the
+// configured name.
 var ErrOtherMember = errors.New("the data directory belongs to another member")
 
-// IdentityDir returns the directory with the files of the identity, in a data directory.
+// IdentityDir returns the subdirectory of the data directory dir that holds the
+// identity files.
 func IdentityDir(dir string) string { return filepath.Join(dir, "identity") }
 
-// CheckName returns an error if the identity is not that of the configured member.
+// CheckName returns an error wrapping [ErrOtherMember] if the name in c doesn't
+// match the identity.
 func (id *Identity) CheckName(c *config.Config) error {
 	if id.Name != c.Name {
 		return fmt.Errorf("%w: %s belongs to %s, but the configured name is %q; fix name or dir",
@@ -84,21 +97,21 @@ func (id *Identity) CheckName(c *config.Config) error {
 	return nil
 }
 
-// Path returns the path of a file of the identity.
+// Path returns the path of the named file in the identity directory.
 func (id *Identity) Path(file string) string { return filepath.Join(id.dir, file) }
 
-// DataDir returns the data directory that the identity is in.
+// DataDir returns the data directory that contains the identity.
 func (id *Identity) DataDir() string { return filepath.Dir(id.dir) }
 
-// Credentials returns the key and certificate with which the member connects to others,
-// and the CAs that it trusts.
+// Credentials returns the member's current key and certificate, and the CAs it trusts.
 func (id *Identity) Credentials() port.Credentials { return id.credentials.Current() }
 
-// Secret returns the key that decrypts the CA key in the replicated state. All members
-// have the same.
+// Secret returns the key that decrypts the CA key in the replicated state. It's
+// shared by all members.
 func (id *Identity) Secret() []byte { return id.secret }
 
-// SetSecret replaces the secret. The caller must ensure that Secret is not called at the same time.
+// SetSecret replaces the secret on disk and in memory. It must not be called
+// concurrently with [Identity.Secret].
 func (id *Identity) SetSecret(secret []byte) error {
 	if err := files.WriteFile(id.Path(FileSecret), secret); err != nil {
 		return err
@@ -107,7 +120,8 @@ func (id *Identity) SetSecret(secret []byte) error {
 	return nil
 }
 
-// OpenIdentity reads the identity in a data directory, and counts this start.
+// OpenIdentity is like [ReadIdentity], but also increments Starts and saves it.
+// It should be called once each time the member starts.
 func OpenIdentity(dir string) (*Identity, error) {
 	id, err := ReadIdentity(dir)
 	if err != nil {
@@ -117,14 +131,17 @@ func OpenIdentity(dir string) (*Identity, error) {
 	return id, id.write()
 }
 
-// ReadIdentity reads the identity in a data directory. It returns ErrNoIdentity if there
-// is none, and ErrUnusable if the directory must not be used.
+// ReadIdentity loads the identity from the data directory dir. The error wraps
+// [ErrNoIdentity] if there isn't one, [ErrIdentityDamaged] if it's corrupt,
+// [ErrUnusable] if the directory is marked unusable, or [ErrTooOld] if it needs
+// a newer version of mailraft.
 func ReadIdentity(dir string) (*Identity, error) {
 	d := IdentityDir(dir)
 	path := filepath.Join(d, fileMember)
 	b, err := os.ReadFile(path)
 
-	// If the secret and the log are both there, a missing file is damage, and not a directory without a member.
+	// If the secret and log both exist, this directory did belong to a member,
+	// so a missing member.json is treated as corruption below.
 	_, secretErr := os.Stat(filepath.Join(d, FileSecret))
 	_, logErr := os.Stat(filepath.Join(dir, DirLog))
 	if errors.Is(err, os.ErrNotExist) && (secretErr != nil || logErr != nil) {
@@ -144,7 +161,7 @@ func ReadIdentity(dir string) (*Identity, error) {
 	}
 	var errno syscall.Errno
 	switch {
-	case errors.As(err, &errno) && errno != syscall.ENOENT && errno != syscall.EIO: // such as a wrong owner
+	case errors.As(err, &errno) && errno != syscall.ENOENT && errno != syscall.EIO: // not corruption; for example, wrong file ownership
 		return nil, fmt.Errorf("read identity: %w", err)
 	case err != nil:
 		return nil, fmt.Errorf("%w: %s: %w", ErrIdentityDamaged, d, err)
@@ -154,7 +171,8 @@ func ReadIdentity(dir string) (*Identity, error) {
 	return id, err
 }
 
-// readFiles fills the identity from the text of member.json, and from the other files.
+// readFiles populates id from member, the contents of member.json, then loads
+// the secret and credentials.
 func (id *Identity) readFiles(member []byte) (err error) {
 	if err := unmarshalChecked(member, id); err != nil {
 		return fmt.Errorf("%s: %w", fileMember, err)
@@ -166,8 +184,9 @@ func (id *Identity) readFiles(member []byte) (err error) {
 	return err
 }
 
-// CheckIdentity returns an error if the identity in a data directory cannot be read, or if other members would refuse
-// its certificate. It also returns the identity.
+// CheckIdentity is like [ReadIdentity], but also verifies the signatures on the
+// member's certificate and its CA. If either is invalid, the other members
+// would reject this one, and the error wraps [ErrIdentityDamaged].
 func CheckIdentity(dir string) (*Identity, error) {
 	id, err := ReadIdentity(dir)
 	if err != nil {
@@ -184,8 +203,12 @@ func CheckIdentity(dir string) (*Identity, error) {
 	return id, nil
 }
 
-// CheckSecret returns an error if the secret does not open the key of the CA in a state. That does no harm after a
-// rotation of the CA, because the member then takes the secret from the state, or while the state is older than the secret.
+// CheckSecret returns an error wrapping [ErrIdentityDamaged] if the secret
+// can't decrypt the CA key in state.
+//
+// The check is skipped if the member isn't in state, or when a mismatch is
+// harmless: after a CA rotation, when the member can get the new secret from
+// the state, and while the state is older than the secret.
 func (id *Identity) CheckSecret(state tables.Tables) error {
 	b, _ := state.Boundary()
 	self, isMember := state.Member(id.ID)
@@ -206,21 +229,23 @@ func (id *Identity) write() error {
 	return files.WriteFile(id.Path(fileMember), append(b, '\n'))
 }
 
-// fieldChecksum is a field of small JSON files. Without it, a wrong bit could turn one number into another.
+// fieldChecksum is the key of the CRC-32 that we add to small JSON files.
+// Without it, a bit flip could silently change a number.
 const fieldChecksum = "checksum"
 
-// marshalChecked returns a struct as JSON, with a checksum.
+// marshalChecked encodes the struct v as indented JSON with a checksum field.
 func marshalChecked(v any) ([]byte, error) {
 	var fields map[string]json.RawMessage
 	text, err := json.Marshal(v)
 	if err := cmp.Or(err, json.Unmarshal(text, &fields)); err != nil {
 		return nil, err
 	}
-	fields[fieldChecksum] = sumFields(fields)
+	fields[fieldChecksum] = checksumFields(fields)
 	return json.MarshalIndent(fields, "", "  ")
 }
 
-// unmarshalChecked is like json.Unmarshal, but returns an error if the text has a wrong checksum.
+// unmarshalChecked is like json.Unmarshal, but also verifies the checksum field
+// if there is one.
 func unmarshalChecked(text []byte, v any) error {
 	var fields map[string]json.RawMessage
 	if err := json.Unmarshal(text, &fields); err != nil {
@@ -228,22 +253,23 @@ func unmarshalChecked(text []byte, v any) error {
 	}
 	sum, hasSum := fields[fieldChecksum]
 	delete(fields, fieldChecksum)
-	if hasSum && !bytes.Equal(sum, sumFields(fields)) {
+	if hasSum && !bytes.Equal(sum, checksumFields(fields)) {
 		return errors.New("checksum mismatch")
 	}
 	return json.Unmarshal(text, v)
 }
 
-func sumFields(fields map[string]json.RawMessage) json.RawMessage {
-	text, _ := json.Marshal(fields) // the fields were parsed as JSON
+func checksumFields(fields map[string]json.RawMessage) json.RawMessage {
+	text, _ := json.Marshal(fields) // can't fail: the values are already valid JSON
 	return fmt.Append(nil, crc32.ChecksumIEEE(text))
 }
 
-// SetCertificate replaces the member's certificate. It is used from the next handshake on.
+// SetCertificate replaces the member's certificate, starting with the next TLS
+// handshake.
 func (id *Identity) SetCertificate(der []byte) error { return id.credentials.SetCertificate(der) }
 
-// SetCAs replaces the certificates of the CAs that the member trusts. at is the log index
-// at which the state named them.
+// SetCAs replaces the trusted CAs with the DER-encoded certificates in ders. at
+// is the log index of the state they came from, and becomes the new CAIndex.
 func (id *Identity) SetCAs(ders [][]byte, at uint64) error {
 	id.CAIndex = at
 	if err := id.write(); err != nil {
@@ -252,7 +278,7 @@ func (id *Identity) SetCAs(ders [][]byte, at uint64) error {
 	return id.credentials.SetCAs(ders)
 }
 
-// CheckUnused returns an error if a data directory already belongs to a member.
+// CheckUnused returns an error if the data directory dir already belongs to a member.
 func CheckUnused(dir string) error {
 	if _, err := os.Stat(filepath.Join(IdentityDir(dir), fileMember)); err == nil {
 		return fmt.Errorf("data directory %s already belongs to a member: "+
@@ -261,8 +287,10 @@ func CheckUnused(dir string) error {
 	return nil
 }
 
-// Create writes the files of a new identity. The file member.json is written last,
-// because it makes the directory a member.
+// Create writes a new identity to the data directory dir, which must not belong
+// to a member yet. contents holds the key, certificate, CA, secret and founding
+// command, keyed by filename. The member.json file is written last, so an
+// interrupted Create leaves the directory unused.
 func (id *Identity) Create(dir string, contents map[string][]byte) error {
 	id.dir = IdentityDir(dir)
 	id.Layout = layout

@@ -13,27 +13,29 @@ import (
 	"mailraft/internal/mail"
 )
 
-// InFlight is a file that records which messages are being delivered. It protects the boundary from a message
-// that crashes every member that delivers it. After a crash, the next process reports a fault for each message in
-// the file before it delivers anything. A message with a fault is a suspect, and is set aside after further
-// faults. See fsm/queue/poison.go.
+// InFlight records the deliveries in progress in a file, so that a poison
+// message can't crash one member after another. After a crash, the next process
+// reports a fault for every message in the file before it starts delivering. A
+// message with a fault becomes a suspect, and is suspended if it causes
+// another. See fsm/queue/poison.go.
 //
-// The file is not synced, because it must survive the process, but not the machine.
-// It has records of recordSize bytes: a message ID, and how many faults the message
-// has if the process crashes now. Free records are zero. The first record is for the
-// suspect that was started last; see package deliver, blocked.go.
+// The file is an array of fixed-size records, each holding a message ID and the
+// fault count to report if the process crashes. Free records are zeroed. Record
+// 0 is reserved for the most recently started suspect (see deliver/blocked.go).
+// Writes aren't synced, because they only have to survive a process crash, not
+// a power failure.
 type InFlight struct {
-	f    *os.File
-	last []mail.AttemptResult // about the messages that the last process was delivering when it crashed
-	fail func(error)
+	f       *os.File
+	crashed []mail.AttemptResult // faults to report for the previous process's deliveries
+	fail    func(error)
 
-	// See restarts.go.
-	isLoop        atomic.Bool
-	endsEarly     atomic.Bool
+	// Restart loop detection; see restarts.go.
+	inRestartLoop atomic.Bool
+	flapping      atomic.Bool
 	shortRunsPath string
 
 	mu  sync.Mutex
-	ids []mail.ID // in the records
+	ids []mail.ID // message ID in each record
 }
 
 const (
@@ -41,18 +43,19 @@ const (
 	recordSize   = len(mail.ID{}) + 1
 )
 
-// OpenInFlight opens the file in a data directory. It calls fail when a record cannot be
-// written. crashed says whether the last process has crashed. If
-// it was stopped or killed instead, no message is the reason, and the file is cleared.
+// OpenInFlight opens or creates the in-flight file in the data directory dir.
+// crashed indicates whether the previous process crashed. If it was stopped or
+// killed instead, the file is cleared, and its messages are only blamed if
+// they're part of a restart loop. Write errors are passed to fail.
 func OpenInFlight(dir string, crashed bool, fail func(error)) (*InFlight, error) {
 	f, err := os.OpenFile(filepath.Join(dir, inFlightName), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open in-flight deliveries file: %w", err)
 	}
 	fl := &InFlight{f: f, fail: fail, ids: make([]mail.ID, 1), shortRunsPath: filepath.Join(dir, shortRunsName)}
-	interrupted, err := readReports(f)
+	interrupted, err := readFaults(f)
 	if crashed {
-		fl.last = interrupted
+		fl.crashed = interrupted
 	} else {
 		err = f.Truncate(0)
 	}
@@ -64,8 +67,9 @@ func OpenInFlight(dir string, crashed bool, fail func(error)) (*InFlight, error)
 	return fl, nil
 }
 
-// readReports returns a report for each message in the file of a crashed process.
-func readReports(file io.Reader) (reports []mail.AttemptResult, err error) {
+// readFaults parses an in-flight file and returns a fault report for each
+// message in it.
+func readFaults(file io.Reader) (reports []mail.AttemptResult, err error) {
 	b, err := io.ReadAll(file)
 	for record := range slices.Chunk(b, recordSize) {
 		if len(record) < recordSize {
@@ -80,18 +84,19 @@ func readReports(file io.Reader) (reports []mail.AttemptResult, err error) {
 	return reports, err
 }
 
-// Track records that a delivery begins, and returns the function to call at its end. It implements
-// deliver.Config.Track. If the file cannot be written, the message is delivered all the same.
+// Track records the start of a delivery and returns a function to call when it
+// finishes. It implements deliver.Config.Track and is safe for concurrent use.
+// A write error doesn't prevent the delivery.
 //
-// faults is the number of faults that the message has if the process crashes now. So it is 1 for a normal message,
-// which gets a free record, and more for a suspect. All suspects share the first record, so that a crash is blamed
-// only on the suspect that was started last.
+// faults is the count that the message will have if the process crashes now: 1
+// for a normal message, or more for a suspect. Suspects share a single record,
+// so only the most recently started one is blamed for a crash.
 func (fl *InFlight) Track(id mail.ID, faults int) (done func()) {
 	fl.mu.Lock()
 	defer fl.mu.Unlock()
 
-	n := 0           // number of the record; the first record is for a suspect
-	if faults == 1 { // a crash would be the first fault, so the message is no suspect
+	n := 0           // record index; suspects use record 0
+	if faults == 1 { // not a suspect, so it gets its own record
 		n = len(fl.ids)
 		if free := slices.Index(fl.ids[1:], mail.ID{}); free >= 0 {
 			n = 1 + free
@@ -104,7 +109,7 @@ func (fl *InFlight) Track(id mail.ID, faults int) (done func()) {
 	return func() {
 		fl.mu.Lock()
 		defer fl.mu.Unlock()
-		if fl.ids[n] == id { // otherwise another suspect was started
+		if fl.ids[n] == id { // another suspect may have taken the record
 			fl.write(n, mail.ID{}, 0)
 		}
 	}
@@ -118,16 +123,17 @@ func (fl *InFlight) write(n int, id mail.ID, faults int) {
 	}
 }
 
-// Crashed returns a report for each message that the last process was delivering when it
-// crashed.
-func (fl *InFlight) Crashed() []mail.AttemptResult { return fl.last }
+// Crashed returns a fault report for each message that was being delivered when
+// the previous process crashed, or that is suspected of causing a restart loop.
+func (fl *InFlight) Crashed() []mail.AttemptResult { return fl.crashed }
 
-// Forget removes the messages of the crashed process from the file, after they were reported.
-func (fl *InFlight) Forget() error { return fl.f.Truncate(0) }
+// Clear empties the file. Call it after reporting the faults from
+// [InFlight.Crashed], and before starting any deliveries.
+func (fl *InFlight) Clear() error { return fl.f.Truncate(0) }
 
-// Close clears the file, because a process that stops has not crashed, even if a
-// delivery hangs.
+// Close records a clean shutdown and closes the file. It clears all records, so
+// a delivery that's still hanging won't be blamed for anything.
 func (fl *InFlight) Close() error {
-	_ = os.Remove(fl.shortRunsPath) // it is missing after steadyTime
+	_ = os.Remove(fl.shortRunsPath) // already gone if we ran for stableUptime
 	return errors.Join(fl.f.Truncate(0), fl.f.Close())
 }

@@ -13,8 +13,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Only a process that has crashed leaves reports about the messages that it was
-// delivering. Of the suspects, only the last one is reported.
+// In-flight messages are reported only after a crash, not after a kill or a
+// clean shutdown. If several are already suspects, only the last is reported.
 func TestMessagesInFlightAreReportedAfterCrash(t *testing.T) {
 	if dir := os.Getenv("MAILRAFT_TEST_CRASH"); dir != "" {
 		endProcess(t, dir)
@@ -56,7 +56,8 @@ func TestMessagesInFlightAreReportedAfterCrash(t *testing.T) {
 
 func messageID(n uint64) mail.ID { return mail.NewID(1_900_000_000_000, n, 0) }
 
-// endProcess runs in a process of its own, which ends while it delivers messages.
+// endProcess runs in a child process, which crashes, is killed or exits while
+// it has deliveries in flight.
 func endProcess(t *testing.T, dir string) {
 	if _, err := OpenCrashReport(dir); err != nil {
 		t.Fatal(err)
@@ -88,7 +89,7 @@ func endProcess(t *testing.T, dir string) {
 	select {}
 }
 
-// Any file content is either understood or ignored.
+// The in-flight file must be either parsed or ignored, whatever it contains.
 func FuzzInFlightFile(f *testing.F) {
 	f.Add([]byte{})
 	f.Add(make([]byte, 2*recordSize+1))

@@ -8,16 +8,18 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Offline is the data directory of a member that is not running, opened for writing. "mailraft boundary recover"
-// uses it to change the log without Raft. The lock keeps the member from starting meanwhile.
+// Offline is a stopped member's data directory, opened for writing. "mailraft
+// boundary recover" uses it to modify the log without going through Raft. The
+// member can't start until it's closed.
 type Offline struct {
 	*Stores
 	Identity *Identity
 	unlock   func()
 }
 
-// OpenOffline locks a data directory and opens its stores, like the start of a member. It
-// does not count as a start.
+// OpenOffline locks the data directory and opens its stores as the member would
+// at startup, except that it doesn't increment Identity.Starts. See
+// [OpenStores] for fatal.
 func OpenOffline(c *config.Config, log hclog.Logger, fatal func(error)) (*Offline, error) {
 	unlock, err := files.LockDir(c.Dir)
 	if err != nil {

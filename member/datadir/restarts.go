@@ -10,41 +10,52 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A member that is killed again and again, for example by a memory limit, gets a lease after each start. So
-// no other member takes over, and it begins the same deliveries for ever. This file notices such a loop: the
-// same message was in flight at the end of several short processes. An orderly stop leaves none in flight.
+// This file detects restart loops. A member that keeps getting killed, for
+// example by the OOM killer, obtains a new lease each time it starts. Without
+// this check, no other member would take over, and it would retry the same
+// deliveries forever. We consider it a loop when the same message is in flight
+// at the end of several short-lived processes. A clean shutdown never leaves a
+// message in flight.
 //
-// A witness or an idle member delays no delivery in such a loop, but the boundary cannot rely on it. So this file
-// also counts short processes that did not stop in order, whatever they have delivered. That count is only reported.
+// A witness or idle member in a restart loop doesn't delay any mail, but the
+// cluster still can't rely on it. We therefore also count consecutive short
+// runs that didn't shut down cleanly, regardless of deliveries. That count is
+// only used for status reporting.
 
 const (
-	interruptedName = "interrupted" // has the number of such processes for each message
-	interruptedMax  = 3             // more than a message needs to be set aside as poison, so that poison does not spread
-	steadyTime      = time.Minute   // a process that runs for so long ends the count
+	interruptedName = "interrupted" // JSON map from message ID to number of interrupted deliveries
+	// maxInterrupted is above the poison threshold, so a poison message is
+	// suspended before it moves to other members.
+	maxInterrupted = 3
+	stableUptime   = time.Minute // running this long resets both counts
 
-	shortRunsName = "short-runs" // has a byte for each process since the last steady one, or the last orderly stop
-	shortRunsMax  = 5
+	shortRunsName = "short-runs" // one byte per process since the last stable run or clean shutdown
+	maxShortRuns  = 5
 )
 
-// countInterruptions adds the messages that the last process left in flight to the counts in a file, and
-// reports whether the member is in a loop. In a loop the file stays as it is, because nothing is delivered.
-// If the loop begins now, suspects are the messages that were in flight each time.
-func countInterruptions(path string, inFlight []mail.AttemptResult) (isLoop bool, suspects []mail.AttemptResult, err error) {
-	before := files.ReadState[map[mail.ID]int](os.ReadFile, path) // the file is not synced; if it is damaged, the count begins again
+// countInterruptions updates the interruption counts in the file at path with
+// the messages that the previous process left in flight, and reports whether
+// the member is in a restart loop.
+//
+// When a loop is first detected, suspects lists the messages that were in
+// flight every time. After that, suspects is nil and the file is left
+// unchanged, since the member has stopped delivering.
+func countInterruptions(path string, inFlight []mail.AttemptResult) (inLoop bool, suspects []mail.AttemptResult, err error) {
+	before := files.ReadState[map[mail.ID]int](os.ReadFile, path) // not synced; start from zero if it's corrupt
 
 	for _, n := range before {
-		if n >= interruptedMax {
+		if n >= maxInterrupted {
 			return true, nil, nil
 		}
 	}
 
-	if len(inFlight) == 0 { // the counts stay, because the last process may have ended before its first delivery
+	if len(inFlight) == 0 { // keep the counts: the process may have died before its first delivery
 		return false, nil, nil
 	}
 	counts := map[mail.ID]int{}
 	for _, r := range inFlight {
 		counts[r.ID] = before[r.ID] + 1
-		if counts[r.ID] >= interruptedMax {
+		if counts[r.ID] >= maxInterrupted {
 			suspects = append(suspects, r)
 		}
 	}
@@ -53,31 +64,38 @@ func countInterruptions(path string, inFlight []mail.AttemptResult) (isLoop bool
 	return len(suspects) > 0, suspects, errors.Join(err, os.WriteFile(path, b, 0o600))
 }
 
-// watchRestarts finds out whether the member is in a loop, and ends the loop after steadyTime.
-// A loop counts as one crash. So a message that gets each member killed is set aside after the second loop.
+// watchRestarts checks for a restart loop at startup, and resets the counts
+// once the process has run for stableUptime. A whole loop counts as a single
+// fault, so a message that gets every member killed is suspended after the
+// second loop.
 func (fl *InFlight) watchRestarts(path string, inFlight []mail.AttemptResult) {
-	isLoop, suspects, err := countInterruptions(path, inFlight)
+	inLoop, suspects, err := countInterruptions(path, inFlight)
 	if err != nil {
 		fl.fail(err)
 	}
-	if len(fl.last) == 0 {
-		fl.last = suspects
+	if len(fl.crashed) == 0 {
+		fl.crashed = suspects
 	}
-	fl.isLoop.Store(isLoop)
-	// This process counts as a short one until it has run for steadyTime. That is best effort, because it is only reported.
+	fl.inRestartLoop.Store(inLoop)
+	// Count this run as short until it reaches stableUptime. Errors are ignored
+	// because the count is only informational.
 	shortRuns, _ := os.ReadFile(fl.shortRunsPath)
 	_ = os.WriteFile(fl.shortRunsPath, append(shortRuns, '.'), 0o600)
-	fl.endsEarly.Store(len(shortRuns) >= shortRunsMax)
-	time.AfterFunc(steadyTime, func() {
-		_ = os.Remove(path) // if the file stays, the next process tries again
+	fl.flapping.Store(len(shortRuns) >= maxShortRuns)
+	time.AfterFunc(stableUptime, func() {
+		_ = os.Remove(path) // on failure, the next process will try again
 		_ = os.Remove(fl.shortRunsPath)
-		fl.isLoop.Store(false)
-		fl.endsEarly.Store(false)
+		fl.inRestartLoop.Store(false)
+		fl.flapping.Store(false)
 	})
 }
 
-// EndsEarly reports whether the last processes of this member were all killed or crashed soon after their start.
-func (fl *InFlight) EndsEarly() bool { return fl.endsEarly.Load() }
+// IsFlapping reports whether the last several processes all crashed or were
+// killed within a minute of starting. It becomes false once this process has
+// run for a minute.
+func (fl *InFlight) IsFlapping() bool { return fl.flapping.Load() }
 
-// KeepsRestarting reports whether other members should deliver this member's mail. It is false for nil.
-func (fl *InFlight) KeepsRestarting() bool { return fl != nil && fl.isLoop.Load() }
+// KeepsRestarting reports whether the member is in a restart loop that
+// interrupts its deliveries, in which case other members should deliver its
+// mail. It returns false if fl is nil.
+func (fl *InFlight) KeepsRestarting() bool { return fl != nil && fl.inRestartLoop.Load() }

@@ -45,7 +45,7 @@ func TestRestartLoop(t *testing.T) {
 			if fl.KeepsRestarting() != c.want || next.KeepsRestarting() != c.want {
 				t.Errorf("%s: keeps restarting is not %v", name, c.want)
 			}
-			time.Sleep(2 * steadyTime)
+			time.Sleep(2 * stableUptime)
 			if fl.KeepsRestarting() || start().KeepsRestarting() {
 				t.Errorf("%s: the loop does not end", name)
 			}
@@ -53,8 +53,9 @@ func TestRestartLoop(t *testing.T) {
 	}
 }
 
-// A witness delivers nothing, so only the number of its short processes shows a loop.
-func TestMemberWithoutDeliveriesEndsEarly(t *testing.T) {
+// A witness doesn't deliver mail, so the only sign of a restart loop is a
+// series of short runs.
+func TestFlappingIsDetectedWithoutDeliveries(t *testing.T) {
 	for name, c := range map[string]struct {
 		processes int
 		isKilled  bool
@@ -84,18 +85,19 @@ func TestMemberWithoutDeliveriesEndsEarly(t *testing.T) {
 				}
 			}
 			fl := start()
-			if fl.EndsEarly() != c.want {
+			if fl.IsFlapping() != c.want {
 				t.Errorf("%s: ends early is not %v", name, c.want)
 			}
-			time.Sleep(2 * steadyTime)
-			if fl.EndsEarly() || start().EndsEarly() {
+			time.Sleep(2 * stableUptime)
+			if fl.IsFlapping() || start().IsFlapping() {
 				t.Errorf("%s: the warning does not end", name)
 			}
 		})
 	}
 }
 
-// A message may be the reason for the kills, for example by a memory limit. It must not go from member to member.
+// A message can be what gets the process killed, for example by exceeding a
+// memory limit. It mustn't go on to take down one member after another.
 func TestRestartLoopCountsAsOneCrash(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()

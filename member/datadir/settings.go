@@ -9,28 +9,31 @@ import (
 	"mailraft/member/config"
 )
 
-// fileConfig is a copy of the last configuration file with which the member has started. The
-// member uses the copy if the file was changed and is invalid at the next start. So a typing error that was
-// distributed to all hosts does not stop the whole boundary.
+// fileConfig is a copy of the last known good configuration file. The member
+// falls back to it if the real file is invalid at startup, so that a typo
+// deployed to every host doesn't take down the whole cluster.
 const fileConfig = "mailraft.toml.valid"
 
-// SaveConfig keeps a copy of the configuration for LoadSavedConfig.
+// SaveConfig saves c in the data directory as the last known good
+// configuration. See [LoadSavedConfig].
 func SaveConfig(c *config.Config) error {
-	if c.Text == "" { // not read from a file
+	if c.Text == "" { // c didn't come from a file
 		return nil
 	}
 	return files.WriteFile(c.Path(fileConfig), []byte(c.Text))
 }
 
-// LoadSavedConfig returns the last valid version of a configuration file that is invalid now. It returns an
-// error if the two versions name different data directories, because the member must not start with the data
-// of another directory.
+// LoadSavedConfig returns the last known good version of the invalid
+// configuration file at path, with Restored set. The invalid file must still
+// have a usable dir setting, which is how the saved copy is located. It's an
+// error for the copy to name a different directory, since the member would then
+// start with the wrong data.
 func LoadSavedConfig(path string) (config.Config, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return config.Config{}, fmt.Errorf("read configuration: %w", err)
 	}
-	dir := config.FindDir(string(text))
+	dir := config.ExtractDir(string(text))
 	if !filepath.IsAbs(dir) {
 		return config.Config{}, fmt.Errorf("%s: dir: must be set exactly once, to an absolute path", path)
 	}
@@ -46,8 +49,9 @@ func LoadSavedConfig(path string) (config.Config, error) {
 	return c, err
 }
 
-// CheckConfigFile returns what would go wrong if the member were restarted with the
-// configuration file as it is now, or "". c is the configuration in use.
+// CheckConfigFile returns a warning if the configuration file on disk would
+// cause a problem at the next restart, or has been fixed but not yet reloaded.
+// Otherwise it returns "". c is the running configuration.
 func CheckConfigFile(c *config.Config, id *Identity) string {
 	next, changed, err := c.LoadChanged()
 	if err != nil {

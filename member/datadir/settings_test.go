@@ -10,9 +10,9 @@ import (
 	"mailraft/member/config"
 )
 
-// An administrator has copied the data directory, and makes an error while changing the
-// configuration. The member must not start with the old directory.
-func TestSavedConfigurationIsForTheSameDirectory(t *testing.T) {
+// An administrator copies the data directory, then makes a mistake while
+// editing the configuration. The member mustn't fall back to the old directory.
+func TestSavedConfigurationRequiresSameDirectory(t *testing.T) {
 	current, copied := t.TempDir(), t.TempDir()
 	t.Chdir(current)
 	text := func(dir string) string {

@@ -21,31 +21,33 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Stores are the three stores of one member. The Raft log has the commands, the state is the result of applying
-// them, and the content store has the text of the messages. A crash can leave the log and the state out of
-// step, so opening them includes making them agree (reconciling).
+// Stores holds a member's three stores: the Raft log of commands, the state
+// that results from applying them, and the message content. A crash can leave
+// the log and state inconsistent with each other, so they must be reconciled
+// before use.
 type Stores struct {
 	State   *state.DB
-	FSM     *fsm.FSM // applies the log to State
+	FSM     *fsm.FSM // applies log entries to State
 	Content *content.Store
-	Log     *raftlog.Store // nil until OpenLog or UseLog
+	Log     *raftlog.Store // nil until OpenLog or UseLog is called
 
-	ContentWrites limit.Stopwatch // shows a slow or frozen disk
+	ContentWrites limit.Stopwatch // times content writes to detect a slow or hung disk
 
 	config *config.Config
 	logger hclog.Logger
 	fatal  func(error)
 }
 
-// OpenStores opens all stores in a data directory, and reconciles the log with the state.
-// fatal is called when a store fails later; it must end the process.
+// OpenStores opens or creates all three stores and reconciles the log with the
+// state. fatal is called if a store fails later on, and must terminate the
+// process.
 func OpenStores(c *config.Config, log hclog.Logger, fatal func(error)) (*Stores, error) {
 	for _, dir := range []string{DirState, DirContent, DirLog} {
 		if err := MakePrivate(c.Path(dir)); err != nil {
 			return nil, err
 		}
 	}
-	s, err := OpenTables(c, vfs.Default, log, fatal)
+	s, err := OpenWithoutLog(c, vfs.Default, log, fatal)
 	if err != nil {
 		return nil, err
 	}
@@ -58,9 +60,9 @@ func OpenStores(c *config.Config, log hclog.Logger, fatal func(error)) (*Stores,
 	return s, nil
 }
 
-// MakePrivate creates a directory for a store, if there is none. Only this user may read mail and
-// addresses: the files in these directories are readable for all, and the data directory itself may be
-// readable as well.
+// MakePrivate creates dir if necessary and sets its mode to 0700. This is what
+// keeps mail and addresses private, because the stores create world-readable
+// files and the data directory itself may be readable too.
 func MakePrivate(dir string) error {
 	if err := errors.Join(os.MkdirAll(dir, 0o700), os.Chmod(dir, 0o700)); err != nil {
 		return fmt.Errorf("make %s private: %w", dir, err)
@@ -68,17 +70,17 @@ func MakePrivate(dir string) error {
 	return nil
 }
 
-// OpenTables opens the state and the content, but not the log. The data directory is in
-// fs.
-func OpenTables(c *config.Config, fs vfs.FS, log hclog.Logger, fatal func(error)) (*Stores, error) {
+// OpenWithoutLog opens the state and content stores on fs. Use [Stores.OpenLog]
+// or [Stores.UseLog] to add the log. See [OpenStores] for fatal.
+func OpenWithoutLog(c *config.Config, fs vfs.FS, log hclog.Logger, fatal func(error)) (*Stores, error) {
 	s := &Stores{config: c, logger: log, fatal: fatal}
-	if err := s.openTables(fs); err != nil {
+	if err := s.openStateAndContent(fs); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	return s, nil
 }
 
-func (s *Stores) openTables(fs vfs.FS) (err error) {
+func (s *Stores) openStateAndContent(fs vfs.FS) (err error) {
 	c := s.config
 	s.State, err = state.Open(state.Options{FS: fs, Dir: c.Path(DirState), Fatal: s.fatal, Logger: s.logger})
 	if err != nil {
@@ -91,18 +93,18 @@ func (s *Stores) openTables(fs vfs.FS) (err error) {
 	}
 
 	s.Content, err = content.Open(content.Options{
-		FS:         fs,
-		Dir:        c.Path(DirContent),
-		Fatal:      s.fatal,
-		SpaceMin:   c.Disk.MinBytes,
-		SpaceShort: c.Disk.Short(),
-		Logger:     s.logger.Named("content"),
-		Stopwatch:  &s.ContentWrites,
+		FS:        fs,
+		Dir:       c.Path(DirContent),
+		Fatal:     s.fatal,
+		MinSpace:  c.Disk.MinBytes,
+		LowSpace:  c.Disk.LowSpaceThreshold(),
+		Logger:    s.logger.Named("content"),
+		Stopwatch: &s.ContentWrites,
 	})
 	return err
 }
 
-// Close closes the stores. Nothing may use them any more.
+// Close closes all open stores. They must no longer be in use.
 func (s *Stores) Close() (err error) {
 	if s.Log != nil {
 		err = errors.Join(err, s.Log.Close())
@@ -117,13 +119,13 @@ func (s *Stores) Close() (err error) {
 	return err
 }
 
-// OpenLog opens the log, and does not reconcile it with the state.
+// OpenLog opens or creates the log, without reconciling it with the state.
 func (s *Stores) OpenLog() (err error) {
 	if err := os.MkdirAll(s.config.Path(DirLog), 0o700); err != nil {
 		return fmt.Errorf("create log directory: %w", err)
 	}
 	var salt [8]byte
-	_, _ = rand.Read(salt[:]) // never fails: crypto/rand ends the process instead
+	_, _ = rand.Read(salt[:]) // crypto/rand.Read never returns an error
 	s.Log, err = raftlog.Open(raftlog.Options{
 		Path:   s.config.Path(DirLog, fileLog),
 		Salt:   binary.NativeEndian.Uint64(salt[:]),
@@ -133,20 +135,22 @@ func (s *Stores) OpenLog() (err error) {
 	return err
 }
 
-// HasLog reports whether a data directory has the file of the log.
+// HasLog reports whether the data directory contains a Raft log. It only
+// returns false if the file definitely doesn't exist.
 func HasLog(c *config.Config) bool {
 	_, err := os.Stat(c.Path(DirLog, fileLog))
 	return !errors.Is(err, os.ErrNotExist)
 }
 
-// UseLog reconciles a log with the state. Close closes it.
+// UseLog takes ownership of an open log and reconciles it with the state.
+// [Stores.Close] will close it.
 func (s *Stores) UseLog(log *raftlog.Store) error {
 	s.Log = log
 	return s.reconcile()
 }
 
-// reconcile completes what a crash has interrupted: the installation of a snapshot, or
-// the recovery of the boundary.
+// reconcile finishes any snapshot installation or cluster recovery that was
+// interrupted by a crash.
 func (s *Stores) reconcile() error {
 	v := s.FSM.View()
 	at := v.Applied()
@@ -157,13 +161,14 @@ func (s *Stores) reconcile() error {
 	return s.FinishRecovery()
 }
 
-// Reconcile empties the log if it does not contain the last entry of an installed
-// snapshot. l is the log as Raft sees it. Reconcile returns true if Raft must be
-// restarted, because Raft still relies on entries that are gone.
+// Reconcile discards the log if it doesn't contain the last entry of a newly
+// installed snapshot. l is the log store as seen by Raft. If restart is true, a
+// running Raft instance depends on the discarded entries and must be restarted.
 //
-// index and term are those of the last entry in the state. installing means that the state has just been replaced by
-// a snapshot from the leader. The state keeps this mark until the log fits again, so that a crash cannot skip this
-// step.
+// index and term identify the last entry applied to the state. installing
+// indicates that the state has just been replaced by a snapshot from the
+// leader. That flag is persisted in the state and only cleared here, so a crash
+// can't cause this step to be skipped.
 func (s *Stores) Reconcile(l raft.LogStore, index, term uint64, installing bool) (restart bool, err error) {
 	discard, restart, err := s.Log.MatchState(index, term, installing)
 	if err != nil {
@@ -176,17 +181,18 @@ func (s *Stores) Reconcile(l raft.LogStore, index, term uint64, installing bool)
 		}
 	}
 	if installing {
-		s.FSM.Settled()
+		s.FSM.FinishInstall()
 	}
 	return restart, nil
 }
 
-// FinishRecovery completes a recovery if the process died after writing it to the
-// log. It applies the whole log, because no other member can have a different one any
-// more. This must happen before the member talks to others, because only the state
-// shows them that the boundary was recovered.
+// FinishRecovery completes a cluster recovery that has been written to the log
+// but not yet applied, and otherwise does nothing. A recovery is how an
+// administrator makes this member the only one after losing a majority.
 //
-// In a recovery, an operator makes this member the only one, because a majority of the members was lost.
+// It's safe to apply the entire log, because the recovery makes it
+// authoritative. This must be done before contacting other members, since they
+// learn about the recovery from our state rather than our log.
 func (s *Stores) FinishRecovery() error {
 	last, err := s.Log.LastIndex()
 	if err != nil {
@@ -208,8 +214,8 @@ func (s *Stores) FinishRecovery() error {
 	return nil
 }
 
-// Entries returns the log entries from first to last. If one cannot be read, it
-// stops the process.
+// Entries returns an iterator over the log entries from first to last,
+// inclusive. A read error is fatal.
 func (s *Stores) Entries(first, last uint64) iter.Seq[*raft.Log] {
 	return func(yield func(*raft.Log) bool) {
 		for i := first; i <= last; i++ {

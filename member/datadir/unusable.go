@@ -12,44 +12,52 @@ import (
 	"mailraft/member/config"
 )
 
-// ErrUnusable reports a data directory that must not be used, because the boundary
-// would lose mail or decisions. Either it contains less than its member had
-// acknowledged, or its member was removed from the boundary.
+// ErrUnusable means that using a data directory could make the cluster lose
+// mail or committed changes. Either the directory is missing data that its
+// member acknowledged, or the member has been removed from the cluster.
 var ErrUnusable = errors.New("this data directory must not be used")
 
-// fileUnusable contains the reason why a data directory must not be used. The other members recognize an old image of
-// a disk by its low number of starts. Without this file, restarts would raise that number, until they accept the image.
+// fileUnusable marks a data directory as unusable and contains the reason. The
+// other members recognize an old disk image by its low start count. Without
+// this file, repeated restarts would increase the count until they accepted the
+// image.
 const fileUnusable = "unusable"
 
-// MarkUnusable prevents every later start with this data directory. It returns the reason,
-// joined with the error if the mark cannot be written.
+// MarkUnusable prevents the member from starting with this data directory
+// again, unless an administrator calls [Reinstate]. It returns why, joined with
+// any error from writing the mark.
 func (id *Identity) MarkUnusable(why error) error {
-	if id.dir == "" { // in a simulation
+	if id.dir == "" { // simulated member with no directory
 		return why
 	}
 	return errors.Join(why, id.SetMark(fileUnusable, why.Error()))
 }
 
-// A mark is a small file beside the identity. It limits what a member may do, also after a restart.
-// See package peering.
+// A mark is a small file in the identity directory that makes a restriction or
+// a pending report survive restarts. Package peering manages the following
+// marks.
 const (
-	MarkRolledBack = "rolled-back" // the disk was restored from an old image, so the member does not vote
-	MarkWaiting    = "waiting"     // the boundary was recovered without the member, so it connects to no other member
-	// MarkMissingFrom has the time from which a restored disk may lack mail. It is removed when that time is in the log.
+	MarkRolledBack = "rolled-back" // the disk was rolled back or healed; don't vote until caught up
+	MarkWaiting    = "waiting"     // the cluster was recovered without this member; don't connect to others
+	// MarkMissingFrom holds the time after which accepted mail may have been
+	// lost in a rollback. It's removed once that time has been committed to the
+	// log.
 	MarkMissingFrom = "missing-from"
-	// MarkReverted describes a rollback of the disk that isn't in the log yet. Unlike MarkRolledBack, healing doesn't set it.
+	// MarkReverted describes a disk rollback that hasn't been committed to the
+	// log yet. Unlike MarkRolledBack, it isn't set by healing.
 	MarkReverted = "reverted"
 )
 
-// SetMark sets a mark, with its reason.
+// SetMark durably sets a mark, storing reason as its contents.
 func (id *Identity) SetMark(mark, reason string) error {
 	return files.WriteFile(id.Path(mark), []byte(reason+"\n"))
 }
 
-// Mark returns the reason for a mark, and whether it is set. For safety, a mark that cannot be read counts as set.
+// Mark returns the contents of a mark and whether it's set. To be safe, an
+// unreadable mark is treated as set, with the read error as its reason.
 func (id *Identity) Mark(mark string) (reason string, ok bool) {
 	b, err := os.ReadFile(id.Path(mark))
-	if errors.Is(err, os.ErrNotExist) || id.dir == "" { // an identity without a directory is simulated
+	if errors.Is(err, os.ErrNotExist) || id.dir == "" { // simulated members have no directory
 		return "", false
 	}
 	if err != nil {
@@ -58,7 +66,7 @@ func (id *Identity) Mark(mark string) (reason string, ok bool) {
 	return strings.TrimSpace(string(b)), true
 }
 
-// ClearMark removes a mark.
+// ClearMark durably removes a mark. It's not an error if the mark isn't set.
 func (id *Identity) ClearMark(mark string) error {
 	if err := os.Remove(id.Path(mark)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("remove marker file: %w", err)
@@ -66,17 +74,20 @@ func (id *Identity) ClearMark(mark string) error {
 	return files.SyncDir(id.dir)
 }
 
-// ClearLimits removes the marks that keep a member from voting. It is for a recovery, in which an operator
-// makes this member the only one, because a majority was lost. Its log is then the complete one by definition.
-func (id *Identity) ClearLimits() error {
+// ClearRestrictions removes the marks that prevent the member from voting. It's
+// used when an administrator recovers the cluster from this member after losing
+// a majority, which makes its log complete by definition.
+func (id *Identity) ClearRestrictions() error {
 	return errors.Join(id.ClearMark(MarkRolledBack), id.ClearMark(MarkWaiting))
 }
 
-// Reinstate lets a data directory be used again that its member has put out of use, because the other members had
-// continued without it. An operator does this if that conclusion was wrong, or no longer holds. It is safe, because
-// the member asks the others again at its next start.
+// Reinstate clears the unusable and waiting marks, which a member sets when it
+// concludes that the cluster has continued without it. Administrators use it if
+// that conclusion was wrong or no longer applies. This is safe because the
+// member checks with its peers again at startup.
 //
-// Reinstate returns the reasons that were recorded, or none if the directory was in use. The member must not be running.
+// The member must be stopped. Reinstate returns the reasons stored in the
+// marks, or nil if neither was set.
 func Reinstate(dir string) (reasons []string, err error) {
 	unlock, err := files.LockDir(dir)
 	if err != nil {
@@ -95,9 +106,10 @@ func Reinstate(dir string) (reasons []string, err error) {
 	return reasons, nil
 }
 
-// checkUsable returns an error if the data directory was marked as unusable.
-func checkUsable(identity string) error {
-	why, err := os.ReadFile(filepath.Join(identity, fileUnusable))
+// checkUsable returns an error wrapping ErrUnusable if the given identity
+// directory has been marked unusable.
+func checkUsable(identityDir string) error {
+	why, err := os.ReadFile(filepath.Join(identityDir, fileUnusable))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
@@ -108,14 +120,14 @@ func checkUsable(identity string) error {
 	return fmt.Errorf("%s: %w", text, ErrUnusable)
 }
 
-// ExitCode returns the exit status for a fatal error. It is 78 (EX_CONFIG of
-// sysexits.h) if a restart does not help, because the administrator must correct
-// the configuration, or repair or replace the data directory or the binary. Service
-// managers can be configured not to restart a process that exits with this status.
+// ExitCode returns the process exit status for a fatal error. It's 78
+// (EX_CONFIG in sysexits.h) if restarting won't help until an administrator
+// fixes the configuration, data directory or binary, and 1 otherwise. Service
+// managers can be configured not to restart after status 78.
 func ExitCode(err error) int {
 	const exitConfig = 78
-	lasting := []error{ErrUnusable, ErrTooOld, errOldDirectory, ErrNoIdentity, ErrIdentityDamaged, ErrOtherMember, files.ErrForeign}
-	for _, e := range lasting {
+	permanent := []error{ErrUnusable, ErrTooOld, errOldDirectory, ErrNoIdentity, ErrIdentityDamaged, ErrOtherMember, files.ErrWrongOwner}
+	for _, e := range permanent {
 		if errors.Is(err, e) {
 			return exitConfig
 		}
@@ -123,9 +135,9 @@ func ExitCode(err error) int {
 	return 1
 }
 
-// rejoinHelp explains how to bring a member back whose data directory must not be used, and how
-// to send the messages that only this directory has. The first command works without other
-// members.
+// rejoinHelp returns instructions for replacing a member whose data directory
+// is unusable, and for salvaging the messages that exist only there. The first
+// command works even if no other member is reachable.
 func rejoinHelp(c *config.Config) string {
 	oldDir := c.Dir + ".old"
 	list := mail.ShellCommand("mailraft salvage", c.Dir)
@@ -139,10 +151,12 @@ func rejoinHelp(c *config.Config) string {
 		list, replace, c.Dir, oldDir, send)
 }
 
-// AddRemedy adds to an error what to do about a data directory that cannot be used
-// any more. The member must not return under the same identity with less data than it
-// has acknowledged, so it joins again as a new member.
-func AddRemedy(c *config.Config, err error) error {
+// AddHint appends recovery instructions to err if it indicates an unusable or
+// corrupt data directory. Other errors are returned unchanged.
+//
+// The instructions have the host rejoin as a new member, because a member must
+// never return under the same identity with less data than it acknowledged.
+func AddHint(c *config.Config, err error) error {
 	if errors.Is(err, ErrUnusable) || errors.Is(err, ErrIdentityDamaged) {
 		return fmt.Errorf("%w\n%s", err, rejoinHelp(c))
 	}

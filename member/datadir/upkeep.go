@@ -9,19 +9,25 @@ import (
 	"mailraft/store/raftlog"
 )
 
-// This file has the background tasks that maintain the stores while a member runs.
+// This file contains the background tasks that maintain a running member's
+// stores. Each one runs until its context is canceled.
 
-// SyncState writes the applied state to disk every second while entries keep coming, so that little of the log must be
-// replayed after a crash. The single entries of an idle boundary wait for up to a minute, so that the disk can rest.
-// An entry with real work is not single, because the leader then appends a tick each second.
+// SyncState periodically flushes the applied state to disk, to limit how much
+// of the log has to be replayed after a crash. It syncs once more when ctx is
+// canceled.
+//
+// It syncs every second while entries are arriving steadily. The occasional
+// entries of an idle cluster can wait for up to a minute, which lets the disk
+// stay idle. Real work never produces an isolated entry, because the leader
+// follows it with a tick every second.
 func (s *Stores) SyncState(ctx context.Context) {
-	const seriesGap = 2500 * time.Millisecond // entries that come sooner after each other are a series
+	const maxActivityGap = 2500 * time.Millisecond // entries closer together than this count as steady activity
 	var index uint64
 	var changed, synced time.Time
 	for await.Sleep(ctx, time.Second) {
 		isDue := time.Since(synced) >= time.Minute
 		if applied, _ := s.FSM.Applied(); applied != index {
-			isDue = isDue || time.Since(changed) < seriesGap
+			isDue = isDue || time.Since(changed) < maxActivityGap
 			index, changed = applied, time.Now()
 		}
 		if isDue {
@@ -32,18 +38,19 @@ func (s *Stores) SyncState(ctx context.Context) {
 	s.FSM.Sync()
 }
 
-// CountDeliveries maintains the totals of the Safety Net. The totals are only in memory, so all deliveries must be read
-// once after the start, and after a snapshot was installed. Because mail is more urgent, counting uses at most a fifth
-// of one processor.
+// CountDeliveries rebuilds the Safety Net's delivery totals when necessary.
+// They're only kept in memory, so all deliveries have to be scanned after
+// startup and after installing a snapshot. The scan is throttled to 20% of one
+// CPU so that it doesn't slow down mail.
 func (s *Stores) CountDeliveries(ctx context.Context) {
 	for await.Sleep(ctx, time.Second) {
 		if s.FSM.Coverage().Complete() {
 			continue
 		}
-		began := time.Now()
-		err := s.FSM.Coverage().Count(s.FSM.View, func() error {
-			await.Sleep(ctx, 4*time.Since(began))
-			began = time.Now()
+		start := time.Now()
+		err := s.FSM.Coverage().Rebuild(s.FSM.View, func() error {
+			await.Sleep(ctx, 4*time.Since(start))
+			start = time.Now()
 			return ctx.Err()
 		})
 		if err == nil {
@@ -52,19 +59,20 @@ func (s *Stores) CountDeliveries(ctx context.Context) {
 	}
 }
 
-// CompactState frees the disk space of deleted rows, once enough messages have been
-// deleted to make rewriting the remaining rows worthwhile.
+// CompactState reclaims the disk space used by deleted rows. It checks once a
+// minute, and only compacts when enough messages have been deleted to justify
+// rewriting the remaining rows.
 func (s *Stores) CompactState(ctx context.Context) {
 	const (
-		interval = time.Minute
-		share    = 256 // bytes that may be rewritten for each content that has lost its last message
+		interval     = time.Minute
+		bytesPerBlob = 256 // bytes of state we're willing to rewrite per freed blob
 	)
 	var compacted int64 // value of freed at the last compaction
 	for await.Sleep(ctx, interval) {
 		freed := s.FSM.Freed()
-		// Freed counts the contents that have lost their last message, which stands for the number of deleted
+		// The number of freed content blobs approximates the number of deleted
 		// messages.
-		if freed == compacted || s.State.LiveSize() > share*(freed-compacted) {
+		if freed == compacted || s.State.LiveSize() > bytesPerBlob*(freed-compacted) {
 			continue
 		}
 		if err := s.State.Compact(ctx); err != nil && ctx.Err() == nil {
@@ -74,29 +82,30 @@ func (s *Stores) CompactState(ctx context.Context) {
 	}
 }
 
-// EraseExpired removes expired mail from the files, because it is personal data. A busy member soon rewrites its
-// files anyway, but a small site would keep expired mail for months.
-// deleteEntries deletes the log entries that are older than an age.
+// EraseExpired periodically erases expired mail from the stores' files, because
+// it's personal data. A busy member soon overwrites it anyway, but a small site
+// could otherwise keep it on disk for months. deleteEntries must delete the log
+// entries that are older than age.
 func (s *Stores) EraseExpired(ctx context.Context, id *Identity, deleteEntries func(age time.Duration) error) {
 	const (
-		attemptsMax = 10 // a log that is busy for so long overwrites its free pages by itself
-		passesKept  = 4  // a log entry is kept for so many passes, which makes a day
+		maxAttempts = 10 // a log that stays busy this long will overwrite its free pages anyway
+		passesKept  = 4  // log retention, in passes (one day by default)
 	)
 
-	interval := s.config.Log.EraseEvery
-	for pause := s.firstErasePause(); await.Sleep(ctx, pause); pause = interval {
+	interval := s.config.Log.EraseInterval
+	for delay := s.firstEraseDelay(); await.Sleep(ctx, delay); delay = interval {
 		s.Content.Roll()
 		deleteErr := deleteEntries(passesKept * interval)
 
 		err := s.Log.EraseDeleted()
-		for n := 1; n < attemptsMax && errors.Is(err, raftlog.ErrBusy); n++ {
+		for n := 1; n < maxAttempts && errors.Is(err, raftlog.ErrBusy); n++ {
 			if !await.Sleep(ctx, time.Second) {
 				break
 			}
 			err = s.Log.EraseDeleted()
 		}
 
-		err = errors.Join(deleteErr, err, s.State.Compact(ctx), id.ForgetHealing(s.config))
+		err = errors.Join(deleteErr, err, s.State.Compact(ctx), id.ExpireHealing(s.config))
 		if err == nil {
 			err = s.recordErasure()
 		}
@@ -106,23 +115,26 @@ func (s *Stores) EraseExpired(ctx context.Context, id *Identity, deleteEntries f
 	}
 }
 
-// keyErased is the key of the time of the last complete pass of EraseExpired, beside Raft's term. The time is on disk,
-// because a member that restarts often would otherwise never erase anything.
+// keyErased is the key for the time of the last successful EraseExpired pass,
+// in Unix milliseconds. It's stored alongside Raft's current term. If it
+// weren't persisted, a member that restarts frequently would never erase
+// anything.
 var keyErased = []byte("ErasedAt")
 
 func (s *Stores) recordErasure() error {
 	return s.Log.SetUint64(keyErased, uint64(time.Now().UnixMilli()))
 }
 
-// firstErasePause returns the time from the start of the process until the next pass is due.
-func (s *Stores) firstErasePause() time.Duration {
-	const startShare = 360 // an overdue pass waits for this part of the interval, a minute, because the start is more urgent
-	interval := s.config.Log.EraseEvery
+// firstEraseDelay returns how long to wait after startup before the first
+// EraseExpired pass.
+func (s *Stores) firstEraseDelay() time.Duration {
+	const minDelayDivisor = 360 // let startup finish before an overdue pass (one minute by default)
+	interval := s.config.Log.EraseInterval
 	last, err := s.Log.GetUint64(keyErased)
-	if err != nil { // the member is new
-		_ = s.recordErasure() // the log reports a failed write itself
+	if err != nil { // new member
+		_ = s.recordErasure() // the log store reports write failures
 		return interval
 	}
-	left := interval - time.Since(time.UnixMilli(int64(last)))
-	return min(max(left, interval/startShare), interval) // the clock may have been set back
+	remaining := interval - time.Since(time.UnixMilli(int64(last)))
+	return min(max(remaining, interval/minDelayDivisor), interval) // capped in case the clock was set back
 }

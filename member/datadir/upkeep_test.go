@@ -12,7 +12,7 @@ import (
 
 func TestMemberThatRestartsOftenErasesExpiredMail(t *testing.T) {
 	const interval, life = time.Second, 100 * time.Millisecond
-	c := &config.Config{Dir: t.TempDir(), Log: config.Log{EraseEvery: interval}}
+	c := &config.Config{Dir: t.TempDir(), Log: config.Log{EraseInterval: interval}}
 	passes := 0
 	for starts := 0; passes == 0; starts++ {
 		if starts == 100 {

@@ -21,24 +21,24 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// The stores in the data directory.
+// Locations of the stores within the data directory.
 const (
 	DirState   = "state"
 	DirContent = "content"
 	DirLog     = "raft"
 	fileLog    = "raft.db"
 
-	// DirTracking has the tracking records. They can be copied from other members.
+	// DirTracking holds message tracking records, which can be copied from
+	// other members.
 	DirTracking = "tracking"
 )
 
-// verifier checks a data directory that is not in use, for "mailraft disk check". An operator runs that after a
-// disk error, to decide whether the member can start again or must be replaced.
+// verifier holds the state of a call to Verify.
 type verifier struct {
 	dir      string
 	out      io.Writer
-	problems int      // number of problems found
-	identity Identity // set by checkIdentity; zero if it cannot be read
+	problems int      // number found so far
+	identity Identity // set by checkIdentity; zero if unreadable
 }
 
 // reportDamage prints and counts a problem.
@@ -49,9 +49,12 @@ func (v *verifier) reportDamage(what string, err error) {
 
 func (v *verifier) printf(format string, a ...any) { fmt.Fprintf(v.out, format+"\n", a...) }
 
-// Verify reads a whole data directory, and prints what is wrong with it: identity,
-// state, log and content. It changes nothing. It returns the number of problems, or
-// an error if the directory cannot be checked.
+// Verify checks the identity, state, log and content in a stopped member's data
+// directory, and writes a report to out. It doesn't modify anything. It returns
+// the number of problems found, or an error if the check couldn't be run.
+//
+// It implements "mailraft disk check", which administrators run after a disk
+// error to decide whether to restart the member or replace it.
 func Verify(dir string, out io.Writer) (found int, err error) {
 	v := &verifier{dir: dir, out: out}
 	if _, err := os.Stat(IdentityDir(dir)); err != nil {
@@ -79,7 +82,7 @@ func Verify(dir string, out io.Writer) (found int, err error) {
 
 func (v *verifier) checkIdentity() {
 	id, err := CheckIdentity(v.dir)
-	if errors.Is(err, ErrUnusable) { // no file is damaged
+	if errors.Is(err, ErrUnusable) { // marked unusable, but not corrupt
 		v.printf("identity  %v", err)
 		return
 	}
@@ -91,9 +94,11 @@ func (v *verifier) checkIdentity() {
 	v.printf("identity  member %s, queue database ID %s, started %d times", id.Name, id.ID, id.Starts)
 }
 
-// checkState checks the state tables. It returns the contents that this member keeps, each with whether
-// the member has confirmed to have it, and the last log entry that was applied.
-// It returns an error only if this version cannot read the state.
+// checkState checks the state tables. It returns the content that this member
+// is required to store, and the last applied log entry. A value in wanted is
+// true if the member has acknowledged having that content. Corruption is
+// reported through v, so an error only means that the state's format is too
+// new.
 func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.Applied, err error) {
 	wanted = map[mail.ContentID]bool{}
 	bad := func(err error) { v.reportDamage("state", err) }
@@ -121,8 +126,8 @@ func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.
 
 	self, _ := view.Member(v.identity.ID)
 	for m := range view.Messages(mail.ID{}) {
-		if self.Keeps(m) {
-			wanted[m.Content.ID] = wanted[m.Content.ID] || self.Has(m)
+		if self.MustStore(m) {
+			wanted[m.Content.ID] = wanted[m.Content.ID] || self.HasContent(m)
 		}
 	}
 
@@ -134,7 +139,8 @@ func (v *verifier) checkState() (wanted map[mail.ContentID]bool, applied tables.
 	return wanted, applied, nil
 }
 
-// checkLog checks every log entry, and that none is missing between the state and the log.
+// checkLog checks every log entry, and that there's no gap between the state
+// and the log.
 func (v *verifier) checkLog(applied tables.Applied) {
 	r, err := raftlog.Check(filepath.Join(v.dir, DirLog, fileLog))
 	if err != nil {
@@ -150,8 +156,9 @@ func (v *verifier) checkLog(applied tables.Applied) {
 	v.printf("log       entries %d to %d, term %d", r.First, r.Last, r.Term)
 }
 
-// checkContent checks every file with stored content. Missing content is damage only if the
-// member has had it.
+// checkContent checks every content file, and removes the intact blobs from
+// wanted. A missing blob only counts as a problem if the member had
+// acknowledged it.
 func (v *verifier) checkContent(wanted map[mail.ContentID]bool) error {
 	found := func(c mail.Content) { delete(wanted, c.ID) }
 	bad := func(err error) { v.reportDamage("content", err) }
@@ -165,7 +172,7 @@ func (v *verifier) checkContent(wanted map[mail.ContentID]bool) error {
 	}
 
 	v.printf("content   %d blobs in %d segments, %d bytes", r.Contents, r.Segments, r.Bytes)
-	if n := tables.Count(slices.Collect(maps.Values(wanted)), func(wasHere bool) bool { return wasHere }); n > 0 {
+	if n := tables.Count(slices.Collect(maps.Values(wanted)), func(acknowledged bool) bool { return acknowledged }); n > 0 {
 		bad(fmt.Errorf("%d previously stored blobs are missing", n))
 	}
 	if len(wanted) > 0 {

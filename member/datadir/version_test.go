@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-func TestDirectoryOfAnotherVersionIsNotCalledDamaged(t *testing.T) {
+func TestVersionMismatchIsNotReportedAsCorruption(t *testing.T) {
 	const layoutBeforeReleases = 0
 	for written, want := range map[int]error{layoutBeforeReleases: errOldDirectory, layout + 1: ErrTooOld} {
 		dir := t.TempDir()

@@ -21,51 +21,56 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Addresses finds the other members, even after they have moved. The address in the replicated state comes first. But the
-// state can only change with a quorum, and members that cannot find each other have none. So if a member does not answer
-// there, these addresses are tried:
+// Addresses connects to other members by ID, even if their addresses have
+// changed. It's safe for concurrent use.
 //
-//  1. the one at which the member was reached last;
-//  2. the one that the member has named in its greeting, the first message of each Raft connection;
-//  3. the one that this member has left, because the two may have swapped their addresses;
-//  4. those in the configuration file.
+// The address in the replicated state is tried first. However, updating the
+// state takes a quorum, which members can't form if they can't find each other.
+// If a member doesn't respond there, we fall back to:
 //
-// Trying a wrong address does no harm, because the certificate shows which member answers.
+//  1. the address where we last reached it;
+//  2. the address it advertised in its greeting (see [Greeter]);
+//  3. our own former address, in case the two of us have swapped;
+//  4. the peers listed in the configuration file.
+//
+// Trying the wrong address is harmless, because the peer's certificate
+// identifies it.
 type Addresses struct {
 	id    *datadir.Identity
 	state Settings
 	dial  DialFunc
-	peers []string // the configuration file lists these addresses
+	peers []string // fallback addresses from the configuration file
 	log   hclog.Logger
 
-	mu      sync.Mutex
-	claims  map[mail.MemberID]string // the members have named these addresses in their greetings
-	reached map[mail.MemberID]string // addresses at which members were reached last; also kept in a file
+	mu         sync.Mutex
+	advertised map[mail.MemberID]string // address in each member's last greeting
+	reached    map[mail.MemberID]string // where each member was last reached; persisted to disk
 }
 
-// Settings gives the members and the configuration of the boundary.
+// Settings provides the cluster's current membership and configuration.
 type Settings interface {
 	Settings() *tables.Settings
 }
 
-// DialFunc connects to a cluster port. It is the method Dial of port.Port.
+// DialFunc connects to the cluster port at addr. It's implemented by port.Port.Dial.
 type DialFunc func(ctx context.Context, addr, protocol string) (net.Conn, error)
 
-// NewAddresses returns the addresses that this member knows. peers are additional ones from the
-// configuration file.
+// NewAddresses returns an Addresses initialized from the cache in id's data
+// directory. peers lists fallback addresses from the configuration file.
 func NewAddresses(id *datadir.Identity, state Settings, dial DialFunc, peers []string, log hclog.Logger) *Addresses {
 	return &Addresses{
-		id:      id,
-		state:   state,
-		dial:    dial,
-		peers:   peers,
-		log:     log,
-		claims:  map[mail.MemberID]string{},
-		reached: readAddresses(id, log),
+		id:         id,
+		state:      state,
+		dial:       dial,
+		peers:      peers,
+		log:        log,
+		advertised: map[mail.MemberID]string{},
+		reached:    readAddresses(id, log),
 	}
 }
 
-// readAddresses returns the addresses at which the members were reached last. The file is a cache, so damage is ignored.
+// readAddresses loads the address where each member was last reached. The file
+// is only a cache, so errors are logged and otherwise ignored.
 func readAddresses(id *datadir.Identity, log hclog.Logger) map[mail.MemberID]string {
 	reached := map[mail.MemberID]string{}
 	b, err := os.ReadFile(id.Path(datadir.FileAddresses))
@@ -78,39 +83,41 @@ func readAddresses(id *datadir.Identity, log hclog.Logger) map[mail.MemberID]str
 	return reached
 }
 
-// attemptTime limits the attempt at one address if there are other addresses to try.
-const attemptTime = 2 * time.Second
+// attemptTimeout is the dial timeout per address when there's more than one to try.
+const attemptTimeout = 2 * time.Second
 
-// Dial connects to a member, wherever it is now. A contact has the form ID@ADDRESS; see mail.MemberID.Contact.
-// If contact is a plain address, any member may answer.
+// Dial connects to the member named by contact, which has the form ID@ADDRESS
+// (see mail.MemberID.Contact). It tries the fallback addresses if necessary,
+// and returns the first error if they all fail. If contact is a plain address,
+// Dial tries only that address and accepts any member.
 func (a *Addresses) Dial(ctx context.Context, contact, protocol string) (net.Conn, error) {
 	id, addr := mail.SplitContact(contact)
 	if id == 0 {
 		return a.dial(ctx, addr, protocol)
 	}
 
-	others := a.others(id, addr)
-	timeout := attemptTime
-	if end, ok := ctx.Deadline(); ok {
-		// An old address may not answer at all, so each address gets only its share of the time.
-		timeout = min(timeout, time.Until(end)/time.Duration(len(others)+1))
+	fallbacks := a.fallbacks(id, addr)
+	timeout := attemptTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		// A stale address may never respond, so don't let it use up the whole deadline.
+		timeout = min(timeout, time.Until(deadline)/time.Duration(len(fallbacks)+1))
 	}
 
-	// Try the given address first. If that fails, the first error is the one that is returned.
-	first, cancel := ctx, context.CancelFunc(func() {})
-	if len(others) > 0 {
-		first, cancel = context.WithTimeout(ctx, timeout)
+	// The first attempt only needs its own timeout if there are fallbacks.
+	firstCtx, cancel := ctx, context.CancelFunc(func() {})
+	if len(fallbacks) > 0 {
+		firstCtx, cancel = context.WithTimeout(ctx, timeout)
 	}
-	c, err := a.dialMember(first, addr, protocol, id)
+	c, err := a.dialMember(firstCtx, addr, protocol, id)
 	cancel()
 
-	for _, other := range others {
+	for _, other := range fallbacks {
 		if err == nil || ctx.Err() != nil {
 			break
 		}
 
-		attempt, cancel := context.WithTimeout(ctx, timeout)
-		otherConn, otherErr := a.dialMember(attempt, other, protocol, id)
+		attemptCtx, cancel := context.WithTimeout(ctx, timeout)
+		otherConn, otherErr := a.dialMember(attemptCtx, other, protocol, id)
 		cancel()
 		if otherErr == nil {
 			c, addr, err = otherConn, other, nil
@@ -124,8 +131,8 @@ func (a *Addresses) Dial(ctx context.Context, contact, protocol string) (net.Con
 	return c, nil
 }
 
-// Ping sends a TCP ping to a plain address, or to the IP address at which the member of a contact was reached last. So the
-// pings of members do not depend on DNS.
+// Ping sends a TCP ping to contact. If contact names a member that we've
+// reached before, it uses that IP address so that it doesn't depend on DNS.
 func (a *Addresses) Ping(ctx context.Context, contact string) error {
 	id, addr := mail.SplitContact(contact)
 	a.mu.Lock()
@@ -134,7 +141,7 @@ func (a *Addresses) Ping(ctx context.Context, contact string) error {
 	return port.Ping(ctx, addr)
 }
 
-// dialMember connects to addr, and returns an error if another member answers.
+// dialMember connects to addr, and fails if the peer is a member other than id.
 func (a *Addresses) dialMember(ctx context.Context, addr, protocol string, id mail.MemberID) (net.Conn, error) {
 	c, err := a.dial(ctx, addr, protocol)
 	if err != nil {
@@ -147,7 +154,8 @@ func (a *Addresses) dialMember(ctx context.Context, addr, protocol string, id ma
 	return c, nil
 }
 
-// recorded returns the address of a member in the replicated state, or "".
+// recorded returns a member's address in the replicated state, or "" if the
+// member is unknown.
 func (a *Addresses) recorded(id mail.MemberID) string {
 	if m := a.state.Settings().Member(id); m != nil {
 		return m.Addr
@@ -155,13 +163,13 @@ func (a *Addresses) recorded(id mail.MemberID) string {
 	return ""
 }
 
-// others returns the addresses to try if a member does not answer at addr. a.id is this member, and id is the one that it looks
-// for. If this member has moved, the state may still have its former address, while a.id.Addr is the present one.
-func (a *Addresses) others(id mail.MemberID, addr string) (list []string) {
-	ownFormer := a.recorded(a.id.ID) // the two members may have swapped their addresses
+// fallbacks returns the addresses to try, in order, if member id doesn't
+// respond at addr. It excludes duplicates and our own current address.
+func (a *Addresses) fallbacks(id mail.MemberID, addr string) (list []string) {
+	ownFormer := a.recorded(a.id.ID) // differs from a.id.Addr if we've moved, possibly swapping with id
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, other := range append([]string{a.reached[id], a.claims[id], ownFormer}, a.peers...) {
+	for _, other := range append([]string{a.reached[id], a.advertised[id], ownFormer}, a.peers...) {
 		isCandidate := other != "" && other != addr && other != a.id.Addr
 		if isCandidate && !slices.Contains(list, other) {
 			list = append(list, other)
@@ -170,21 +178,22 @@ func (a *Addresses) others(id mail.MemberID, addr string) (list []string) {
 	return list
 }
 
-// learn records the address that a member has named itself.
-func (a *Addresses) learn(id mail.MemberID, addr string) {
+// recordAdvertised records the address from a member's greeting.
+func (a *Addresses) recordAdvertised(id mail.MemberID, addr string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.claims[id] = addr
+	a.advertised[id] = addr
 }
 
-// isTaken reports whether the state gives addr to another member that has not named a new address.
-// The configuration of this member is probably wrong then.
+// isTaken reports whether the state assigns addr to another member that hasn't
+// retired or advertised a different address. That usually means our own
+// configuration is wrong.
 func (a *Addresses) isTaken(addr string) bool {
 	members := a.state.Settings().Members
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, m := range members {
-		hasMoved := a.claims[m.ID] != "" && a.claims[m.ID] != addr
+		hasMoved := a.advertised[m.ID] != "" && a.advertised[m.ID] != addr
 		hasLeft := m.Retired != 0 || hasMoved
 		isOtherMember := m.ID != a.id.ID
 		if isOtherMember && m.Addr == addr && !hasLeft {
@@ -194,8 +203,9 @@ func (a *Addresses) isTaken(addr string) bool {
 	return false
 }
 
-// recordReached records that a member was reached at addr. It stores remote, the IP address and port of the
-// connection, so that the member can also be found while there is no DNS.
+// recordReached records that member id was reached by dialing addr. What it
+// caches is remote, the connection's IP address and port, so that the member
+// can still be found during a DNS outage.
 func (a *Addresses) recordReached(id mail.MemberID, addr, remote string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -217,10 +227,10 @@ func (a *Addresses) recordReached(id mail.MemberID, addr, remote string) {
 	}
 }
 
-// Find looks for a member at an address that an operator has named. It returns an error if the
-// member does not answer there.
-func (a *Addresses) Find(ctx context.Context, id mail.MemberID, addr string) error {
-	ctx, cancel := context.WithTimeout(ctx, surveyTime)
+// Probe checks that member id responds at addr, an address supplied by an
+// administrator. If it does, the address is cached for future calls to Dial.
+func (a *Addresses) Probe(ctx context.Context, id mail.MemberID, addr string) error {
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
 	c, err := a.dialMember(ctx, addr, port.Raft, id)
 	if err != nil {

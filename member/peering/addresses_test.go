@@ -18,7 +18,7 @@ type settingsFunc func() *tables.Settings
 
 func (f settingsFunc) Settings() *tables.Settings { return f() }
 
-// memberConn is a connection on which a member has answered.
+// memberConn is a connection to the member with the given ID.
 type memberConn struct {
 	net.Conn
 	id mail.MemberID
@@ -28,7 +28,8 @@ func (c memberConn) Peer() pki.Identity   { return pki.Identity{Member: c.id} }
 func (c memberConn) RemoteAddr() net.Addr { return &net.TCPAddr{} }
 func (c memberConn) Close() error         { return nil }
 
-// newSwappedAddresses returns the addresses of member 1. The state has it at a, and member 2 at b, but they have swapped.
+// newSwappedAddresses returns member 1's Addresses. The state lists member 1 at
+// "a" and member 2 at "b", but they have since swapped addresses.
 func newSwappedAddresses(t *testing.T) *Addresses {
 	state := &tables.Settings{Members: []tables.Member{{ID: 1, Addr: "a"}, {ID: 2, Addr: "b"}}}
 	dial := func(_ context.Context, addr, _ string) (net.Conn, error) {
@@ -42,7 +43,7 @@ func newSwappedAddresses(t *testing.T) *Addresses {
 	return NewAddresses(self, settingsFunc(func() *tables.Settings { return state }), dial, nil, hclog.NewNullLogger())
 }
 
-func TestDialFindsAMemberAtTheAddressThatThisOneHasLeft(t *testing.T) {
+func TestDialFindsPeerAtOwnFormerAddress(t *testing.T) {
 	for _, addr := range []string{"a", "b"} {
 		c, err := newSwappedAddresses(t).Dial(t.Context(), mail.MemberID(2).Contact(addr), "")
 		if err != nil || identityOf(c).Member != 2 {
@@ -51,10 +52,10 @@ func TestDialFindsAMemberAtTheAddressThatThisOneHasLeft(t *testing.T) {
 	}
 }
 
-func TestAddressIsTakenUntilItsMemberNamesAnother(t *testing.T) {
+func TestAddressIsTakenUntilItsMemberAdvertisesAnother(t *testing.T) {
 	a := newSwappedAddresses(t)
 	for claim, want := range map[string]bool{"": true, "b": true, "a": false} {
-		a.learn(2, claim)
+		a.recordAdvertised(2, claim)
 		if got := a.isTaken("b"); got != want {
 			t.Errorf("member 2 has named %q: taken is %t, want %t", claim, got, want)
 		}

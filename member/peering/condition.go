@@ -20,43 +20,54 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A member cannot notice by itself that its disk was restored from an old image, or that the boundary has continued
-// without it. So it surveys the other voters: it exchanges a greeting with each of them (greeter.go). This file runs
-// the surveys, and concludes from the answers whether the member may vote. It uses these terms:
+// A member can't tell on its own that its disk was restored from an old image,
+// or that the cluster has continued without it. To find out, it runs a survey,
+// in which it exchanges greetings with every other voter (see greeter.go). This
+// file runs the surveys and derives the member's condition from the results. It
+// uses these terms:
 //
-//   - A member is rolled back if its disk was restored from an old image. Otherwise it is intact.
-//   - A clone is a second process that runs on a copy of a member's disk.
-//   - A member is serving while it has a lease from the leader, which shows that it belongs to a working majority.
-//     It has served if it is serving, or was within the last two minutes.
-//   - A recovery lets one survivor continue after the majority was lost. It begins a new generation of the boundary.
-//   - A peer denies this member if it answers that this member does not belong to its boundary.
-//   - A rival is a serving peer of a boundary that was recovered without this member, and has several voters again.
+//   - A member is rolled back if its disk was restored from an old image, and
+//     intact otherwise.
+//   - A clone is a second process running on a copy of a member's disk.
+//   - A member is serving while it holds a lease from the leader, which proves
+//     that it's part of a working majority. It has served if it held one at any
+//     time in the last two minutes.
+//   - A recovery restarts the cluster from one survivor after the majority is
+//     lost. It starts a new generation.
+//   - A peer denies this member by responding that this member doesn't belong
+//     to its cluster.
+//   - A rival is a serving peer in a cluster that was recovered without this
+//     member and has multiple voters again.
 
-// condition says whether this member takes part in its boundary, and why not. It is stored in the data directory, so that
-// a restart does not end it.
+// condition describes whether this member's participation in the cluster is
+// restricted, and why. It's persisted in the data directory so that a restart
+// doesn't clear it.
 type condition struct {
 	kind   kind
 	reason string
 }
 
-// kind is ordered by severity. review only changes to a more severe kind.
+// kind values are in order of increasing severity. updateCondition only ever
+// moves to a more severe one.
 type kind int
 
 const (
 	normal kind = iota
-	// rolledBack means that the disk was rolled back to an older image. The member receives entries,
-	// but does not vote until it has caught up. See vote.go.
+	// rolledBack means that the disk was restored from an old image. The member
+	// receives entries, but doesn't vote until it has caught up. See vote.go.
 	rolledBack
-	// waiting means that the boundary was recovered without this member. It connects to no
-	// other member until an operator decides.
+	// waiting means that the cluster was recovered without this member. It
+	// doesn't connect to other members until an administrator intervenes.
 	waiting
-	// unusable means that a majority of the voters continues without this data directory.
+	// unusable means that a majority of the voters have continued without this
+	// data directory. The member exits.
 	unusable
 )
 
-// Limits returns why this member does not vote or connects to no other member, or "". If
-// waits is true, it waits for an operator.
-func (g *Greeter) Limits() (reason string, waits bool) {
+// Restriction returns the reason why this member isn't voting or connecting to
+// other members, or "" if its condition is normal. waits reports whether it's
+// waiting for an administrator, rather than catching up after a rollback.
+func (g *Greeter) Restriction() (reason string, waits bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.condition.reason, g.condition.kind == waiting
@@ -72,28 +83,32 @@ func readCondition(id *datadir.Identity) condition {
 	return condition{}
 }
 
-// member is what decide needs to know about this member.
-type member struct {
+// localMember is decideCondition's view of this member.
+type localMember struct {
 	id         mail.MemberID
-	generation uint64          // rises with each recovery of the boundary
-	served     bool            // it has had a quorum lately; see hasServed
-	voters     []mail.MemberID // the last configuration that it knows has these voters
+	generation uint64          // incremented by each cluster recovery
+	served     bool            // recently held a lease; see hasServed
+	voters     []mail.MemberID // from the latest known configuration; see lastVoters
 }
 
-// decide returns the condition that follows from the recent answers of other members.
+// decideCondition returns the condition implied by recent greetings from peers.
 //
-// There are two opposite dangers. If this member goes on wrongly, it may undo committed entries, or deliver mail beside
-// another group of members. But any peer may be a clone or may lie, and must not be able to stop a working majority.
-// So a member that belongs to a working majority believes no single peer.
-func decide(self member, peers map[mail.MemberID]peer) condition {
-	// Has the boundary continued without this data directory? A denial alone is no proof, because the peer may be the
-	// clone. So denials count only from voters that have a quorum, and only if these voters are a majority.
+// It has to balance two risks. If this member continues when it shouldn't, it
+// could undo committed entries or cause a split brain. On the other hand, any
+// peer could be a clone or be lying, and must not be able to stop a working
+// majority. A member of a working majority therefore never acts on the word of
+// a single peer.
+func decideCondition(self localMember, peers map[mail.MemberID]peer) condition {
+	// Check whether the cluster has continued without this data directory. A
+	// denial proves nothing in itself, since the peer could be the clone. We
+	// only count denials from serving voters, and those must make up a majority
+	// of all the voters.
 	var denials []string
 	for _, id := range self.voters {
 		p := peers[id]
-		deniesWithQuorum := p.denies != "" && p.Serving
+		deniesWithQuorum := p.theirDenial != "" && p.Serving
 		if id != self.id && deniesWithQuorum {
-			denials = append(denials, p.name+": "+p.denies)
+			denials = append(denials, p.name+": "+p.theirDenial)
 		}
 	}
 	if len(denials) > len(self.voters)/2 {
@@ -101,12 +116,14 @@ func decide(self member, peers map[mail.MemberID]peer) condition {
 		return condition{kind: unusable, reason: reason}
 	}
 
-	// Was the boundary recovered without this member? Then the old members must not form a second boundary. But if their
-	// majority works, the peer may be a copy on which a recovery was only practised. Then two rivals must confirm it.
+	// Check whether the cluster was recovered without this member, in which
+	// case the old members must not form a second cluster. If our own majority
+	// is working, though, the peer could just be a copy used in a recovery
+	// drill, so we require confirmation from two rivals.
 	majorityWorks := self.served || slices.ContainsFunc(self.voters, func(id mail.MemberID) bool {
 		p := peers[id]
-		isOfSameBoundary := p.Generation == self.generation && p.agrees()
-		return isOfSameBoundary && p.Served
+		inSameCluster := p.Generation == self.generation && p.mutuallyAccepted()
+		return inSameCluster && p.Served
 	})
 	rivals := 0
 	for _, p := range peers {
@@ -119,39 +136,41 @@ func decide(self member, peers map[mail.MemberID]peer) condition {
 		}
 	}
 
-	// Has this member forgotten entries? Its vote could then elect a leader that lacks them, so one peer is enough to stop
-	// its votes: a peer that knowsMore remembers a longer log of this member. But a member that has served has forgotten
-	// nothing, because a lease requires all entries of the leader.
-	var informants []string
+	// Check whether this member has lost log entries. Its vote could elect a
+	// leader that's missing them, so one peer's report is enough to stop it
+	// from voting. A member that has served can't have lost any, because it
+	// needed all the leader's entries to get a lease.
+	var reporters []string
 	for _, p := range peers {
-		if p.knowsMore && !self.served {
-			informants = append(informants, p.name)
+		if p.reportsRollback && !self.served {
+			reporters = append(reporters, p.name)
 		}
 	}
-	if len(informants) > 0 {
-		slices.Sort(informants)
-		reason := "its disk was rolled back to an older image, according to " + strings.Join(informants, " and ")
+	if len(reporters) > 0 {
+		slices.Sort(reporters)
+		reason := "its disk was rolled back to an older image, according to " + strings.Join(reporters, " and ")
 		return condition{kind: rolledBack, reason: reason}
 	}
 
 	return condition{}
 }
 
-// remember records a conversation and acts on the condition that follows.
-func (g *Greeter) remember(id mail.MemberID, p peer) {
+// recordPeer stores the result of a handshake with member id and updates the condition.
+func (g *Greeter) recordPeer(id mail.MemberID, p peer) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if p.refused != "" && p.refused != g.peers[id].refused {
-		g.Logger.Warn("member rejected", "member", p.name, "address", p.Address, "reason", p.refused)
+	if p.ourDenial != "" && p.ourDenial != g.peers[id].ourDenial {
+		g.Logger.Warn("member rejected", "member", p.name, "address", p.Address, "reason", p.ourDenial)
 	}
 	g.peers[id] = p
-	g.review()
+	g.updateCondition()
 }
 
-// review enters the condition that follows from the last conversations. The caller must hold mu.
-func (g *Greeter) review() {
+// updateCondition reevaluates the condition from recent greetings, and switches
+// to the result if it's more severe. g.mu must be held.
+func (g *Greeter) updateCondition() {
 	b := &g.State.Settings().Boundary
-	self := member{id: g.Identity.ID, generation: b.Generation, served: g.hasServed()}
+	self := localMember{id: g.Identity.ID, generation: b.Generation, served: g.hasServed()}
 	self.voters, _ = lastVoters(b, self.id)
 
 	recent := map[mail.MemberID]peer{}
@@ -161,24 +180,25 @@ func (g *Greeter) review() {
 		}
 	}
 
-	// Only an operator can end the condition waiting. So the member does not enter it before the first survey has shown
-	// whether its own majority works.
-	next := decide(self, recent)
-	isPremature := next.kind == waiting && !g.greeted
+	// Only an administrator can clear the waiting condition, so don't enter it
+	// until the startup survey has shown whether our own majority is working.
+	next := decideCondition(self, recent)
+	isPremature := next.kind == waiting && !g.startupChecked
 	if next.kind > g.condition.kind && !isPremature {
-		g.enter(next)
+		g.enterCondition(next)
 	}
 }
 
-// greetingLife is for how long the greeting of another member counts.
-const greetingLife = 15 * time.Second
+// greetingTTL is how long a peer's greeting is considered recent.
+const greetingTTL = 15 * time.Second
 
-func (p peer) isRecent() bool { return time.Since(p.at) < greetingLife }
+func (p peer) isRecent() bool { return time.Since(p.at) < greetingTTL }
 
-// enter changes the condition, stores it, and closes the connections to all members. The caller must hold mu.
-func (g *Greeter) enter(next condition) {
+// enterCondition switches to next and persists it. It then disconnects from all
+// members, or exits if the data directory is unusable. g.mu must be held.
+func (g *Greeter) enterCondition(next condition) {
 	if next.kind != rolledBack {
-		next.reason += "; this data directory has " + g.countUndelivered()
+		next.reason += "; this data directory has " + g.describeUndelivered()
 	}
 	g.condition = next
 
@@ -199,27 +219,30 @@ func (g *Greeter) enter(next condition) {
 	}
 
 	if err != nil {
-		g.Fatal(err) // without the file, the member would vote after a restart
+		g.Fatal(err) // without the mark, we would vote after a restart
 	}
-	go g.Isolate() // ends its leadership, if it leads
+	go g.Isolate() // also forces a leader to step down
 }
 
-// undeliveredMax limits how many messages are counted, because counting takes time.
-const undeliveredMax = 1_000_000
+// maxUndelivered bounds the time that describeUndelivered spends counting.
+const maxUndelivered = 1_000_000
 
-// countUndelivered returns the number of messages that this member knows as undelivered.
-func (g *Greeter) countUndelivered() string {
+// describeUndelivered returns a phrase such as "3 undelivered messages", based
+// on this member's state.
+func (g *Greeter) describeUndelivered() string {
 	v := g.State.View()
 	defer v.Close()
-	n := v.CountActive(undeliveredMax)
-	if n == undeliveredMax {
+	n := v.CountActive(maxUndelivered)
+	if n == maxUndelivered {
 		return fmt.Sprintf("at least %d undelivered messages", n)
 	}
 	return english.Plural(int(n), "undelivered message", "")
 }
 
-// lastVoters returns the voters of the last configuration, and the contacts of the other voters. If this member alone
-// continues after a recovery, these are the voters before, because they may still have a quorum.
+// lastVoters returns all the voters in the latest configuration, and the
+// contacts of those other than self. If self is running alone after a recovery,
+// it uses the pre-recovery configuration instead, because those voters may
+// still have a quorum.
 func lastVoters(b *tables.Boundary, self mail.MemberID) (voters []mail.MemberID, contacts []string) {
 	config := b.Config
 	r := b.Recovery
@@ -245,28 +268,31 @@ func lastVoters(b *tables.Boundary, self mail.MemberID) (voters []mail.MemberID,
 }
 
 const (
-	surveyInterval = time.Second     // pause between two surveys
-	surveyTime     = 2 * time.Second // how long a survey waits for answers
+	surveyInterval = time.Second     // delay between surveys
+	surveyTimeout  = 2 * time.Second // how long a survey waits for responses
 )
 
-// Run surveys the voters after the start, so that this member can vote. Later it surveys them while there is no leader,
-// and while needsAnswers has a reason. It returns when ctx ends.
+// Run greets the other voters at startup, which is required before this member
+// can vote. After that, it keeps greeting them while there's no leader, the
+// member is restricted, or it's running alone after a recovery. Whenever
+// there's a leader, it commits any pending rollback reports. It returns when
+// ctx is canceled.
 func (g *Greeter) Run(ctx context.Context, n Node) {
 	g.node.Store(&n)
 	for {
 		if n.Lease().Valid() {
-			g.served.Store(int64(time.Since(g.started)))
+			g.lastServed.Store(int64(time.Since(g.started)))
 		}
 
 		leader, _ := n.Leader()
-		if leader == 0 || g.needsAnswers() {
+		if leader == 0 || g.needsSurvey() {
 			g.survey(ctx)
 		}
 		g.greetRivals(ctx)
 
 		if leader != 0 {
 			g.reportRevert(ctx)
-			g.reportRollback(ctx) // returns soon, because other members may need answers for their votes
+			g.reportRollback(ctx) // has a short timeout, since other members may need our greetings to vote
 		}
 
 		if !await.Sleep(ctx, surveyInterval) {
@@ -275,65 +301,70 @@ func (g *Greeter) Run(ctx context.Context, n Node) {
 	}
 }
 
-// isServing reports whether this member has contact with a majority of its voters.
+// isServing reports whether this member holds a lease, and is therefore part of
+// a working majority.
 func (g *Greeter) isServing() bool {
 	n := g.node.Load()
 	return n != nil && (*n).Lease().Valid()
 }
 
-// hasServed reports whether this process has had a quorum in the last two minutes. That is
-// longer than a restart of another member, which interrupts the quorum.
+// hasServed reports whether this process has held a lease in the last two
+// minutes. That's long enough to cover losing the quorum while another member
+// restarts.
 func (g *Greeter) hasServed() bool {
 	if g.isServing() {
 		return true // Run may not have recorded it yet
 	}
-	at := time.Duration(g.served.Load())
+	at := time.Duration(g.lastServed.Load())
 	return at > 0 && time.Since(g.started)-at < 2*time.Minute
 }
 
-// needsAnswers reports whether this member must greet the voters although it knows a leader. g.greeted is false until this process
-// has asked enough voters to begin to vote (see hasAsked).
-func (g *Greeter) needsAnswers() bool {
+// needsSurvey reports whether this member should greet the voters even though
+// it has a leader.
+func (g *Greeter) needsSurvey() bool {
 	b := &g.State.Settings().Boundary
-	isAlone := b.Recovery != nil && len(b.Voters) == 1 // the recovery may have been a mistake, which the former voters can show
+	isAlone := b.Recovery != nil && len(b.Voters) == 1 // the former voters can tell us if the recovery was a mistake
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	isLimited := !g.greeted || g.condition.kind != normal
-	return isLimited || isAlone
+	isRestricted := !g.startupChecked || g.condition.kind != normal
+	return isRestricted || isAlone
 }
 
-// survey greets all other voters at the same time, and then updates the condition and the right to vote.
+// survey greets all the other voters concurrently, then updates the member's
+// condition and whether it can vote.
 func (g *Greeter) survey(ctx context.Context) {
-	began := time.Now()
-	applied, _ := g.State.Applied() // before the voters are read
+	surveyStart := time.Now()
+	applied, _ := g.State.Applied() // read first, so that the voters are at least this recent
 	voters, contacts := lastVoters(&g.State.Settings().Boundary, g.Identity.ID)
 	g.greetAll(ctx, g.Addresses.Dial, contacts...)
 
 	own := g.newGreeting()
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.greeted = g.greeted || g.hasAsked(voters, began, own)
-	g.review()
-	g.reviewHealing()
+	g.startupChecked = g.startupChecked || g.startupCheckPassed(voters, surveyStart, own)
+	g.updateCondition()
+	g.checkHealed()
 
-	// A member that has given up a damaged log (heal.go) applies the log from its beginning. Until it reaches
-	// healing.Index, its state names the voters of long ago, and their answers must not let it vote.
+	// After healing (see heal.go), the member replays the log from the
+	// beginning. Until it reaches healing.Index, its list of voters may be out
+	// of date, so their responses must not allow it to vote.
 	if g.condition.kind == rolledBack && applied >= g.healing.Index {
-		g.reviewVotes(voters, began, own)
+		g.updateVoteRule(voters, surveyStart, own)
 	}
 }
 
-// greetRivals greets the voters that a rival has named, so that a second one can confirm that its boundary
-// works. This member may not know these voters, because they have joined after the recovery.
+// greetRivals greets the voters listed by each rival, looking for a second one
+// to confirm that the recovered cluster is working. We may have no other way to
+// find them, since they joined after the recovery.
 func (g *Greeter) greetRivals(ctx context.Context) {
 	generation := g.State.Settings().Boundary.Generation
 	var addrs []string
 	g.mu.Lock()
-	isTakingPart := g.condition.kind < waiting
+	isParticipating := g.condition.kind < waiting
 	for _, p := range g.peers {
 		isRecentRival := p.isRival(generation) && p.isRecent()
-		if isTakingPart && isRecentRival {
+		if isParticipating && isRecentRival {
 			addrs = append(addrs, p.OtherVoters...)
 		}
 	}
@@ -343,48 +374,56 @@ func (g *Greeter) greetRivals(ctx context.Context) {
 }
 
 const (
-	restartTime   = 30 * time.Second // a member that was down for longer may have another disk
-	answerWaitMax = time.Minute      // how long such a member waits for the answers of the others
+	maxQuickRestart = 30 * time.Second // after this much downtime, the disk may have been swapped
+	maxStartupWait  = time.Minute      // how long to wait for other voters in that case
 )
 
-// hasAsked reports whether this member has asked enough voters since its start, so that it may begin to vote. The danger
-// is that its disk was rolled back while it was down, which only other voters can know. Only answers since the
-// survey began count. own is the greeting of this member. The caller must hold mu.
-func (g *Greeter) hasAsked(voters []mail.MemberID, began time.Time, own greeting) bool {
-	answers := 0
+// startupCheckPassed reports whether this member has heard from enough voters,
+// or waited long enough, to start voting. Its disk may have been rolled back
+// while it was down, and only the other voters would know.
+//
+// Only responses received since surveyStart are counted. own is this member's
+// greeting. g.mu must be held.
+func (g *Greeter) startupCheckPassed(voters []mail.MemberID, surveyStart time.Time, own greeting) bool {
+	responses := 0
 	for _, id := range voters {
-		// A voter that is down according to the state counts only if it answers, because its disk may
-		// be newer than this state.
-		if p, ok := g.peers[id]; ok && !p.at.Before(began) {
-			answers++
+		// Don't make an exception for voters that our state lists as down.
+		// Their disks may be newer than our state.
+		if p, ok := g.peers[id]; ok && !p.at.Before(surveyStart) {
+			responses++
 		}
 	}
 
-	// The log knows better when this member was last running, because an idle member rarely syncs its state.
+	// Estimate the downtime from the log as well as the state, because an idle
+	// member rarely syncs its state.
 	var logTime mail.Time
 	if _, last := g.readLastEntry(); last.Type == raft.LogCommand {
-		_, logTime, _, _ = command.Header(last.Data) // zero if the log is empty
+		_, logTime, _, _ = command.ParseHeader(last.Data) // zero if the log is empty
 	}
 	downTime := g.started.Sub(max(own.Time, logTime).Std()).Abs()
 
 	switch {
 	case len(g.State.Settings().Boundary.Voters) < 2:
-		return true // there is no other voter to ask
-	case overlapsEveryMajority(answers, len(voters)):
-		return true // for each committed entry, a voter that has stored it has answered
-	case downTime < restartTime:
-		return true // the disk is hardly another one, so a restart does not wait for voters that are down
+		return true // no other voters to query
+	case overlapsEveryMajority(responses, len(voters)):
+		return true // every committed entry is on at least one respondent
+	case downTime < maxQuickRestart:
+		return true // a swapped disk is unlikely, so don't wait for voters that are down
 	default:
-		// The wait must end, because otherwise a boundary whose other members are lost for good would never start.
-		return time.Since(g.started) > answerWaitMax
+		// Give up eventually, or a cluster whose other members are permanently
+		// lost would never start.
+		return time.Since(g.started) > maxStartupWait
 	}
 }
 
-// overlapsEveryMajority reports whether each majority of the voters includes at least one of any n voters.
+// overlapsEveryMajority reports whether any set of n voters must intersect
+// every majority, given the total number of voters.
 func overlapsEveryMajority(n, voters int) bool { return n >= voters-voters/2 }
 
-// Abstains reports whether another member does not vote now, because its disk was rolled back or it
-// waits for an operator. If too many disks were rolled back, their members vote all the same.
+// Abstains reports whether a recent greeting shows that member id isn't voting,
+// because it's rolled back or waiting for an administrator. A rolled-back
+// member isn't considered to abstain if there are too few intact voters to
+// elect a leader without it.
 func (g *Greeter) Abstains(id mail.MemberID) bool {
 	voters, _ := lastVoters(&g.State.Settings().Boundary, g.Identity.ID)
 	g.mu.Lock()
@@ -395,7 +434,7 @@ func (g *Greeter) Abstains(id mail.MemberID) bool {
 		intact--
 	}
 	for _, p := range g.peers {
-		isTrusted := p.agrees() && p.isRecent()
+		isTrusted := p.mutuallyAccepted() && p.isRecent()
 		if isTrusted && p.RolledBack {
 			intact--
 		}
@@ -404,7 +443,7 @@ func (g *Greeter) Abstains(id mail.MemberID) bool {
 	switch p := g.peers[id]; {
 	case !p.isRecent():
 		return false
-	case p.waits != "":
+	case p.waitReason != "":
 		return true
 	default:
 		canElectWithoutIt := intact > len(voters)/2
@@ -412,18 +451,20 @@ func (g *Greeter) Abstains(id mail.MemberID) bool {
 	}
 }
 
-// MayMove reports whether this member may record a new address in the state. A clone that was
-// started elsewhere while the original restarts must not do that before the original is back.
-func (g *Greeter) MayMove() bool {
-	const returnTime = 5 * time.Minute
+// CanChangeAddress reports whether this member may record a new address in the
+// state. A rolled-back member has to wait until five minutes after startup. It
+// could be a clone that was started at another address while the original was
+// restarting, and the original needs time to come back.
+func (g *Greeter) CanChangeAddress() bool {
+	const gracePeriod = 5 * time.Minute
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return !g.wasRolledBack || time.Since(g.started) > returnTime
+	return !g.wasRolledBack || time.Since(g.started) > gracePeriod
 }
 
-// greetAll greets members at the same time, and waits for surveyTime at most.
+// greetAll greets contacts concurrently, waiting up to surveyTimeout.
 func (g *Greeter) greetAll(ctx context.Context, dial DialFunc, contacts ...string) {
-	ctx, cancel := context.WithTimeout(ctx, surveyTime)
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
 	var calls sync.WaitGroup
 	for _, contact := range contacts {
@@ -432,7 +473,8 @@ func (g *Greeter) greetAll(ctx context.Context, dial DialFunc, contacts ...strin
 	calls.Wait()
 }
 
-// greet opens a connection only to exchange greetings.
+// greet connects to contact, performs the handshake and disconnects. ctx must
+// have a deadline.
 func (g *Greeter) greet(ctx context.Context, dial DialFunc, contact string) {
 	c, err := dial(ctx, contact, port.Raft)
 	if err != nil {
@@ -440,18 +482,20 @@ func (g *Greeter) greet(ctx context.Context, dial DialFunc, contact string) {
 		return
 	}
 	defer c.Close()
-	end, _ := ctx.Deadline()
-	_ = c.SetDeadline(end) // the conversation fails if the connection is closed
+	deadline, _ := ctx.Deadline()
+	_ = c.SetDeadline(deadline) // if the connection is closed, the handshake will fail
 	if err := g.Dialled(c); err != nil {
 		g.Logger.Debug("greeting failed", "member", contact, "error", err)
 	}
 }
 
-// Accept returns an error if this member must not exchange content or requests with another
-// one. Content that a clone of a member has stored must not count as stored.
+// Accept returns an error if this member must not exchange content or requests
+// with member id. This keeps a clone from being counted as a message's holder.
+// If the last handshake is missing or failed, Accept blocks while it tries a
+// new one.
 func (g *Greeter) Accept(id mail.MemberID) error {
 	if g.State.Settings().Boundary.Boundary == "" {
-		return nil // a new member, which has nothing to compare
+		return nil // a new member has no history to compare
 	}
 	if id == g.Identity.ID {
 		return errors.New("this member reached itself or its own clone at another member's address")
@@ -460,12 +504,15 @@ func (g *Greeter) Accept(id mail.MemberID) error {
 	if err := g.checkPeer(id); err == nil {
 		return nil
 	}
-	// The two members have not greeted each other yet, or the last answer came from a clone.
+	// Either we haven't greeted this member yet, or the last response may have
+	// come from a clone.
 	g.greetAll(context.Background(), g.Addresses.Dial, id.Contact(g.Addresses.recorded(id)))
 	return g.checkPeer(id)
 }
 
-// checkPeer returns why the last conversation with a member does not allow an exchange with it, or nil.
+// checkPeer returns an error unless we've completed a handshake with member id
+// in which both sides accepted each other, and we aren't waiting for an
+// administrator.
 func (g *Greeter) checkPeer(id mail.MemberID) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -475,10 +522,10 @@ func (g *Greeter) checkPeer(id mail.MemberID) error {
 		return errors.New("the two members have not compared their histories yet")
 	case g.condition.kind == waiting:
 		return errors.New("this member is waiting for an administrator: " + g.condition.reason)
-	case p.refused != "":
-		return errors.New(p.refused)
-	case p.denies != "":
-		return errors.New(p.denies)
+	case p.ourDenial != "":
+		return errors.New(p.ourDenial)
+	case p.theirDenial != "":
+		return errors.New(p.theirDenial)
 	}
 	return nil
 }

@@ -15,68 +15,69 @@ func TestDecide(t *testing.T) {
 	type peers = map[mail.MemberID]peer
 	accepts := peer{greeting: greeting{Generation: 1, Serving: true}}
 	atWork := peer{greeting: greeting{Generation: 1, Served: true}}
-	denies := peer{greeting: accepts.greeting, denies: "it has another history"}
+	denies := peer{greeting: accepts.greeting, theirDenial: "it has another history"}
 	powerless := denies
 	powerless.Serving = false
 	knows := accepts
-	knows.knowsMore, knows.name = true, "m2"
+	knows.reportsRollback, knows.name = true, "m2"
 	recovered := func(voters int) peer {
-		return peer{greeting: greeting{Generation: 2, OtherVoters: make([]string, voters-1), Serving: true}, denies: "m1 was lost", name: "m2"}
+		return peer{greeting: greeting{Generation: 2, OtherVoters: make([]string, voters-1), Serving: true}, theirDenial: "m1 was lost", name: "m2"}
 	}
 	drill, removed := recovered(2), recovered(2)
 	drill.Serving, removed.isSuspect = false, true
-	working := member{id: m1, served: true, voters: five}
+	working := localMember{id: m1, served: true, voters: five}
 	for _, c := range []struct {
 		name   string
-		self   member
+		self   localMember
 		peers  peers
 		kind   kind
 		reason string
 	}{
-		{"no answer yet", member{id: m1, voters: three}, nil, normal, ""},
-		{"all accept it", member{id: m1, voters: three}, peers{m2: accepts, m3: accepts}, normal, ""},
-		{"one of three denies it", member{id: m1, voters: three}, peers{m2: denies, m3: accepts}, normal, ""},
-		{"a majority denies it", member{id: m1, voters: three}, peers{m2: denies, m3: denies}, unusable, "another history"},
-		{"a majority without a quorum denies it", member{id: m1, voters: three}, peers{m2: denies, m3: powerless}, normal, ""},
-		{"two of five deny it", member{id: m1, voters: five}, peers{m2: denies, m3: denies, m4: accepts}, normal, ""},
-		{"members that are no voters deny it", member{id: m1, voters: three}, peers{m2: denies, m4: denies, m5: denies}, normal, ""},
-		{"one member knows that it had more", member{id: m1, voters: three}, peers{m2: knows, m3: accepts}, rolledBack, "according to m2"},
-		{"the boundary was recovered without it", member{id: m1, generation: 1, voters: three}, peers{m2: recovered(1)}, waiting, "recovered on m2"},
-		{"its majority works beside a recovered member", member{id: m1, generation: 1, served: true, voters: three}, peers{m2: recovered(1)}, normal, ""},
-		{"it was restarted while its majority works", member{id: m1, voters: three}, peers{m2: recovered(1), m3: atWork}, normal, ""},
+		{"no answer yet", localMember{id: m1, voters: three}, nil, normal, ""},
+		{"all accept it", localMember{id: m1, voters: three}, peers{m2: accepts, m3: accepts}, normal, ""},
+		{"one of three denies it", localMember{id: m1, voters: three}, peers{m2: denies, m3: accepts}, normal, ""},
+		{"a majority denies it", localMember{id: m1, voters: three}, peers{m2: denies, m3: denies}, unusable, "another history"},
+		{"a majority without a quorum denies it", localMember{id: m1, voters: three}, peers{m2: denies, m3: powerless}, normal, ""},
+		{"two of five deny it", localMember{id: m1, voters: five}, peers{m2: denies, m3: denies, m4: accepts}, normal, ""},
+		{"members that are no voters deny it", localMember{id: m1, voters: three}, peers{m2: denies, m4: denies, m5: denies}, normal, ""},
+		{"one member knows that it had more", localMember{id: m1, voters: three}, peers{m2: knows, m3: accepts}, rolledBack, "according to m2"},
+		{"the boundary was recovered without it", localMember{id: m1, generation: 1, voters: three}, peers{m2: recovered(1)}, waiting, "recovered on m2"},
+		{"its majority works beside a recovered member", localMember{id: m1, generation: 1, served: true, voters: three}, peers{m2: recovered(1)}, normal, ""},
+		{"it was restarted while its majority works", localMember{id: m1, voters: three}, peers{m2: recovered(1), m3: atWork}, normal, ""},
 		{"one member of a recovered boundary", working, peers{m2: recovered(2)}, normal, ""},
 		{"two members of a recovered boundary", working, peers{m2: recovered(2), m4: recovered(2)}, waiting, "recovered on m2"},
 		{"two members that were each recovered alone", working, peers{m2: recovered(1), m3: recovered(1)}, normal, ""},
 		{"two members of a drill without a quorum", working, peers{m2: drill, m4: drill}, normal, ""},
-		{"a removed member claims a recovery", member{id: m1, voters: three}, peers{m4: removed}, normal, ""},
-		{"recovered, but the majority continues", member{id: m1, generation: 2, served: true, voters: three}, peers{m2: denies, m3: denies}, unusable, "continued without"},
+		{"a removed member claims a recovery", localMember{id: m1, voters: three}, peers{m4: removed}, normal, ""},
+		{"recovered, but the majority continues", localMember{id: m1, generation: 2, served: true, voters: three}, peers{m2: denies, m3: denies}, unusable, "continued without"},
 	} {
 		c.self.generation = max(c.self.generation, 1)
-		if got := decide(c.self, c.peers); got.kind != c.kind || !strings.Contains(got.reason, c.reason) {
+		if got := decideCondition(c.self, c.peers); got.kind != c.kind || !strings.Contains(got.reason, c.reason) {
 			t.Errorf("%s: %+v", c.name, got)
 		}
 	}
 }
 
-// One peer makes random claims, like a clone, the image of a drill, a recovered member or a thief.
-// A member of a working majority must not believe any of them.
+// A single peer makes random claims, as a clone, a disk image from a drill, a
+// recovered member or an attacker might. A member of a working majority must
+// ignore them all.
 func TestOnePeerCannotStopAMajority(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	maybe := func() bool { return rng.IntN(2) == 0 }
 	maybeText := func() string { return []string{"", "no"}[rng.IntN(2)] }
 	for range 20_000 {
-		self := member{id: 1, generation: 2, served: true, voters: []mail.MemberID{1, 2, 3, 4, 5}[:1+rng.IntN(5)]}
+		self := localMember{id: 1, generation: 2, served: true, voters: []mail.MemberID{1, 2, 3, 4, 5}[:1+rng.IntN(5)]}
 		claims := greeting{Generation: rng.Uint64N(4), OtherVoters: make([]string, rng.IntN(3)), Serving: maybe(), Served: maybe()}
-		p := peer{greeting: claims, denies: maybeText(), refused: maybeText(), waits: maybeText(), knowsMore: maybe(), isSuspect: maybe()}
+		p := peer{greeting: claims, theirDenial: maybeText(), ourDenial: maybeText(), waitReason: maybeText(), reportsRollback: maybe(), isSuspect: maybe()}
 		id := mail.MemberID(1 + rng.IntN(6))
-		if got := decide(self, map[mail.MemberID]peer{id: p}); got.kind != normal {
+		if got := decideCondition(self, map[mail.MemberID]peer{id: p}); got.kind != normal {
 			t.Fatalf("%+v believes member %v: %s\n%+v", self, id, got.reason, p)
 		}
 	}
 }
 
-// Members that were rolled back together elect the one with the newest log.
-func TestFindNewest(t *testing.T) {
+// Members that were rolled back together elect whichever has the newest log.
+func TestNewestLogs(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		answers []greeting
@@ -87,7 +88,7 @@ func TestFindNewest(t *testing.T) {
 		{"later term", []greeting{{sender: 1, LastTerm: 3, Last: 5, Term: 3}, {sender: 2, LastTerm: 2, Last: 9, Term: 7}}, []mail.MemberID{1}, 7},
 		{"equal logs", []greeting{{sender: 1, LastTerm: 2, Last: 5}, {sender: 2, LastTerm: 2, Last: 5}, {sender: 3, LastTerm: 1, Last: 9}}, []mail.MemberID{1, 2}, 0},
 	} {
-		ids, term := findNewest(c.answers)
+		ids, term := newestLogs(c.answers)
 		if !slices.Equal(ids, c.ids) || term != c.term {
 			t.Errorf("%s: %v, term %d", c.name, ids, term)
 		}

@@ -27,112 +27,126 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Config contains what a Greeter needs from its member.
+// Config holds a Greeter's dependencies.
 type Config struct {
 	Identity  *datadir.Identity
 	Addresses *Addresses
 	State     *fsm.FSM
 	Log       RaftLog
-	Isolate   func()      // closes all connections with other members
-	Fatal     func(error) // ends the process
-	// ReportRollback records in the boundary that mail may be missing that was accepted after a time.
+	Isolate   func()      // closes all connections to other members
+	Fatal     func(error) // terminates the process
+	// ReportRollback records in the replicated state that mail accepted after
+	// from may have been lost.
 	ReportRollback func(ctx context.Context, from mail.Time) error
-	// ReportRevert records in the boundary that this member's disk was reverted. It may be nil.
+	// ReportRevert records in the replicated state that this member's disk was
+	// reverted to a snapshot. It may be nil.
 	ReportRevert func(context.Context, command.Rollback) error
 	Logger       hclog.Logger
 }
 
-// RaftLog is the Raft log of this member.
+// RaftLog provides read access to this member's Raft log and stable store.
 type RaftLog interface {
 	LastIndex() (uint64, error)
 	GetLog(index uint64, l *raft.Log) error
 	GetUint64(key []byte) (uint64, error)
 }
 
-// Node is the Raft node of this member.
+// Node provides the status of this member's Raft node.
 type Node interface {
-	Leader() (mail.MemberID, string) // zero if there is none
+	Leader() (mail.MemberID, string) // zero if there's no leader
 	Lease() *cluster.Lease
 }
 
-// Greeter protects the boundary from members whose disks were restored from an old image (rolled back), or copied (clones).
-// Such a member may have forgotten entries, or may have another history: other entries at the same log indexes.
+// Greeter protects the cluster from members whose disks have been rolled back
+// to an old image or cloned. Such a member may have lost entries, or have a
+// divergent history with different entries at the same log indexes.
 //
-// Before each Raft connection, the two members have a conversation of three messages:
+// Every Raft connection starts with a three-way handshake:
 //
-//  1. The dialling member sends its greeting, which describes its log and its state.
-//  2. The listening member answers with its own greeting, and with its verdict: whether it accepts the other member.
-//  3. The dialling member sends its verdict.
+//  1. The dialer sends a greeting that describes its log and state.
+//  2. The listener responds with its own greeting and a verdict, which says
+//     whether it accepts the dialer.
+//  3. The dialer sends its verdict.
 //
-// This file has that conversation. greeting.go defines the messages, and condition.go decides what follows from them.
+// The messages are defined in greeting.go, and condition.go acts on the
+// results. A Greeter is safe for concurrent use.
 type Greeter struct {
 	Config
-	process [16]byte // random, so that others can tell this process from a clone of this member
-	started time.Time
-	node    atomic.Pointer[Node] // nil until Run is called
-	served  atomic.Int64         // when this process last had a quorum, in nanoseconds since it started; zero if never
+	process    [16]byte // random ID that distinguishes this process from a clone
+	started    time.Time
+	node       atomic.Pointer[Node] // nil until Run is called
+	lastServed atomic.Int64         // when we last held a lease, in nanoseconds since started; zero if never
 
 	mu     sync.Mutex
-	peers  map[mail.MemberID]peer   // the last conversation with each member
-	clones map[api.Notice]time.Time // when other processes last used the identity of a running member
+	peers  map[mail.MemberID]peer   // result of the last handshake with each member
+	clones map[api.Notice]time.Time // when each clone was last rejected
 
-	// greeted is set when enough voters were asked since the start of this process; see hasAsked.
+	// startupChecked is set once this process has heard from enough voters; see
+	// startupCheckPassed.
 	//
-	// Invariant: the member gives no vote before, because its disk may have been rolled back without its knowledge.
-	greeted       bool
-	condition     condition       // whether this member takes part in its boundary
-	votes         voteRule        // when it may vote again, while it is rolled back
-	wasRolledBack bool            // the disk was rolled back when this process started, or later
-	healing       datadir.Healing // when it last gave up a damaged log and state; zero if it never did
-	rollback      mail.Time       // mail from after this time may be missing, and that is not reported yet; see markRollback
+	// Invariant: the member doesn't vote until then, because its disk may have
+	// been rolled back without its knowledge.
+	startupChecked bool
+	condition      condition       // current restriction, if any
+	votes          voteRule        // only used while rolled back
+	wasRolledBack  bool            // rolled back at any point during this process's lifetime
+	healing        datadir.Healing // most recent healing as of startup, or zero
+	missingFrom    mail.Time       // unreported time after which mail may have been lost; see markRollback
 }
 
-// peer is what the last conversation with a member has shown.
+// peer is the result of a handshake with another member.
 type peer struct {
 	greeting
-	at      time.Time // the conversation took place at this time
-	name    string
-	denies  string // Denied of the peer's verdict: why it says that this member does not belong to its boundary, or empty
-	refused string // Denied of our verdict: why this member does not accept the peer, or empty
-	waits   string // why the peer waits for an operator, or empty
-	// knowsMore means that the peer has the same history, and knows that this member once had more
-	// log entries than it has now. So the disk of this member was rolled back.
-	knowsMore bool
-	// isSuspect means that the peer may be a thief: it was removed or replaced, or it is unknown and its CA may be stolen.
+	at          time.Time // time of the handshake
+	name        string
+	theirDenial string // why the peer rejects us, or empty
+	ourDenial   string // why we reject the peer, or empty
+	waitReason  string // why the peer is waiting for an administrator, or empty
+	// reportsRollback is set if the peer shares our history and knows that our
+	// log used to be longer, which means that our disk was rolled back.
+	reportsRollback bool
+	// isSuspect is set if the peer could be an attacker. Either it was removed
+	// or replaced, or it's unknown and its certificate may come from a stolen
+	// CA.
 	isSuspect bool
 }
 
-// wasRecovered reports whether the peer says that an operator has recovered the boundary without this member. Each
-// recovery begins a new generation, and generation is that of this member. A suspect peer is not believed.
+// wasRecovered reports whether the peer claims that the cluster was recovered
+// without this member, which is in the given generation. Claims from suspect
+// peers are ignored.
 func (p peer) wasRecovered(generation uint64) bool {
-	claimsRecovery := p.denies != "" && p.Generation > generation
+	claimsRecovery := p.theirDenial != "" && p.Generation > generation
 	return claimsRecovery && !p.isSuspect
 }
 
-// isRival reports whether the peer says that it belongs to a recovered boundary with several voters and a quorum.
+// isRival reports whether the peer claims to be in a recovered cluster that has
+// multiple voters and a quorum.
 func (p peer) isRival(generation uint64) bool {
-	hasQuorumOfSeveral := p.Serving && len(p.OtherVoters) > 0
-	return p.wasRecovered(generation) && hasQuorumOfSeveral
+	hasMultiVoterQuorum := p.Serving && len(p.OtherVoters) > 0
+	return p.wasRecovered(generation) && hasMultiVoterQuorum
 }
 
-// agrees reports whether the peer and this member accept each other.
-func (p peer) agrees() bool { return p.denies == "" && p.refused == "" }
+// mutuallyAccepted reports whether neither side rejected the other.
+func (p peer) mutuallyAccepted() bool { return p.theirDenial == "" && p.ourDenial == "" }
 
-// New returns a greeter.
+// New returns a Greeter, restoring any condition saved in the data directory.
+// The member can't vote until [Greeter.Run] has checked with the other voters.
 func New(c Config) *Greeter {
 	g := &Greeter{Config: c, started: time.Now(), peers: map[mail.MemberID]peer{}, clones: map[api.Notice]time.Time{}}
 	_, _ = rand.Read(g.process[:])
 	g.condition = readCondition(c.Identity)
-	g.rollback = readRollback(c.Identity)
+	g.missingFrom = readRollback(c.Identity)
 	g.wasRolledBack = g.condition.kind == rolledBack
-	g.healing, _ = c.Identity.LastHealing() // the engine does not open after an error
+	g.healing, _ = c.Identity.LastHealing() // startup has already failed if this record is corrupt
 	return g
 }
 
-// errQuestion ends a connection whose other side only wanted our greeting, and no Raft connection; see ask.
-var errQuestion = errors.New("peer only requested a greeting")
+// errQueryOnly closes a connection whose dialer only wanted our greeting. See
+// queryGreeting.
+var errQueryOnly = errors.New("peer only requested a greeting")
 
-// Dialled greets the member to which this member has connected. It implements transport.Greeter.
+// Dialled performs the handshake on an outgoing connection, and returns an
+// error if the connection must not be used. It implements transport.Greeter.
 func (g *Greeter) Dialled(c net.Conn) error {
 	who := identityOf(c)
 	theirs, err := exchange(c, g.newGreeting())
@@ -140,22 +154,23 @@ func (g *Greeter) Dialled(c net.Conn) error {
 		return err
 	}
 
-	mine := g.judge(who, &theirs.Greeting)
+	mine := g.evaluatePeer(who, &theirs.Greeting)
 	if err := sendMessage(c, mine); err != nil {
 		return err
 	}
-	return g.conclude(c, theirs.Greeting, mine, theirs.Verdict)
+	return g.finishHandshake(c, theirs.Greeting, mine, theirs.Verdict)
 }
 
-// exchange sends a greeting and returns the answer.
-func exchange(c net.Conn, own greeting) (theirs answer, err error) {
+// exchange sends our greeting and reads the listener's response.
+func exchange(c net.Conn, own greeting) (theirs response, err error) {
 	if err := sendMessage(c, own); err != nil {
 		return theirs, err
 	}
 	return theirs, readMessage(c, &theirs)
 }
 
-// Accepted answers the greeting of a member that has connected. It implements transport.Greeter.
+// Accepted performs the handshake on an incoming connection, and returns an
+// error if the connection must not be used. It implements transport.Greeter.
 func (g *Greeter) Accepted(c net.Conn) error {
 	who := identityOf(c)
 	var theirs greeting
@@ -163,43 +178,47 @@ func (g *Greeter) Accepted(c net.Conn) error {
 		return err
 	}
 
-	// Two processes must not act as one member. A question needs no such check, because no Raft connection follows.
-	mine := g.judge(who, &theirs)
+	// Don't let two processes act as the same member. Queries skip the clone
+	// check, since no Raft connection follows them.
+	mine := g.evaluatePeer(who, &theirs)
 	isClone := false
-	if !theirs.Question {
+	if !theirs.QueryOnly {
 		if addr := g.findOriginal(who, &theirs); addr != "" {
 			isClone = true
 			mine.Denied = fmt.Sprintf("%s is already running at %s", who.Name, addr)
 		}
 	}
 
-	if err := sendMessage(c, answer{Greeting: g.newGreeting(), Verdict: mine}); err != nil {
+	if err := sendMessage(c, response{Greeting: g.newGreeting(), Verdict: mine}); err != nil {
 		return err
 	}
 	switch {
-	case theirs.Question:
-		return errQuestion
-	case isClone: // ignore the verdict of a clone
-		return g.refuseClone(who, c, mine.Denied)
+	case theirs.QueryOnly:
+		return errQueryOnly
+	case isClone: // don't read a clone's verdict
+		return g.rejectClone(who, c, mine.Denied)
 	}
 
-	var back verdict
-	if err := readMessage(c, &back); err != nil {
+	var theirVerdict verdict
+	if err := readMessage(c, &theirVerdict); err != nil {
 		return err
 	}
-	return g.conclude(c, theirs, mine, back)
+	return g.finishHandshake(c, theirs, mine, theirVerdict)
 }
 
-// newGreeting describes this member. It reads the end of the log before the state, because an
-// installed snapshot is in the state before the log is emptied.
+// newGreeting returns a greeting that describes this member. g.mu must not be
+// held.
+//
+// It reads the end of the log before the state. Installing a snapshot updates
+// the state and then empties the log, so the opposite order could miss the
+// entries in both.
 func (g *Greeter) newGreeting() greeting {
-	// Served means that this member has had a quorum in the last two minutes. Serving, set below, means that it has one now.
 	own := greeting{sender: g.Identity.ID, Process: g.process, Address: g.Identity.Addr, Served: g.hasServed()}
 
 	term, err := g.Log.GetUint64([]byte("CurrentTerm"))
-	if err != nil && err.Error() != "not found" { // package raft recognizes a missing key by this text too
+	if err != nil && err.Error() != "not found" { // package raft also detects a missing key by this text
 		g.Logger.Error("cannot read the current term", "error", err)
-		term = math.MaxUint64 // no other member relies on this greeting then
+		term = math.MaxUint64 // keeps other members from relying on this greeting
 	}
 	own.Term = term
 
@@ -216,7 +235,7 @@ func (g *Greeter) newGreeting() greeting {
 		}
 	}
 	own.History = v.Position()
-	if lastEntry.Term > own.History.Last.Term { // the log has terms that the state does not know yet
+	if lastEntry.Term > own.History.Last.Term { // the log has terms that haven't been applied yet
 		own.Unapplied = g.readUnappliedTerms(own.History, last)
 	}
 	own.Time = at.Time
@@ -224,7 +243,7 @@ func (g *Greeter) newGreeting() greeting {
 
 	if n := g.node.Load(); n != nil {
 		leader, _ := (*n).Leader()
-		own.Leads = leader == g.Identity.ID
+		own.IsLeader = leader == g.Identity.ID
 		own.Serving = (*n).Lease().Valid()
 	}
 
@@ -234,8 +253,8 @@ func (g *Greeter) newGreeting() greeting {
 	return own
 }
 
-// readLastEntry returns the end of the log, or zero if the log is empty. It tries again if Raft cuts off the
-// end of the log between reading the index and reading the entry.
+// readLastEntry returns the last log entry and its index, or zero values if the
+// log is empty. It retries if Raft truncates the log between the two reads.
 func (g *Greeter) readLastEntry() (last uint64, l raft.Log) {
 	for {
 		last, err := g.Log.LastIndex()
@@ -252,14 +271,18 @@ func (g *Greeter) readLastEntry() (last uint64, l raft.Log) {
 	}
 }
 
-// readUnappliedTerms returns the terms that begin in the log after a position and up to the index last, as the state will
-// record them. It reads only a few entries of each term, because a greeting must be quick even if many are unapplied.
-// The list may be incomplete. judge cannot find a fork in an omitted term, but an omission never makes it deny a member.
+// readUnappliedTerms returns the terms that start in the log after p, up to
+// index last, in the form that the state will record them. It uses a binary
+// search so that greetings stay fast even with a long backlog of unapplied
+// entries.
+//
+// The list may be incomplete. The peer's evaluatePeer will then miss a fork in
+// an omitted term, but will never wrongly deny this member.
 func (g *Greeter) readUnappliedTerms(p tables.Position, last uint64) (terms []tables.Term) {
-	const termsMax = 20 // so that the greeting is not too long
+	const maxTerms = 20 // keeps the greeting within maxMessage
 	term, index := p.Last.Term, p.Applied
-	for len(terms) < termsMax && index < last {
-		// Find the first entry of a later term.
+	for len(terms) < maxTerms && index < last {
+		// Find the first entry of the next term.
 		var l raft.Log
 		skipped := sort.Search(int(last-index), func(n int) bool {
 			return g.Log.GetLog(index+1+uint64(n), &l) != nil || l.Term > term
@@ -269,15 +292,15 @@ func (g *Greeter) readUnappliedTerms(p tables.Position, last uint64) (terms []ta
 		if g.Log.GetLog(index, &l) != nil {
 			break
 		}
-		if l.Type != raft.LogCommand { // Raft's own entry precedes the first command of a term
+		if l.Type != raft.LogCommand { // skip the entry that Raft writes before a term's first command
 			continue
 		}
 
-		// The first command of a term has the random number that identifies the term. The term begins one index earlier, with
-		// Raft's own entry.
+		// A term's first command holds its random nonce. The term itself starts
+		// one entry earlier, with Raft's own entry.
 		term = l.Term
 		var start command.TermStart
-		kind, _, body, _ := command.Header(l.Data) // an entry without a valid header has no body
+		kind, _, body, _ := command.ParseHeader(l.Data) // body is empty if the header is invalid
 		if kind == command.KindTermStart && tables.Dec.Unmarshal(body, &start) == nil {
 			terms = append(terms, tables.Term{Term: term, Begin: index - 1, Nonce: start.Nonce})
 		}
@@ -285,12 +308,13 @@ func (g *Greeter) readUnappliedTerms(p tables.Position, last uint64) (terms []ta
 	return terms
 }
 
-// judge returns this member's verdict about the member that has sent a greeting.
-func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
+// evaluatePeer returns our verdict on the member who, based on its greeting. We
+// deny it if it's a former member, if its history has diverged from ours, or if
+// it was recovered while our cluster kept running.
+func (g *Greeter) evaluatePeer(who pki.Identity, theirs *greeting) (mine verdict) {
 	serving := g.isServing()
 
-	// Limits says why this member does not take part fully. Only a wait for an operator belongs in the verdict.
-	if reason, waits := g.Limits(); waits {
+	if reason, waits := g.Restriction(); waits {
 		mine.Waiting = reason
 	}
 
@@ -298,25 +322,25 @@ func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
 	defer v.Close()
 	b, _ := v.Boundary()
 	row, _ := v.Member(who.Member)
-	mine.Commit = row.Commit // lets the other member find out whether it was rolled back
+	mine.Commit = row.Commit // lets the peer detect whether it was rolled back
 
-	// The fork is the first log index at which the two histories differ, or zero. known says whether we could compare them. It is
-	// false if the other member is ahead, so that only that member can.
+	// fork is the first index at which our histories differ, or zero. known is
+	// false if the peer is ahead of us, in which case only it can compare them.
 	fork, known := v.FindFork(theirs.History)
 
-	// The unapplied entries of the other member may be of another history, too. That is harmless for terms before our last applied
-	// one, because Raft replaces such entries. But those of that term or a later one could win an election, and replace entries
-	// that we have applied.
+	// The peer's unapplied entries could have diverged too. That's harmless in
+	// terms before our last applied term, because Raft will overwrite them.
+	// Entries from that term or later could win an election and overwrite
+	// entries that we've applied.
 	for _, t := range theirs.Unapplied {
 		if fork == 0 && t.Term >= v.Applied().Term {
-			// Compare as if the other member had applied just the first entry of t. Last is then its last recorded term, and Term
-			// is the term of that entry.
+			// Compare as if the peer had applied just the first entry of t.
 			fork, _ = v.FindFork(tables.Position{Last: t, Applied: t.Begin, Term: t.Term})
 		}
 	}
 
-	former, isFormer := v.Former(who.Member)
-	hasNewerGeneration := b.Generation != 0 && theirs.Generation > b.Generation // each recovery begins a generation
+	former, isFormer := v.FormerMember(who.Member)
+	hasNewerGeneration := b.Generation != 0 && theirs.Generation > b.Generation // each recovery starts a new generation
 	switch {
 	case isFormer:
 		mine.Denied = fmt.Sprintf("%s was %s on %s", who.Name, former.Cause, former.At)
@@ -329,9 +353,11 @@ func (g *Greeter) judge(who pki.Identity, theirs *greeting) (mine verdict) {
 	return mine
 }
 
-// findOriginal finds out whether the process that has connected is a clone of a running member. The original is
-// the process that answers at the recorded address. If another process answers there, findOriginal returns that
-// address. If no process answers there, the member may have moved, and findOriginal returns "".
+// findOriginal checks whether the process that sent theirs is a clone. If a
+// different process responds for the same member at its recorded address, that
+// one is the original, and findOriginal returns the address. Otherwise it
+// returns "". In particular, if nothing responds there, the member may simply
+// have moved.
 func (g *Greeter) findOriginal(who pki.Identity, theirs *greeting) string {
 	g.mu.Lock()
 	isKnownProcess := g.peers[who.Member].Process == theirs.Process
@@ -341,19 +367,20 @@ func (g *Greeter) findOriginal(who pki.Identity, theirs *greeting) string {
 		return ""
 	}
 
-	if other, err := g.ask(addr, who.Member); err == nil && other.Process != theirs.Process {
+	if other, err := g.queryGreeting(addr, who.Member); err == nil && other.Process != theirs.Process {
 		return addr
 	}
 	return ""
 }
 
-// askTime limits how long to wait for the answer of one member.
-const askTime = time.Second
+// queryTimeout limits the total time for queryGreeting.
+const queryTimeout = time.Second
 
-// ask returns the greeting of the member that answers at exactly this address.
-func (g *Greeter) ask(addr string, id mail.MemberID) (greeting, error) {
-	end := time.Now().Add(askTime)
-	ctx, cancel := context.WithDeadline(context.Background(), end)
+// queryGreeting fetches member id's greeting from addr, without trying any
+// fallback addresses or recording the result.
+func (g *Greeter) queryGreeting(addr string, id mail.MemberID) (greeting, error) {
+	deadline := time.Now().Add(queryTimeout)
+	ctx, cancel := context.WithDeadline(context.Background(), deadline)
 	defer cancel()
 	c, err := g.Addresses.dialMember(ctx, addr, port.Raft, id)
 	if err != nil {
@@ -361,82 +388,88 @@ func (g *Greeter) ask(addr string, id mail.MemberID) (greeting, error) {
 	}
 	defer c.Close()
 	own := g.newGreeting()
-	own.Question = true
-	_ = c.SetDeadline(end) // the exchange fails if the connection is closed
-	a, err := exchange(c, own)
-	return a.Greeting, err
+	own.QueryOnly = true
+	_ = c.SetDeadline(deadline) // if the connection is closed, the exchange will fail
+	resp, err := exchange(c, own)
+	return resp.Greeting, err
 }
 
-// conclude remembers the result of a conversation. mine is our verdict about the other member, and back is its verdict
-// about us. conclude returns an error if the two members must not exchange messages.
-func (g *Greeter) conclude(c net.Conn, theirs greeting, mine, back verdict) error {
+// finishHandshake records the result of a handshake, given our verdict on the
+// peer (mine) and its verdict on us (theirVerdict). It returns an error if the
+// two members must not exchange messages.
+func (g *Greeter) finishHandshake(c net.Conn, theirs greeting, mine, theirVerdict verdict) error {
 	who := identityOf(c)
 	theirs.sender = who.Member
 	p := peer{
-		greeting: theirs,
-		at:       time.Now(),
-		name:     who.Name,
-		denies:   back.Denied,
-		refused:  mine.Denied,
-		waits:    back.Waiting,
+		greeting:    theirs,
+		at:          time.Now(),
+		name:        who.Name,
+		theirDenial: theirVerdict.Denied,
+		ourDenial:   mine.Denied,
+		waitReason:  theirVerdict.Waiting,
 	}
-	if mine.Behind && back.Behind { // neither history contains the other
-		p.denies, p.refused = "this member's history has diverged", "its history has diverged"
+	if mine.Behind && theirVerdict.Behind { // neither history contains the other
+		p.theirDenial, p.ourDenial = "this member's history has diverged", "its history has diverged"
 	}
 
 	v := g.State.View()
-	_, isFormer := v.Former(who.Member)
+	_, isFormer := v.FormerMember(who.Member)
 	_, isListed := v.Member(who.Member)
 	b, _ := v.Boundary()
 	v.Close()
 
-	// While a theft is recorded (b.Theft), the thief has the key of the CA, and can make certificates for members that we do not
-	// know. hasOtherCA covers the moment after the CA is replaced, when the state has forgotten the theft, but the listener for
-	// members (package port) still trusts the stolen CA.
+	// While b.Theft is set, an attacker has the CA key and can issue
+	// certificates for made-up members. hasOtherCA covers the short window
+	// after the CA is replaced, when b.Theft has been cleared but the cluster
+	// port still trusts the stolen CA.
 	mayBeForged := b.Theft != nil || hasOtherCA(c, b.CA)
-	mayBeInvented := !isListed && mayBeForged
-	p.isSuspect = isFormer || mayBeInvented
+	mayBeImpostor := !isListed && mayBeForged
+	p.isSuspect = isFormer || mayBeImpostor
 
-	// A member with a lease knows its leader, so it needs no entries from an unknown member. It only ends the connection,
-	// and denies nothing: a member that has just joined is unknown for a moment too, and denials would put its data
-	// directory out of use.
-	isStranger := !isListed && p.refused == ""
-	if isStranger && g.isServing() {
+	// A member with a lease already knows its leader, so it doesn't need
+	// entries from an unknown member. Close the connection, but don't deny the
+	// peer. A member that has just joined is briefly unknown too, and denials
+	// could make its data directory unusable.
+	isUnknown := !isListed && p.ourDenial == ""
+	if isUnknown && g.isServing() {
 		return fmt.Errorf("%s is not currently a member of this cluster", who.Name)
 	}
 
-	// back.Commit is the highest index that this member has reported as committed, as the peer remembers it.
+	// theirVerdict.Commit is the highest commit index we've reported, according
+	// to the peer. If our log ends before it, we've lost entries.
 	own := g.newGreeting()
-	p.knowsMore = p.agrees() && back.Commit > own.Last
-	if p.refused == "" {
-		g.Addresses.learn(who.Member, theirs.Address)
+	p.reportsRollback = p.mutuallyAccepted() && theirVerdict.Commit > own.Last
+	if p.ourDenial == "" {
+		g.Addresses.recordAdvertised(who.Member, theirs.Address)
 	}
-	g.remember(who.Member, p)
+	g.recordPeer(who.Member, p)
 
 	switch {
-	case p.refused != "":
-		return fmt.Errorf("%s was rejected: %s", who.Name, p.refused)
-	case p.denies != "":
-		return fmt.Errorf("%s rejected this member: %s", who.Name, p.denies)
+	case p.ourDenial != "":
+		return fmt.Errorf("%s was rejected: %s", who.Name, p.ourDenial)
+	case p.theirDenial != "":
+		return fmt.Errorf("%s rejected this member: %s", who.Name, p.theirDenial)
 	case mine.Waiting != "":
 		return fmt.Errorf("this member is waiting for an administrator: %s", mine.Waiting)
-	case back.Waiting != "":
-		return fmt.Errorf("%s is waiting for an administrator: %s", who.Name, back.Waiting)
+	case theirVerdict.Waiting != "":
+		return fmt.Errorf("%s is waiting for an administrator: %s", who.Name, theirVerdict.Waiting)
 	}
 	return nil
 }
 
-// hasOtherCA reports whether the other side of a connection has a certificate that the given CA has not signed.
+// hasOtherCA reports whether the peer's certificate was signed by a CA other
+// than caDER. It returns false if it can't tell.
 func hasOtherCA(c net.Conn, caDER []byte) bool {
 	conn, ok := c.(interface{ PeerCertificates() []*x509.Certificate })
-	ca, err := x509.ParseCertificate(caDER) // fails on a new member, which has no state yet
+	ca, err := x509.ParseCertificate(caDER) // fails on a new member that has no state yet
 	if !ok || err != nil {
 		return false
 	}
 	return conn.PeerCertificates()[0].CheckSignatureFrom(ca) != nil
 }
 
-// identityOf returns the identity in the certificate of the other side, or zero if the connection has none.
+// identityOf returns the identity in the peer's certificate, or the zero value
+// if c doesn't provide one.
 func identityOf(c net.Conn) pki.Identity {
 	if p, ok := c.(interface{ Peer() pki.Identity }); ok {
 		return p.Peer()

@@ -21,10 +21,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// loggedTerm describes one term of a log, which has Raft's own entry and then that many entries that open the term.
+// loggedTerm describes one term in a log: Raft's no-op entry, followed by the
+// given number of TermStart entries.
 type loggedTerm struct{ term, nonce, entries uint64 }
 
-// newGreeterWith returns a greeter whose log has the given terms. Its state has the first appliedTerms of them.
+// newGreeterWith returns a greeter whose log contains terms, the first
+// appliedTerms of which have been applied.
 func newGreeterWith(t *testing.T, appliedTerms int, terms ...loggedTerm) *Greeter {
 	quiet, fatal := hclog.NewNullLogger(), func(err error) { t.Error(err) }
 	db, err := state.Open(state.Options{FS: vfs.NewMem(), Dir: "/state", Fatal: fatal, Logger: quiet})
@@ -56,7 +58,8 @@ func newGreeterWith(t *testing.T, appliedTerms int, terms ...loggedTerm) *Greete
 	return &Greeter{Config: Config{Identity: &datadir.Identity{ID: 1}, State: machine, Log: log, Logger: quiet}}
 }
 
-// After a crash, the state of a member may end before the entry at which its history has parted from the others.
+// After a crash, a member's applied state may stop short of the entry where its
+// history diverged from the others'.
 func TestForkIsFoundInTheUnappliedLog(t *testing.T) {
 	common := loggedTerm{term: 1, nonce: 10, entries: 1}
 	longer := loggedTerm{term: 1, nonce: 10, entries: 5}
@@ -75,14 +78,14 @@ func TestForkIsFoundInTheUnappliedLog(t *testing.T) {
 		{name: "a term began differently", own: []loggedTerm{common, second}, peers: []loggedTerm{common, otherSecond, third}, isFork: true},
 	} {
 		theirs := newGreeterWith(t, 1, c.peers...).newGreeting()
-		verdict := newGreeterWith(t, len(c.own), c.own...).judge(pki.Identity{Member: 2}, &theirs)
+		verdict := newGreeterWith(t, len(c.own), c.own...).evaluatePeer(pki.Identity{Member: 2}, &theirs)
 		if isFork := verdict.Denied != ""; isFork != c.isFork {
 			t.Errorf("%s: denied with %q, want a denial: %v", c.name, verdict.Denied, c.isFork)
 		}
 	}
 }
 
-// readCounter counts the entries that are read from a log.
+// readCounter counts the entries read from a log.
 type readCounter struct {
 	RaftLog
 	reads int
@@ -93,7 +96,7 @@ func (c *readCounter) GetLog(index uint64, l *raft.Log) error {
 	return c.RaftLog.GetLog(index, l)
 }
 
-// A slow greeting times out, and then the member never joins the others again.
+// A slow greeting would time out, and the member would never rejoin.
 func TestGreetingReadsFewOfManyUnappliedEntries(t *testing.T) {
 	g := newGreeterWith(t, 1,
 		loggedTerm{term: 1, nonce: 10, entries: 1},
@@ -110,9 +113,9 @@ func TestGreetingReadsFewOfManyUnappliedEntries(t *testing.T) {
 	}
 }
 
-// After a crash, the state of an idle member may be a minute older than its log.
-func TestMemberThatWasDownBrieflyVotesAtOnce(t *testing.T) {
-	for downFor, want := range map[time.Duration]bool{5 * time.Second: true, restartTime + 5*time.Second: false} {
+// After a crash, an idle member's state can be a minute behind its log.
+func TestMemberVotesImmediatelyAfterQuickRestart(t *testing.T) {
+	for downFor, want := range map[time.Duration]bool{5 * time.Second: true, maxQuickRestart + 5*time.Second: false} {
 		g := newGreeterWith(t, 1, loggedTerm{term: 1, nonce: 10, entries: 1})
 		var configuration raft.Configuration
 		for id := mail.MemberID(1); id <= 3; id++ {
@@ -126,17 +129,17 @@ func TestMemberThatWasDownBrieflyVotesAtOnce(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		command.Stamp(tick, mail.At(g.started.Add(-downFor)))
+		command.SetTimestamp(tick, mail.At(g.started.Add(-downFor)))
 		if err := g.Log.(raft.LogStore).StoreLog(&raft.Log{Index: 4, Term: 1, Type: raft.LogCommand, Data: tick}); err != nil {
 			t.Fatal(err)
 		}
-		if got := g.hasAsked([]mail.MemberID{1, 2, 3}, g.started, greeting{}); got != want {
+		if got := g.startupCheckPassed([]mail.MemberID{1, 2, 3}, g.started, greeting{}); got != want {
 			t.Errorf("down for %s: votes without an answer of another voter: %v, want %v", downFor, got, want)
 		}
 	}
 }
 
-// certifiedConn is a connection whose other side has shown a certificate.
+// certifiedConn is a connection whose peer has presented a certificate.
 type certifiedConn struct {
 	net.Conn
 	cert *x509.Certificate
@@ -145,9 +148,11 @@ type certifiedConn struct {
 func (c certifiedConn) Peer() pki.Identity                    { return pki.Identity{Member: 9} }
 func (c certifiedConn) PeerCertificates() []*x509.Certificate { return []*x509.Certificate{c.cert} }
 
-// When a rotation is finished, the state forgets the theft at once, but the port accepts the stolen CA for another second.
-// A thief who greets without a pause could claim a recovery in this second, and so stop the member until an operator acts.
-func TestUnknownMemberIsBelievedOnlyWithThePresentCA(t *testing.T) {
+// Finishing a CA rotation clears the theft from the state immediately, but the
+// port accepts the stolen CA for another second. An attacker who sends
+// greetings continuously could use that window to claim a recovery, which would
+// stop the member until an operator intervenes.
+func TestUnknownMemberIsTrustedOnlyWithCurrentCA(t *testing.T) {
 	present, stolen := porttest.New(t, "b1"), porttest.New(t, "b1")
 	found, err := command.Encode(command.KindFound, command.Found{Boundary: "b1", First: tables.Member{ID: 1}, CA: present.CA.Cert()})
 	if err != nil {
@@ -157,12 +162,12 @@ func TestUnknownMemberIsBelievedOnlyWithThePresentCA(t *testing.T) {
 		g := newGreeterWith(t, 1, loggedTerm{term: 1, nonce: 10, entries: 1})
 		g.State.Replay(slices.Values([]*raft.Log{{Index: 3, Term: 1, Type: raft.LogCommand, Data: found}}))
 		g.peers = map[mail.MemberID]peer{}
-		c := certifiedConn{cert: signer.Issue(signer.Member(9), pki.CertLife).Cert.Leaf}
+		c := certifiedConn{cert: signer.Issue(signer.Member(9), pki.CertLifetime).Cert.Leaf}
 		recovered := greeting{Generation: 7, Serving: true}
-		if g.conclude(c, recovered, verdict{Denied: "it was recovered alone"}, verdict{Denied: "it was lost"}) == nil {
+		if g.finishHandshake(c, recovered, verdict{Denied: "it was recovered alone"}, verdict{Denied: "it was lost"}) == nil {
 			t.Fatal("a refused member may exchange messages")
 		}
-		if got := decide(member{id: 1, generation: 1}, g.peers).kind; got != want {
+		if got := decideCondition(localMember{id: 1, generation: 1}, g.peers).kind; got != want {
 			t.Errorf("with the present CA: %t; the condition is %d, want %d", signer == present, got, want)
 		}
 	}

@@ -12,67 +12,74 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// greeting is what a member tells another member about itself before each Raft connection. From the greetings,
-// the members find out whether one of them runs on a disk that was copied, or restored from an old image.
+// greeting is the message that a member sends to describe itself before each
+// Raft connection. Comparing greetings reveals whether either side's disk has
+// been cloned or restored from an old image.
 type greeting struct {
-	sender mail.MemberID // not sent; the receiver takes it from the certificate
+	sender mail.MemberID // not transmitted; taken from the sender's certificate
 
-	Process [16]byte `cbor:"1,keyasint"` // random, different for each process
-	Address string   `cbor:"2,keyasint"` // other members reach the sender at this address
+	Process [16]byte `cbor:"1,keyasint"` // random ID of the sending process
+	Address string   `cbor:"2,keyasint"` // sender's advertised address
 
-	// The state of the sender.
-	Generation uint64          `cbor:"3,keyasint"` // rises with each recovery of the boundary; zero if the sender has no state yet
-	History    tables.Position `cbor:"5,keyasint"` // identifies the entries that it has applied
-	Time       mail.Time       `cbor:"6,keyasint"` // its last applied entry has this time
+	// The sender's replicated state.
+	Generation uint64          `cbor:"3,keyasint"` // incremented by each cluster recovery; zero if there's no state yet
+	History    tables.Position `cbor:"5,keyasint"` // identifies the applied entries
+	Time       mail.Time       `cbor:"6,keyasint"` // timestamp of the last applied entry
 
-	// The Raft log of the sender.
-	Term     uint64 `cbor:"7,keyasint"` // its current Raft term, the highest in which it may have voted
-	LastTerm uint64 `cbor:"8,keyasint"` // term of its last log entry
-	Last     uint64 `cbor:"9,keyasint"` // index of its last log entry
+	// The sender's Raft log.
+	Term     uint64 `cbor:"7,keyasint"` // current term; the highest it could have voted in
+	LastTerm uint64 `cbor:"8,keyasint"` // term of the last entry
+	Last     uint64 `cbor:"9,keyasint"` // index of the last entry
 
-	// The present role of the sender.
-	Serving    bool `cbor:"10,keyasint"` // it has contact with a majority of its voters
-	Served     bool `cbor:"14,keyasint"` // it has had contact with a majority lately
-	Leads      bool `cbor:"11,keyasint"` // it is the leader
-	RolledBack bool `cbor:"12,keyasint"` // its disk has lost entries or votes, so it does not vote
-	Question   bool `cbor:"13,keyasint"` // it only wants an answer, and no connection
+	// The sender's current role.
+	Serving    bool `cbor:"10,keyasint"` // holds a lease, so it's part of a working majority
+	Served     bool `cbor:"14,keyasint"` // held a lease in the last two minutes
+	IsLeader   bool `cbor:"11,keyasint"` // is the leader
+	RolledBack bool `cbor:"12,keyasint"` // isn't voting because it has lost entries or votes
+	QueryOnly  bool `cbor:"13,keyasint"` // wants a response, but no Raft connection
 
 	OtherVoters []string `cbor:"15,keyasint"` // addresses of the other voters in its configuration
-	// Unapplied has the terms that begin in its log after History. After a crash, the log is ahead of the state.
+	// Unapplied lists the terms that start in the sender's log after History.
+	// The log can be well ahead of the state, for example after a crash.
 	Unapplied []tables.Term `cbor:"16,keyasint"`
 }
 
-// compareLogs orders members by the ends of their logs, as in section 5.4.1 of the Raft paper.
+// compareLogs orders greetings by how up to date their logs are, as defined in
+// section 5.4.1 of the Raft paper.
 func compareLogs(a, b greeting) int {
 	return cmp.Or(cmp.Compare(a.LastTerm, b.LastTerm), cmp.Compare(a.Last, b.Last))
 }
 
-// verdict is what the sender says about the receiver, after it has seen the receiver's greeting.
+// verdict is the sender's assessment of the receiver's greeting.
 type verdict struct {
-	// Denied is the reason why the receiver does not belong to the boundary, or empty.
+	// Denied explains why the receiver doesn't belong to the sender's cluster.
+	// It's empty if the receiver is accepted.
 	Denied string `cbor:"1,keyasint,omitempty"`
-	// Behind means that the sender's history does not reach the receiver's position, so that only the
-	// receiver can compare their histories.
+	// Behind is set if the sender hasn't reached the receiver's position, so
+	// only the receiver can compare their histories.
 	Behind bool `cbor:"2,keyasint,omitempty"`
-	// Commit is the highest log index that the receiver has reported as committed, according to the
-	// state of the sender. If the receiver's log ends before that index, its disk was rolled back.
+	// Commit is the highest commit index that the receiver has reported,
+	// according to the sender's state. If the receiver's log ends before it,
+	// the receiver's disk was rolled back.
 	Commit uint64 `cbor:"3,keyasint,omitempty"`
-	// Waiting is the reason why the sender connects to no member, or empty.
+	// Waiting explains why the sender is waiting for an administrator and won't
+	// connect to any member. It's normally empty.
 	Waiting string `cbor:"4,keyasint,omitempty"`
 }
 
-// answer is the greeting of the listening side, with its verdict about the dialling one.
-type answer struct {
+// response is the second message of the handshake, from the listener to the dialer.
+type response struct {
 	Greeting greeting `cbor:"1,keyasint"`
 	Verdict  verdict  `cbor:"2,keyasint"`
 }
 
-// messageMax limits a message in bytes. Each is sent as CBOR after its length.
-const messageMax = 4 << 10
+// maxMessage is the maximum size of a handshake message, in bytes. Messages are
+// CBOR-encoded, with a 16-bit big-endian length prefix.
+const maxMessage = 4 << 10
 
 func sendMessage(w io.Writer, v any) error {
 	b, err := cbor.Marshal(v)
-	if err == nil && len(b) > messageMax {
+	if err == nil && len(b) > maxMessage {
 		err = fmt.Errorf("message too large (%d bytes)", len(b))
 	}
 	if err == nil {
@@ -89,7 +96,7 @@ func readMessage(r io.Reader, v any) error {
 	if err := binary.Read(r, binary.BigEndian, &n); err != nil {
 		return fmt.Errorf("read greeting: %w", err)
 	}
-	if n > messageMax {
+	if n > maxMessage {
 		return fmt.Errorf("read greeting: message too large (%d bytes)", n)
 	}
 

@@ -19,18 +19,26 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// A member whose log or state is damaged heals itself: it puts both aside, and fetches them from the other members.
-// That erases its entries and its votes, which Raft assumes never to happen. The member is then rolled back, like one whose
-// disk was restored from an old image, and does not vote until it has caught up (vote.go).
+// A member heals a corrupt log or state by moving both aside and fetching them
+// from the other members. This erases its entries and votes, which Raft assumes
+// can never happen. The member is therefore treated as rolled back, just as if
+// its disk had been restored from an old image, and doesn't vote until it has
+// caught up (see vote.go).
 //
-// So a member may heal only if the others can do without it. This file finds that out, by polling the other members
-// for their greetings, which describe their logs. The member cannot read the voters from its damaged state, so it asks
-// at the addresses that it has reached last. A voter is intact if it is not rolled back. DESIGN.md has the whole proof.
+// Healing is only safe if the cluster can do without this member. We check that
+// by polling the others for their greetings, which describe their logs. Since
+// the list of voters can't be read from a corrupt state, we start with the
+// cached and configured addresses. A voter is called intact if it isn't rolled
+// back. See DESIGN.md for the proof.
 
-// Heal puts the damaged log and state in fs aside, or returns why that is not safe now. The member must not
-// answer at its cluster port meanwhile, so that another damaged member does not count on it.
+// Heal moves the corrupt log and state in fs aside, or returns an error if that
+// isn't currently safe. damage is the error that revealed the corruption. Heal
+// can block for about 20 seconds while it polls the other members.
+//
+// The stores must be closed. The member must not respond on its cluster port
+// during the call, or another corrupt member might count it toward a quorum.
 func Heal(c *config.Config, id *datadir.Identity, fs vfs.FS, dial DialFunc, damage error, log hclog.Logger) error {
-	if err := id.MayHeal(); err != nil {
+	if err := id.CheckCanHeal(); err != nil {
 		return err
 	}
 
@@ -49,32 +57,39 @@ var errNoQuorum = errors.New("the other members have no quorum without it; start
 	`have moved, or run "mailraft boundary recover" on the most up-to-date one if a majority is lost or there are only two voters; ` +
 	`with a single voter, use "mailraft snapshot restore"`)
 
-// stepDownTime is longer than a leader stays in office without a quorum.
+// stepDownTime is an upper bound on how long a leader takes to step down after
+// losing its quorum.
 const stepDownTime = 3 * time.Second
 
-// awaitQuorum returns the term and the end of the log of a leader that has a quorum without this member. It returns
-// errNoQuorum if there is no such leader. candidacyMax is a time after which every candidate has given up its election.
+// awaitQuorum polls addrs until it's safe to discard this member's entries and
+// votes, then returns the leader's term and last log index. It returns
+// errNoQuorum if it doesn't find a leader that has a quorum without this
+// member.
 func awaitQuorum(id *datadir.Identity, dial DialFunc, addrs []string) (datadir.Healing, error) {
-	for began := time.Now(); time.Since(began) < 2*candidacyMax; time.Sleep(surveyInterval) {
-		silentFor := time.Since(began) // this member has answered no other member for at least so long
+	for start := time.Now(); time.Since(start) < 2*maxCandidacy; time.Sleep(surveyInterval) {
+		silentFor := time.Since(start) // lower bound on how long we've been unresponsive
 		p := pollVoters(id, dial, addrs)
 
-		// Without an intact majority, the others need this member for a quorum. It gives up at once, because it may
-		// still be able to run with its damage.
+		// Without an intact majority, the others need us for a quorum. Give up
+		// immediately, since we may still be able to run despite the
+		// corruption.
 		if !p.isMajority(p.intact) {
 			break
 		}
 
-		// The first danger is that a committed entry is lost with our log. A leader has all committed entries. If it still
-		// has a quorum although we have been silent for stepDownTime, it does not depend on us.
-		hasIndependentLeader := p.newest.Leads && p.newest.Serving && silentFor >= stepDownTime
+		// We must not lose a committed entry along with our log. The leader has
+		// all of them, and if it still has a quorum after we've been silent for
+		// stepDownTime, it doesn't depend on us.
+		hasIndependentLeader := p.newest.IsLeader && p.newest.Serving && silentFor >= stepDownTime
 
-		// The second danger is that a candidate of a later term still counts a vote that we forget. If we voted in that
-		// term again, it could get two leaders. There is no such candidate if all other voters have answered, because
-		// then we know the highest term. Otherwise we wait until every candidate has given up.
-		haveAllAnswered := p.intact >= len(p.voters)-1
-		haveOldVotesExpired := silentFor > candidacyMax
-		canForgetVotes := haveAllAnswered || haveOldVotesExpired
+		// A candidate in a later term must not still be counting a vote that
+		// we're about to forget. If we voted again in that term, it could have
+		// two leaders. If every other voter responded, we know the highest term
+		// and can rule this out. Otherwise, wait until any such election has
+		// timed out.
+		allResponded := p.intact >= len(p.voters)-1
+		haveOldVotesExpired := silentFor > maxCandidacy
+		canForgetVotes := allResponded || haveOldVotesExpired
 
 		if hasIndependentLeader && canForgetVotes {
 			return datadir.Healing{Term: p.newest.Term, Index: p.newest.Last}, nil
@@ -83,15 +98,18 @@ func awaitQuorum(id *datadir.Identity, dial DialFunc, addrs []string) (datadir.H
 	return datadir.Healing{}, errNoQuorum
 }
 
-// pollInterval is the least time between two polls of a member that runs with damage.
+// pollInterval is the minimum delay between polls in AwaitRestart.
 const pollInterval = 5 * time.Second
 
-// AwaitRestart returns true when a member that runs with damage should restart, because Heal is then likely to
-// succeed and mail can flow without the member. It returns false if ctx ends first.
+// AwaitRestart blocks until a member that's running with a corrupt log or state
+// should restart to heal. That's when [Heal] is likely to succeed and mail can
+// flow without the member. It records the restart and returns true, or returns
+// false if ctx is canceled first.
 func AwaitRestart(ctx context.Context, c *config.Config, id *datadir.Identity, dial DialFunc, log hclog.Logger) bool {
-	// The pause is random, because two damaged members that restart together both fail to heal.
+	// Add jitter, because two corrupt members that restart together would both
+	// fail to heal.
 	for await.Sleep(ctx, pollInterval+rand.N(pollInterval)) {
-		if id.MayHeal() != nil || id.HasJustRestartedToHeal() {
+		if id.CheckCanHeal() != nil || id.RecentlyRestartedToHeal() {
 			continue
 		}
 		if p := pollVoters(id, dial, listAddresses(c, id, log)); !p.isMajority(p.serving) {
@@ -107,28 +125,30 @@ func AwaitRestart(ctx context.Context, c *config.Config, id *datadir.Identity, d
 	return false
 }
 
-// listAddresses returns the addresses at which a member can look for the others without reading its state.
+// listAddresses returns the configured and cached addresses of the other
+// members. It doesn't read the state.
 func listAddresses(c *config.Config, id *datadir.Identity, log hclog.Logger) []string {
 	return slices.AppendSeq(slices.Clone(c.Cluster.Peers), maps.Values(readAddresses(id, log)))
 }
 
-// poll has the answers of the other members to a damaged one.
+// poll summarizes the other members' responses to pollVoters.
 type poll struct {
-	newest  greeting // an answer from the highest term; that of its leader, if the leader has answered
-	voters  []string // addresses of all voters, including the damaged one
-	intact  int      // voters that have answered, and are not rolled back
-	serving int      // intact voters that have a lease, and so have caught up
+	newest  greeting // greeting with the highest term, preferring the leader's
+	voters  []string // addresses of all voters, including this member
+	intact  int      // voters that responded and aren't rolled back
+	serving int      // intact voters that hold a lease, and so are caught up
 }
 
 func (p poll) isMajority(n int) bool { return n > len(p.voters)/2 }
 
-// pollVoters asks the members at the addresses, and the voters that their answers name.
+// pollVoters queries the members at addrs, along with any other voters listed
+// in the newest response.
 func pollVoters(id *datadir.Identity, dial DialFunc, addrs []string) poll {
-	answers := askAll(id, dial, addrs)
-	p := poll{newest: findLatestTerm(maps.Values(answers))}
+	greetings := queryAll(id, dial, addrs)
+	p := poll{newest: latestTermGreeting(maps.Values(greetings))}
 	p.voters = append(slices.Clone(p.newest.OtherVoters), p.newest.Address)
 
-	// If the answer names voters that were not asked, begin again with all addresses.
+	// If we've learned of voters that we didn't query, start over and include them.
 	isNew := func(addr string) bool {
 		isOtherVoter := addr != "" && addr != id.Addr
 		return isOtherVoter && !slices.Contains(addrs, addr)
@@ -137,24 +157,26 @@ func pollVoters(id *datadir.Identity, dial DialFunc, addrs []string) poll {
 		return pollVoters(id, dial, slices.Concat(addrs, p.voters))
 	}
 
-	for _, a := range answers {
-		if !slices.Contains(p.voters, a.Address) || a.RolledBack {
+	for _, g := range greetings {
+		if !slices.Contains(p.voters, g.Address) || g.RolledBack {
 			continue
 		}
 		p.intact++
-		if a.Serving {
+		if g.Serving {
 			p.serving++
 		}
 	}
 	return p
 }
 
-// askAll returns the greetings of the other members that answer at the addresses, and that accept this member.
-func askAll(id *datadir.Identity, dial DialFunc, addrs []string) map[mail.MemberID]greeting {
-	ctx, cancel := context.WithTimeout(context.Background(), surveyTime)
+// queryAll queries addrs concurrently and returns the greetings of the other
+// members that respond. It omits those that deny this member or are waiting for
+// an administrator.
+func queryAll(id *datadir.Identity, dial DialFunc, addrs []string) map[mail.MemberID]greeting {
+	ctx, cancel := context.WithTimeout(context.Background(), surveyTimeout)
 	defer cancel()
 
-	answers := map[mail.MemberID]greeting{}
+	greetings := map[mail.MemberID]greeting{}
 	var mu sync.Mutex
 	var calls sync.WaitGroup
 	for _, addr := range addrs {
@@ -165,22 +187,22 @@ func askAll(id *datadir.Identity, dial DialFunc, addrs []string) map[mail.Member
 			}
 			defer c.Close()
 
-			_ = c.SetDeadline(time.Now().Add(surveyTime)) // the exchange fails if the connection is closed
-			a, err := exchange(c, greeting{Address: id.Addr, Question: true})
+			_ = c.SetDeadline(time.Now().Add(surveyTimeout)) // if the connection is closed, the exchange will fail
+			resp, err := exchange(c, greeting{Address: id.Addr, QueryOnly: true})
 			if err != nil {
 				return
 			}
 
 			from := identityOf(c).Member
-			acceptsUs := a.Verdict.Denied == "" && a.Verdict.Waiting == ""
+			acceptsUs := resp.Verdict.Denied == "" && resp.Verdict.Waiting == ""
 			if from != id.ID && acceptsUs {
 				mu.Lock()
 				defer mu.Unlock()
-				answers[from] = a.Greeting
+				greetings[from] = resp.Greeting
 			}
 		})
 	}
 
 	calls.Wait()
-	return answers
+	return greetings
 }

@@ -16,10 +16,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// addressOf has the address of each voter. Member 1 is the damaged one.
+// addressOf maps each voter to its address. Member 1 is the corrupt one.
 var addressOf = map[mail.MemberID]string{1: "a", 2: "b", 3: "c"}
 
-// dialVoters returns a function that reaches the voters for which there is a greeting.
+// dialVoters returns a DialFunc that can only reach the voters in greetings.
 func dialVoters(greetings map[mail.MemberID]greeting) DialFunc {
 	return func(_ context.Context, addr, _ string) (net.Conn, error) {
 		for id, g := range greetings {
@@ -33,7 +33,7 @@ func dialVoters(greetings map[mail.MemberID]greeting) DialFunc {
 			go func() {
 				defer far.Close()
 				if readMessage(far, new(greeting)) == nil {
-					_ = sendMessage(far, answer{Greeting: g})
+					_ = sendMessage(far, response{Greeting: g})
 				}
 			}()
 			return memberConn{Conn: near, id: id}, nil
@@ -42,7 +42,7 @@ func dialVoters(greetings map[mail.MemberID]greeting) DialFunc {
 	}
 }
 
-// restartsWithin reports whether the damaged member decides to restart within a time.
+// restartsWithin reports whether the corrupt member decides to restart within limit.
 func restartsWithin(t *testing.T, limit time.Duration, id *datadir.Identity, greetings map[mail.MemberID]greeting) bool {
 	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	defer cancel()
@@ -52,7 +52,7 @@ func restartsWithin(t *testing.T, limit time.Duration, id *datadir.Identity, gre
 	return AwaitRestart(ctx, &c, id, dialVoters(greetings), hclog.NewNullLogger())
 }
 
-func newDamagedIdentity(t *testing.T) *datadir.Identity {
+func newCorruptIdentity(t *testing.T) *datadir.Identity {
 	id := &datadir.Identity{ID: 1, Addr: addressOf[1]}
 	if err := id.Create(t.TempDir(), nil); err != nil {
 		t.Fatal(err)
@@ -60,7 +60,7 @@ func newDamagedIdentity(t *testing.T) *datadir.Identity {
 	return id
 }
 
-func TestDamagedMemberRestartsOnlyIfTheOthersCanDoWithoutIt(t *testing.T) {
+func TestCorruptMemberRestartsOnlyIfOthersKeepQuorum(t *testing.T) {
 	serving := greeting{Serving: true}
 	for name, tt := range map[string]struct {
 		others map[mail.MemberID]greeting
@@ -75,7 +75,7 @@ func TestDamagedMemberRestartsOnlyIfTheOthersCanDoWithoutIt(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				id := newDamagedIdentity(t)
+				id := newCorruptIdentity(t)
 				if tt.mark != "" {
 					if err := id.SetMark(tt.mark, "a reason"); err != nil {
 						t.Fatal(err)
@@ -90,9 +90,9 @@ func TestDamagedMemberRestartsOnlyIfTheOthersCanDoWithoutIt(t *testing.T) {
 	}
 }
 
-func TestRestartThatHasNotHealedIsRepeatedOnlyAfterAnHour(t *testing.T) {
+func TestFailedSelfHealIsRetriedOnlyAfterAnHour(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		id := newDamagedIdentity(t)
+		id := newCorruptIdentity(t)
 		others := map[mail.MemberID]greeting{2: {Serving: true}, 3: {Serving: true}}
 		if !restartsWithin(t, time.Minute, id, others) {
 			t.Fatal("the member does not restart")

@@ -10,9 +10,11 @@ import (
 	"mailraft/member/proposal"
 )
 
-// Introduce records this member's addresses, host name and site in the replicated state, because the configuration file
-// may have been changed since the member joined. It retries until that is done or refused, or until ctx ends. Messages
-// that were accepted before a change of the site keep their shadow servers.
+// Introduce records this member's addresses, hostname and site in the
+// replicated state, in case its configuration has changed since it joined. It
+// retries until the change is committed or rejected, or ctx is canceled.
+// Changing the site doesn't affect the shadow servers of messages that were
+// already accepted.
 func (g *Greeter) Introduce(ctx context.Context, p *proposal.Proposer, settings tables.MemberSettings) {
 	const retryInterval = time.Second
 	for !g.updateOwnRow(ctx, p, settings) {
@@ -22,38 +24,40 @@ func (g *Greeter) Introduce(ctx context.Context, p *proposal.Proposer, settings 
 	}
 }
 
-// updateOwnRow returns true when the state agrees with the configuration, or when the
-// change was refused. It returns false if it must be tried again.
+// updateOwnRow makes one attempt to update this member's row in the state. It
+// returns true if the row is now up to date or the change was rejected, and
+// false if the caller should retry.
 func (g *Greeter) updateOwnRow(ctx context.Context, p *proposal.Proposer, settings tables.MemberSettings) bool {
 	v := g.State.View()
 	self, ok := v.Member(g.Identity.ID)
 	v.Close()
 
-	// The old address stays for now if this member may be a clone, or if another member has the new address.
-	// The other settings are recorded anyway, and the address follows in a later attempt.
+	// Keep the old address for now if we could be a clone, or if another member
+	// has the new one. The other settings can still be recorded, and a later
+	// attempt will update the address.
 	addr := g.Identity.Addr
-	if !g.MayMove() || g.Addresses.isTaken(addr) {
+	if !g.CanChangeAddress() || g.Addresses.isTaken(addr) {
 		addr = self.Addr
 	}
 	isFinalAddr := addr == g.Identity.Addr
 
 	switch {
-	case !ok: // this member has not applied the entry that has added it yet
+	case !ok: // we haven't applied the entry that added us yet
 		return false
-	case self.Settings() == settings && self.Addr == addr: // there is nothing to record
+	case self.Settings() == settings && self.Addr == addr: // nothing to change
 		return isFinalAddr
 	}
 
 	ctx, cancel := p.WithCommitTimeout(ctx)
 	defer cancel()
 	change := command.MemberSet{Member: g.Identity.ID, Addr: addr, Settings: &settings}
-	a, err := p.Propose(ctx, command.KindMemberSet, change)
+	result, err := p.Propose(ctx, command.KindMemberSet, change)
 	if err != nil {
 		g.Logger.Debug("cannot record this member's configuration, will retry", "error", err)
 		return false
 	}
-	if a.Refused != nil {
-		g.Logger.Warn("cluster rejected this member's configuration", "reason", a.Refused.String())
+	if result.Rejected != nil {
+		g.Logger.Warn("cluster rejected this member's configuration", "reason", result.Rejected.String())
 		return true
 	}
 

@@ -14,24 +14,30 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A member that is refused, or that does not vote, looks like one that is down. This file tells the operator
-// the real reason in "mailraft status", and what to do.
+// A member that's rejected or isn't voting looks just like one that's down.
+// This file produces the notices in "mailraft status" that give the real reason
+// and what to do about it.
 //
-// Members learn these reasons when they greet each other before a Raft connection. A member can be:
+// The reasons come from the greetings that members exchange before each Raft
+// connection. A member can be:
 //
-//   - rolled back: its disk was restored from an older image, so it does not vote until it has caught up;
-//   - waiting: the cluster was recovered without it, and an operator must decide what becomes of it;
-//   - refused: this member does not connect to it (p.refused), or it does not connect to this member (p.denies).
+//   - rolled back: its disk was restored from an old image, so it won't vote
+//     until it has caught up;
+//   - waiting: the cluster was recovered without it, and an administrator must
+//     intervene;
+//   - rejected: we won't connect to it (ourDenial), or it won't connect to us
+//     (theirDenial).
 //
-// A "clone" is a second process with the identity of a member, for example from a cloned disk.
+// We also report clones, which are additional processes that use a member's
+// identity, typically from a copied disk.
 
-// cloneReported is for how long a refused clone of a member is reported. The clone stops at once, but
-// an operator should find the reason.
-const cloneReported = time.Hour
+// cloneNoticeTTL is how long a rejected clone is reported. The clone exits
+// right away, so the notice has to outlive it for an administrator to see why.
+const cloneNoticeTTL = time.Hour
 
-// refuseClone remembers that a process was refused because it uses the identity of a running
-// member. It returns the error for the connection.
-func (g *Greeter) refuseClone(who pki.Identity, c net.Conn, reason string) error {
+// rejectClone records a notice that the peer on c is a clone of a running
+// member, and returns the error to close the connection with.
+func (g *Greeter) rejectClone(who pki.Identity, c net.Conn, reason string) error {
 	host, _, err := net.SplitHostPort(c.RemoteAddr().String())
 	if err != nil {
 		host = c.RemoteAddr().String()
@@ -47,7 +53,8 @@ func (g *Greeter) refuseClone(who pki.Identity, c net.Conn, reason string) error
 	return fmt.Errorf("a clone of %s was rejected", who.Name)
 }
 
-// Notices returns the unusual conditions of all members that this member knows about.
+// Notices returns status notices about this member and the peers it has
+// greeted, sorted by member name.
 func (g *Greeter) Notices() (list []api.Notice) {
 	add := func(id mail.MemberID, name, text string) {
 		list = append(list, api.Notice{Member: id, Name: name, Text: text})
@@ -60,41 +67,42 @@ func (g *Greeter) Notices() (list []api.Notice) {
 		add(g.Identity.ID, g.Identity.Name, text)
 	}
 
-	// g.greeted is false while too few voters have answered since the start of this process.
-	isFirstSurveyOver := time.Since(g.started) > 2*surveyTime // the first attempt to greet all voters has ended
-	if !g.greeted && isFirstSurveyOver {
+	// Only report the startup check if it's still pending after the first survey.
+	isFirstSurveyOver := time.Since(g.started) > 2*surveyTimeout
+	if !g.startupChecked && isFirstSurveyOver {
 		add(g.Identity.ID, g.Identity.Name,
 			"waiting up to a minute for the other members before voting, because it was down for some time")
 	}
 
 	for id, p := range g.peers {
-		recorded := "" // the address in the state; empty if the peer is no member any more
+		recorded := "" // address in the state; empty if it's no longer a member
 		if m := g.State.Settings().Member(id); m != nil && m.Retired == 0 {
 			recorded = m.Addr
 		}
 		isMember := recorded != ""
-		namesOtherAddress := p.Address != "" && p.Address != recorded
+		addressDiffers := p.Address != "" && p.Address != recorded
 
-		// Most reasons are shown only after a recent greeting. Those that need an operator stay while the peer is a member.
+		// Most notices require a recent greeting. Those that need an
+		// administrator's attention remain for as long as the peer is a member.
 		switch isRecent := p.isRecent(); {
-		case isMember && p.refused != "":
-			add(id, p.name, "rejected: "+p.refused+
+		case isMember && p.ourDenial != "":
+			add(id, p.name, "rejected: "+p.ourDenial+
 				"; replace it and salvage the mail on its disk: "+mail.ShellCommand("mailraft boundary token --replace", p.name))
-		case isRecent && p.refused != "":
-			add(id, p.name, "rejected: "+p.refused)
-		case isRecent && p.denies != "":
-			add(g.Identity.ID, g.Identity.Name, "rejected by "+p.name+": "+p.denies)
-		case isRecent && p.waits != "":
-			add(id, p.name, describe(waiting, p.waits))
+		case isRecent && p.ourDenial != "":
+			add(id, p.name, "rejected: "+p.ourDenial)
+		case isRecent && p.theirDenial != "":
+			add(g.Identity.ID, g.Identity.Name, "rejected by "+p.name+": "+p.theirDenial)
+		case isRecent && p.waitReason != "":
+			add(id, p.name, describe(waiting, p.waitReason))
 		case isRecent && p.RolledBack:
 			add(id, p.name, describe(rolledBack, "its disk was corrupted or rolled back to an older image"))
-		case isMember && namesOtherAddress:
+		case isMember && addressDiffers:
 			add(id, p.name, "advertises "+p.Address+", but its recorded address is "+recorded+"; "+
 				"if this persists, check advertise under [cluster] in its configuration")
 		}
 	}
 
-	maps.DeleteFunc(g.clones, func(_ api.Notice, at time.Time) bool { return time.Since(at) > cloneReported })
+	maps.DeleteFunc(g.clones, func(_ api.Notice, at time.Time) bool { return time.Since(at) > cloneNoticeTTL })
 	list = slices.AppendSeq(list, maps.Keys(g.clones))
 	slices.SortFunc(list, func(a, b api.Notice) int {
 		return cmp.Or(strings.Compare(a.Name, b.Name), strings.Compare(a.Text, b.Text))
@@ -102,7 +110,7 @@ func (g *Greeter) Notices() (list []api.Notice) {
 	return list
 }
 
-// describe returns the text for a condition of a member, with the reason, or "".
+// describe returns the notice text for a condition, or "" if it doesn't need one.
 func describe(k kind, reason string) string {
 	switch k {
 	case rolledBack:

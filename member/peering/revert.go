@@ -9,15 +9,16 @@ import (
 	"mailraft/member/datadir"
 )
 
-// When a member's disk is reverted to a snapshot, the mailboxes on the same host
-// usually are too, so the boundary needs to know. The member finds out before it
-// has a leader, and keeps the report in a file until it can be committed.
+// When a member's disk is reverted to a snapshot, the mailboxes on the same
+// host usually are too, so the cluster needs to know. The member finds out
+// before it has a leader, so it saves the report in a file until it can be
+// committed.
 //
-// A member that heals a damaged log doesn't get here. It starts out in the
-// rolledBack condition instead of entering it on a peer's word.
+// This doesn't apply to a member that heals a corrupt log. It starts out in the
+// rolledBack condition, rather than entering it because of a peer's greeting.
 
-// markRevert saves the report. It must run before the member applies new
-// entries, while the state still has the time of the snapshot.
+// markRevert saves the report to disk. It must be called before any new entries
+// are applied, while the state's timestamp is still that of the snapshot.
 func (g *Greeter) markRevert() error {
 	v := g.State.View()
 	defer v.Close()
@@ -31,7 +32,7 @@ func (g *Greeter) reportRevert(ctx context.Context) {
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, surveyTime)
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
 
 	report := command.Rollback{Member: g.Identity.ID}

@@ -8,45 +8,47 @@ import (
 	"mailraft/member/datadir"
 )
 
-// If a majority of the members was restored from older disk images (a rollback), mail that was accepted after
-// the newest image may be lost, and the operator must learn that. The members notice the rollback before they have a
-// leader, so they cannot write it to the replicated state yet. They keep it in a file until they can.
+// If a majority of the members are restored from old disk images, mail accepted
+// after the newest image may be lost, and the administrator needs to know. The
+// members detect this before they have a leader, so each one saves the report
+// in a file until it can be committed.
 
-// markRollback records on disk that mail may be missing that was accepted after a time. It is called before the
-// members elect a leader. The caller must hold mu.
+// markRollback saves a report that mail accepted after from may have been lost,
+// unless one is already pending. It must be called before voting for a new
+// leader. g.mu must be held.
 func (g *Greeter) markRollback(from mail.Time) {
-	if g.rollback != 0 {
+	if g.missingFrom != 0 {
 		return
 	}
 	if err := g.Identity.SetMark(datadir.MarkMissingFrom, strconv.FormatInt(int64(from), 10)); err != nil {
 		g.Fatal(err)
 		return
 	}
-	g.rollback = from
+	g.missingFrom = from
 }
 
-// readRollback returns the time that markRollback has recorded, or zero.
+// readRollback returns the time saved by markRollback, or zero if there isn't one.
 func readRollback(id *datadir.Identity) mail.Time {
 	text, isSet := id.Mark(datadir.MarkMissingFrom)
 	from, err := strconv.ParseInt(text, 10, 64)
 	if isSet && err != nil {
 		const earliest = 1
-		return earliest // the file is damaged, so any mail may be missing
+		return earliest // corrupt file, so assume that any mail could be missing
 	}
 	return mail.Time(from)
 }
 
-// reportRollback tells the boundary about the mail that may be missing, and then removes the file. If that
-// fails, Run calls it again.
+// reportRollback commits the saved report, if any, and removes its file. Run
+// retries after a failure.
 func (g *Greeter) reportRollback(ctx context.Context) {
 	g.mu.Lock()
-	from := g.rollback
+	from := g.missingFrom
 	g.mu.Unlock()
 	if from == 0 {
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, surveyTime)
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
 	err := g.ReportRollback(ctx, from)
 	if err == nil {
@@ -59,5 +61,5 @@ func (g *Greeter) reportRollback(ctx context.Context) {
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.rollback = 0
+	g.missingFrom = 0
 }

@@ -13,47 +13,52 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// This file decides when a member may vote whose disk was rolled back, that is, restored from an old image. A voter that is
-// not rolled back is intact.
+// This file decides when a member can vote after being rolled back, for example
+// because its disk was restored from an old image. A voter that isn't rolled
+// back is called intact.
 //
-// Such a member has forgotten entries that it acknowledged, and votes that it gave. Its vote could elect a leader that
-// lacks committed entries, or a second leader of the same term. So it greets the other voters every second, and their
-// greetings decide:
+// A rolled-back member has forgotten entries that it acknowledged and votes
+// that it cast. Its vote could elect a leader that's missing committed entries,
+// or a second leader in the same term. It therefore greets the other voters
+// every second and applies two rules:
 //
-//  1. Normally the member votes again only when it has caught up with the leader (reviewLeader).
-//  2. But if the intact voters are no majority, no leader can be elected without the others. As an exception, the
-//     member then votes for the member with the newest log (reviewVotes).
+//  1. Normally, it doesn't vote until it has caught up with the leader
+//     (checkCaughtUp).
+//  2. If the intact voters aren't a majority, they can't elect a leader on
+//     their own. As an exception, it may then vote for a member with the newest
+//     log (updateVoteRule).
 //
-// DESIGN.md has the proof.
+// See DESIGN.md for the proof.
 
-// voteRule has the progress of a member that is rolled back towards its next vote.
+// voteRule tracks when, and for whom, a rolled-back member can vote.
 type voteRule struct {
-	// The member has caught up when it has applied the entry catchUp, which was the last entry of the
-	// leader of this term.
-	term    uint64
-	catchUp uint64
+	// The member has caught up once it applies catchUpIndex, which was the
+	// leader's last index when we first saw it leading term.
+	term         uint64
+	catchUpIndex uint64
 
-	// The votes that the exception allows.
-	candidates []mail.MemberID // the members with the newest log; empty if the exception does not apply
-	after      uint64          // the highest term that any voter knows; the vote must be in a later term
-	until      time.Time       // the answers are too old after this time
+	// Votes that are allowed before catching up, if too few voters are intact.
+	candidates []mail.MemberID // members with the newest log; empty if no votes are allowed
+	afterTerm  uint64          // highest term known to any voter; we can only vote in later ones
+	expires    time.Time       // when the greetings behind this decision become stale
 }
 
-// candidacyMax is longer than a candidate waits for votes. After this time, no vote from
-// before the start of this process counts.
-const candidacyMax = 10 * time.Second
+// maxCandidacy is an upper bound on how long a candidate waits for votes. After
+// running for this long, we know that no vote from a previous process is still
+// being counted.
+const maxCandidacy = 10 * time.Second
 
-// MayVote returns an error if this member must not give a vote. It implements cluster.Config.MayVote. g.healing has the term and
-// the end of the leader's log at the time when this member gave up a damaged log, and is zero if it never did.
+// MayVote returns an error if this member must not vote for candidate in term.
+// It implements cluster.Config.MayVote.
 func (g *Greeter) MayVote(term uint64, candidate raft.ServerAddress) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.reviewHealing()
+	g.checkHealed()
 
 	switch {
 	case term <= g.healing.Term:
 		return errors.New("this member may have voted in this term before its log was corrupted")
-	case !g.greeted:
+	case !g.startupChecked:
 		return errors.New("this member has not yet confirmed with the others that it can vote")
 	case g.condition.kind == normal:
 		return nil
@@ -63,79 +68,86 @@ func (g *Greeter) MayVote(term uint64, candidate raft.ServerAddress) error {
 	return fmt.Errorf("this member is not voting: %s", g.condition.reason)
 }
 
-// allows reports whether a member whose disk was rolled back may give this vote, although it has not caught up.
+// allows reports whether a rolled-back member can cast this vote before it has
+// caught up.
 func (r *voteRule) allows(term uint64, candidate raft.ServerAddress) bool {
 	id, _ := mail.SplitContact(string(candidate))
-	isStillValid := time.Now().Before(r.until)
-	isNewTerm := term > r.after // in a known term, the member may have voted before
+	isStillValid := time.Now().Before(r.expires)
+	isNewTerm := term > r.afterTerm // we may already have voted in any term up to afterTerm
 	return isStillValid && isNewTerm && slices.Contains(r.candidates, id)
 }
 
-// reviewVotes updates the rule after all voters were greeted, and ends it when this member has caught up. Only
-// conversations since began count. own is the greeting of this member. The caller must hold mu.
-func (g *Greeter) reviewVotes(voters []mail.MemberID, began time.Time, own greeting) {
-	answers := []greeting{own}
+// updateVoteRule updates g.votes after a survey, and resumes normal voting if
+// this member has caught up. Only responses received since surveyStart are
+// counted. own is this member's greeting. g.mu must be held.
+func (g *Greeter) updateVoteRule(voters []mail.MemberID, surveyStart time.Time, own greeting) {
+	greetings := []greeting{own}
 	intact := 0
 	for _, id := range voters {
 		p, ok := g.peers[id]
-		hasAnswered := ok && !p.at.Before(began)
-		isUsable := hasAnswered && p.agrees()
+		responded := ok && !p.at.Before(surveyStart)
+		isUsable := responded && p.mutuallyAccepted()
 		if id == g.Identity.ID || !isUsable {
 			continue
 		}
-		answers = append(answers, p.greeting)
+		greetings = append(greetings, p.greeting)
 		if !p.RolledBack {
 			intact++
 		}
 	}
 
-	// A voter that has not answered could lead a later term, elected with a vote that this member has forgotten. That is
-	// impossible if every majority includes an intact voter that has answered, because that voter would know the term.
-	haveAllAnswered := len(answers) == len(voters)
+	// A voter that didn't respond could be leading a later term, elected with a
+	// vote that we've forgotten. We can rule that out if every majority
+	// includes an intact respondent, which would know about that term.
+	allResponded := len(greetings) == len(voters)
 	hasEnoughIntact := overlapsEveryMajority(intact, len(voters))
-	if haveAllAnswered || hasEnoughIntact {
-		g.reviewLeader(answers, own)
+	if allResponded || hasEnoughIntact {
+		g.checkCaughtUp(greetings, own)
 	}
 
-	// The exception needs the answers of all voters, because a silent one may have the newest log. That log has every
-	// committed entry that is still on any disk.
+	// Voting before we've caught up requires a response from every voter, since
+	// a silent one could have the newest log. The newest log contains every
+	// committed entry that survives on any disk.
 	g.votes.candidates = nil
 	canElectWithoutUs := intact > len(voters)/2
-	if canElectWithoutUs || !haveAllAnswered {
+	if canElectWithoutUs || !allResponded {
 		return
 	}
 
-	// Committed entries may be on no disk any more, unless there are enough intact voters, or a leader, which has them all.
-	// markRollback notes that mail may be missing from the given time on, so that the operator is warned.
-	hasLeader := slices.ContainsFunc(answers, func(a greeting) bool { return a.Leads })
+	// Some committed entries may not have survived at all, unless enough voters
+	// are intact or there's still a leader. Warn the administrator that mail
+	// accepted after the newest disk image may have been lost.
+	hasLeader := slices.ContainsFunc(greetings, func(a greeting) bool { return a.IsLeader })
 	if !hasEnoughIntact && !hasLeader {
-		g.markRollback(slices.MaxFunc(answers, compareLogs).Time)
+		g.markRollback(slices.MaxFunc(greetings, compareLogs).Time)
 	}
-	g.votes.candidates, g.votes.after = findNewest(answers)
-	g.votes.until = began.Add(2 * surveyTime)
+	g.votes.candidates, g.votes.afterTerm = newestLogs(greetings)
+	g.votes.expires = surveyStart.Add(2 * surveyTimeout)
 }
 
-// reviewLeader ends the rule if this member has caught up with a leader whose term is the highest that the voters know.
-// Then its log has every entry that it ever acknowledged, and no vote that it has forgotten can matter.
-func (g *Greeter) reviewLeader(answers []greeting, own greeting) {
-	leader := findLatestTerm(slices.Values(answers))
+// checkCaughtUp resumes voting if this member has caught up with the leader of
+// the highest term in greetings. At that point its log has every entry it ever
+// acknowledged, and no forgotten vote can matter. g.mu must be held.
+func (g *Greeter) checkCaughtUp(greetings []greeting, own greeting) {
+	leader := latestTermGreeting(slices.Values(greetings))
 	switch {
-	case !leader.Leads:
+	case !leader.IsLeader:
 		// The highest term has no leader yet.
-	case time.Since(g.started) < candidacyMax:
-		// A candidate may still count a vote that this member gave before its start.
+	case time.Since(g.started) < maxCandidacy:
+		// A candidate could still be counting a vote from our previous process.
 	case g.votes.term != leader.Term:
-		// The leader is new, so the present end of its log becomes the goal.
-		g.votes.term, g.votes.catchUp = leader.Term, leader.Last
-	case own.History.Applied >= g.votes.catchUp && own.Term == leader.Term:
+		// There's a new leader, so aim for the current end of its log.
+		g.votes.term, g.votes.catchUpIndex = leader.Term, leader.Last
+	case own.History.Applied >= g.votes.catchUpIndex && own.Term == leader.Term:
 		g.resumeVoting()
 	}
 }
 
-// findLatestTerm returns an answer from the highest term: that of its leader, if the leader has answered.
-func findLatestTerm(answers iter.Seq[greeting]) (latest greeting) {
-	for a := range answers {
-		leadsLatestTerm := a.Term == latest.Term && a.Leads
+// latestTermGreeting returns a greeting with the highest term, preferring the
+// leader's. It returns the zero value if there are no greetings.
+func latestTermGreeting(greetings iter.Seq[greeting]) (latest greeting) {
+	for a := range greetings {
+		leadsLatestTerm := a.Term == latest.Term && a.IsLeader
 		if a.Term > latest.Term || leadsLatestTerm {
 			latest = a
 		}
@@ -143,10 +155,11 @@ func findLatestTerm(answers iter.Seq[greeting]) (latest greeting) {
 	return latest
 }
 
-// reviewHealing lets a member vote again that has given up a damaged log (heal.go), as soon as it has all entries again.
-// It need not ask the voters, because it did so before it gave up the log. That holds only for the process that has
-// asked, because a later one may run on an old image. The caller must hold mu.
-func (g *Greeter) reviewHealing() {
+// checkHealed resumes voting once a member that has healed (see heal.go) has
+// caught up. There's no need to query the voters again, since we did so before
+// discarding the log. This shortcut only applies to the process that healed,
+// because a later one could be running on an old disk image. g.mu must be held.
+func (g *Greeter) checkHealed() {
 	applied, _ := g.State.Applied()
 	hasThisProcessHealed := g.healing.At != 0 && g.healing.Start == g.Identity.Starts
 	isHealing := g.condition.kind == rolledBack && hasThisProcessHealed
@@ -155,27 +168,28 @@ func (g *Greeter) reviewHealing() {
 	}
 }
 
-// resumeVoting ends the condition rolledBack. The caller must hold mu.
+// resumeVoting clears the rolledBack condition. g.mu must be held.
 func (g *Greeter) resumeVoting() {
 	if err := g.Identity.ClearMark(datadir.MarkRolledBack); err != nil {
 		g.Fatal(err)
 		return
 	}
 
-	// The last conversations are about the old log, and must not roll the member back again.
+	// Earlier handshakes refer to the old log. Don't let them put us back in
+	// the rolledBack condition.
 	g.condition, g.votes = condition{}, voteRule{}
 	for id, p := range g.peers {
-		p.knowsMore = false
+		p.reportsRollback = false
 		g.peers[id] = p
 	}
 	g.Logger.Info("this member has caught up and resumed voting")
 }
 
-// findNewest returns the members with the newest log, and the highest term
-// that any member knows.
-func findNewest(answers []greeting) (ids []mail.MemberID, term uint64) {
-	newest := slices.MaxFunc(answers, compareLogs)
-	for _, a := range answers {
+// newestLogs returns the members that are tied for the newest log, and the
+// highest term in greetings, which must not be empty.
+func newestLogs(greetings []greeting) (ids []mail.MemberID, term uint64) {
+	newest := slices.MaxFunc(greetings, compareLogs)
+	for _, a := range greetings {
 		term = max(term, a.Term)
 		if compareLogs(a, newest) == 0 {
 			ids = append(ids, a.sender)

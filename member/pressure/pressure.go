@@ -1,8 +1,10 @@
-// Package pressure measures the back pressure on a member: how much disk space is free, how
-// much memory is in use, and how many messages are waiting.
+// Package pressure computes a member's back pressure level from its free disk
+// space, its memory use and the length of the queue. A [Gauge] samples these in
+// the background.
 //
-// The package only measures. While the level is medium, package resubmit pauses the repeated delivery of old
-// mail. While the level is high, the queue of the member accepts no new mail.
+// Acting on the level is left to other packages. At the medium level, package
+// resubmit pauses resubmission. At the high level, the member's queue also
+// stops accepting new mail.
 package pressure
 
 import (
@@ -21,22 +23,23 @@ import (
 )
 
 const (
-	interval   = 2 * time.Second
-	countShare = 200 // counting the queue may take 1/200 of the time
-	unknown    = -1  // a resubmit.Meter takes a negative value as unknown
+	interval            = 2 * time.Second
+	countIntervalFactor = 200 // spend at most 1/200 of the time counting the queue
+	unknown             = -1  // resubmit.Meter treats negative values as unknown
 )
 
-// Config contains what a Gauge needs from its member.
+// Config holds a Gauge's thresholds and dependencies.
 type Config struct {
-	Disk   *config.Disk
-	Levels *config.Pressure
-	Free   func() int64           // disk space in bytes
-	Active func(most int64) int64 // counts the active messages of the boundary, up to a number
-	Change func()                 // called when the level has changed
-	Logger hclog.Logger
+	Disk        *config.Disk
+	Levels      *config.Pressure
+	FreeSpace   func() int64            // returns the free disk space in bytes
+	CountActive func(limit int64) int64 // counts the cluster's active messages, stopping at limit
+	OnChange    func()                  // called from Run when the level changes
+	Logger      hclog.Logger
 }
 
-// Gauge measures the back pressure. Only Run uses the meters, so they need no lock.
+// Gauge measures back pressure. Last is safe for concurrent use. The meters
+// aren't locked, because only Run touches them.
 type Gauge struct {
 	Config
 	disk   resubmit.Meter
@@ -46,7 +49,7 @@ type Gauge struct {
 	last   atomic.Pointer[resubmit.Pressure]
 }
 
-// New returns a gauge that shows no pressure until Run has measured it.
+// New returns a Gauge. It reports no pressure until Run takes the first measurement.
 func New(c Config) *Gauge {
 	percent := func(n int) int64 {
 		if c.Levels.MemoryBytes == 0 { // unknown or unlimited
@@ -56,40 +59,41 @@ func New(c Config) *Gauge {
 	}
 	g := &Gauge{
 		Config: c,
-		disk:   resubmit.Meter{Name: resubmit.Disk, Medium: c.Disk.MediumBytes, High: c.Disk.MinBytes, Falling: true},
+		disk:   resubmit.Meter{Name: resubmit.Disk, Medium: c.Disk.MediumBytes, High: c.Disk.MinBytes, LowerIsWorse: true},
 		memory: resubmit.Meter{Name: resubmit.Memory, Medium: percent(c.Levels.MemoryMedium), High: percent(c.Levels.MemoryHigh)},
 		queue:  resubmit.Meter{Name: resubmit.Queue, Medium: c.Levels.QueueMedium, High: c.Levels.QueueHigh},
-		// The heap in use at the last garbage collection, because the whole heap
-		// grows and shrinks with the collector.
+		// The level is based on the live heap as of the last GC, because the
+		// total heap size fluctuates with each GC cycle.
 		heap: []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/objects:bytes"}},
 	}
 	g.last.Store(&resubmit.Pressure{})
 	return g
 }
 
-// Last returns the back pressure as it was measured last.
+// Last returns the most recent measurement.
 func (g *Gauge) Last() resubmit.Pressure { return *g.last.Load() }
 
-// Run measures until ctx ends. Counting a long queue is costly, so the longer a count takes, the
-// later the next count follows.
+// Run takes a measurement every two seconds until ctx is done. Counting a long
+// queue is expensive, so the delay between counts grows in proportion to how
+// long they take.
 func (g *Gauge) Run(ctx context.Context) {
 	var queue resubmit.Resource
 	var nextCount time.Time
 	for {
 		if begin := time.Now(); !begin.Before(nextCount) {
-			queue = g.queue.Read(g.Active(g.queue.High))
-			nextCount = begin.Add(countShare * time.Since(begin))
+			queue = g.queue.Update(g.CountActive(g.queue.High))
+			nextCount = begin.Add(countIntervalFactor * time.Since(begin))
 		}
 
-		now := resubmit.PressureOf(g.disk.Read(g.Free()), g.memory.Read(g.liveHeap()), queue)
-		was := g.last.Swap(&now)
-		if now.Level != was.Level {
-			g.Change()
+		current := resubmit.PressureOf(g.disk.Update(g.FreeSpace()), g.memory.Update(g.liveHeap()), queue)
+		previous := g.last.Swap(&current)
+		if current.Level != previous.Level {
+			g.OnChange()
 		}
-		if now.Level > was.Level {
-			g.Logger.Warn("back pressure increased", "level", now.Level, "reason", now.Reason())
-		} else if now.Level < was.Level {
-			g.Logger.Info("back pressure decreased", "level", now.Level, "reason", now.Reason())
+		if current.Level > previous.Level {
+			g.Logger.Warn("back pressure increased", "level", current.Level, "reason", current.Reason())
+		} else if current.Level < previous.Level {
+			g.Logger.Info("back pressure decreased", "level", current.Level, "reason", current.Reason())
 		}
 
 		if !await.Sleep(ctx, interval) {
@@ -98,10 +102,10 @@ func (g *Gauge) Run(ctx context.Context) {
 	}
 }
 
-// liveHeap returns the bytes of heap in use, or unknown. The last garbage
-// collection may be minutes ago, and much of the heap may be free since. So if the
-// heap seems too large, liveHeap collects garbage first. Otherwise mail would be
-// rejected without need.
+// liveHeap returns the size of the live heap in bytes, or unknown. The
+// runtime's figure dates from the last GC, which may have been minutes ago. To
+// avoid rejecting mail based on a stale value, liveHeap forces a GC if the heap
+// appears to have reached the high threshold.
 func (g *Gauge) liveHeap() int64 {
 	live, all := g.readHeap()
 	if all >= g.memory.High {
@@ -109,13 +113,13 @@ func (g *Gauge) liveHeap() int64 {
 		live, _ = g.readHeap()
 	}
 	if live == 0 {
-		return unknown // there was no garbage collection yet
+		return unknown // no GC has run yet
 	}
 	return live
 }
 
-// readHeap returns the bytes in use at the last garbage collection, and the bytes in
-// use or allocated since.
+// readHeap returns the live heap size as of the last GC, and the current heap
+// size including uncollected garbage. Both are in bytes.
 func (g *Gauge) readHeap() (live, all int64) {
 	metrics.Read(g.heap)
 	return int64(g.heap[0].Value.Uint64()), int64(g.heap[1].Value.Uint64())

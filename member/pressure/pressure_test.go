@@ -8,8 +8,8 @@ import (
 	"mailraft/member/config"
 )
 
-// Memory allocated since the last garbage collection is noticed, and free memory does
-// not count.
+// liveHeap must include memory allocated since the last garbage collection, and
+// exclude memory that's no longer in use.
 func TestLiveHeapIsCurrent(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // no other garbage collections
 	runtime.GC()

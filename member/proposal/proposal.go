@@ -1,8 +1,10 @@
-// Package proposal proposes commands for the replicated log on behalf of this member,
-// and waits until this member has applied them.
+// Package proposal submits commands to the replicated log on behalf of a
+// member. Its [Proposer] encodes a command, sends it to the leader, decodes the
+// result, and can wait for the local state machine to catch up.
 //
-// It knows the encoding of commands, but not their meaning. Duties of the leader are
-// not proposed here, because they are valid in one term only (package cluster/leader).
+// The package doesn't interpret commands. The leader's own periodic commands
+// are only valid within one term, so they go through package cluster/leader
+// instead.
 package proposal
 
 import (
@@ -14,71 +16,77 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Node sends an encoded command to the leader. It returns the encoded answer of the
-// state machine.
+// Node sends an encoded command to the leader and returns the state machine's
+// encoded result.
 type Node interface {
 	Propose(ctx context.Context, entry []byte) ([]byte, error)
 }
 
-// State is the replicated state as this member has applied it.
+// State is this member's copy of the replicated state.
 type State interface {
 	Settings() *tables.Settings
 	Applied() (index uint64, now mail.Time)
-	// Changed returns a channel that is closed when Applied changes.
+	// Changed returns a channel that's closed the next time the result of
+	// Applied changes.
 	Changed() <-chan struct{}
 }
 
-// Proposer proposes commands.
+// Proposer submits commands to the replicated log. It's safe for concurrent use.
 type Proposer struct {
 	node  Node
 	state State
 }
 
-// New returns a proposer.
+// New returns a Proposer that submits commands through n and watches s to see
+// when they've been applied.
 func New(n Node, s State) *Proposer { return &Proposer{node: n, state: s} }
 
-// Propose sends a command to the leader and returns the answer of the state machine.
-// This member may not have applied the command yet; see WaitApplied.
-func (p *Proposer) Propose(ctx context.Context, k command.Kind, body any) (command.Answer, error) {
+// Propose sends a command to the leader and returns the state machine's result.
+// A rejected command is reported in Result.Rejected rather than as an error;
+// see RejectionAsError. This member may not have applied the command yet when
+// Propose returns; see WaitApplied.
+func (p *Proposer) Propose(ctx context.Context, k command.Kind, body any) (command.Result, error) {
 	entry, err := command.Encode(k, body)
 	if err != nil {
-		return command.Answer{}, err
+		return command.Result{}, err
 	}
 	b, err := p.node.Propose(ctx, entry)
 	if err != nil {
-		return command.Answer{}, err
+		return command.Result{}, err
 	}
-	return command.DecodeAnswer(b)
+	return command.DecodeResult(b)
 }
 
-// RefusalAsError takes the results of a proposal, and also returns an error if the state machine has
-// refused the command. It is for callers that treat a refusal like any other failure.
-// Without it, a refusal is only in Answer.Refused, because the command was committed and applied.
-func RefusalAsError(a command.Answer, err error) (command.Answer, error) {
-	if err == nil && a.Refused != nil {
-		return a, a.Refused
+// RejectionAsError wraps a call to Propose, for callers that treat a rejection
+// like any other failure. If err is nil and the state machine rejected the
+// command, it returns result.Rejected as the error. Propose doesn't do this
+// itself, because a rejected command was still committed and applied.
+func RejectionAsError(result command.Result, err error) (command.Result, error) {
+	if err == nil && result.Rejected != nil {
+		return result, result.Rejected
 	}
-	return a, err
+	return result, err
 }
 
-// backgroundTimeout limits how long background work waits until a command is applied.
-// Then it tries again later.
+// backgroundTimeout is how long a background task waits for its command to be
+// applied before giving up until its next run.
 const backgroundTimeout = 10 * time.Second
 
-// ProposeAndApply proposes a command, and returns when this member has applied it. It is for background work
-// that looks in the state for things to do, and would otherwise find the same thing again. It waits for ten
-// seconds at most.
-func (p *Proposer) ProposeAndApply(ctx context.Context, k command.Kind, body any) (command.Answer, error) {
+// ProposeAndApply proposes a command and waits for this member to apply it, for
+// up to ten seconds in total. It's meant for background tasks that scan the
+// state for work, and would otherwise pick up the same work again.
+func (p *Proposer) ProposeAndApply(ctx context.Context, k command.Kind, body any) (command.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, backgroundTimeout)
 	defer cancel()
-	a, err := p.Propose(ctx, k, body)
+	result, err := p.Propose(ctx, k, body)
 	if err == nil {
-		err = p.WaitApplied(ctx, a.Index)
+		err = p.WaitApplied(ctx, result.Index)
 	}
-	return a, err
+	return result, err
 }
 
-// WaitApplied returns when this member has applied the log up to index.
+// WaitApplied blocks until this member has applied the log through index. It
+// returns ctx.Err() if ctx is done first.
 func (p *Proposer) WaitApplied(ctx context.Context, index uint64) error {
 	for {
 		changed := p.state.Changed()
@@ -93,8 +101,9 @@ func (p *Proposer) WaitApplied(ctx context.Context, index uint64) error {
 	}
 }
 
-// WithCommitTimeout limits ctx to the parameter commit-timeout, the time for which a
-// client or administrator waits for a quorum.
+// WithCommitTimeout returns a copy of ctx that expires after commit-timeout,
+// the parameter that limits how long clients and administrators wait for a
+// quorum.
 func (p *Proposer) WithCommitTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, p.state.Settings().Params.CommitTimeout)
 }

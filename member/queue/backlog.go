@@ -10,71 +10,76 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A mailbox gets only a few deliveries at once, so thousands of messages for a slow mailbox may be at the head of a queue.
-// A query must not pass them again and again on its way to other mail. So each key of a queue is read once, when it is
-// due, and is then remembered in a line until it is gone from the state. A query skips the lines of full mailboxes.
+// A mailbox accepts only a few concurrent deliveries, so thousands of messages
+// for one slow mailbox can pile up at the head of a queue. To avoid rescanning
+// them on every call to Schedule.Due, we read each queue entry once, when it
+// becomes due, and park it on a per-mailbox wait list until it disappears from
+// the replicated state. Later queries skip a busy mailbox's entire list.
 
-// backlog is what the Schedule knows about the queue of one destination.
+// backlog holds a Schedule's scan position and wait lists for one destination's queue.
 type backlog struct {
-	unread mail.Time                   // all keys before this time are in lines; never: all keys are
-	lines  map[string][]tables.Waiting // by the mailbox for which they wait, oldest first; none is empty
-	known  map[tables.Waiting]bool     // the keys in lines
+	scanFrom  mail.Time                   // entries due before this time have been scanned; set to never once all have been
+	waitLists map[string][]tables.Waiting // scanned entries by mailbox, oldest first; no list is empty
+	parked    map[tables.Waiting]bool     // all entries in waitLists
 }
 
 const (
 	never      = mail.Time(math.MaxInt64)
-	noMailbox  = ""  // names the line of the messages that wait for no mailbox; most of them are being delivered
-	linedUpMax = 250 // messages that one query reads only to put them into the line of a mailbox
+	noMailbox  = ""  // wait list for messages not blocked on a mailbox, mostly those in flight
+	maxBlocked = 250 // messages that one query may read just to park them behind a busy mailbox
 )
 
-func (b *backlog) mayBeDue(now mail.Time) bool { return len(b.lines) > 0 || b.unread <= now }
+func (b *backlog) mayBeDue(now mail.Time) bool { return len(b.waitLists) > 0 || b.scanFrom <= now }
 
-func (b *backlog) lineUp(w tables.Waiting, mailbox string) {
-	if b.lines == nil {
-		b.lines, b.known = map[string][]tables.Waiting{}, map[tables.Waiting]bool{}
+func (b *backlog) park(w tables.Waiting, mailbox string) {
+	if b.waitLists == nil {
+		b.waitLists, b.parked = map[string][]tables.Waiting{}, map[tables.Waiting]bool{}
 	}
-	b.lines[mailbox] = append(b.lines[mailbox], w)
-	b.known[w] = true
+	b.waitLists[mailbox] = append(b.waitLists[mailbox], w)
+	b.parked[w] = true
 }
 
-// collectJobs adds jobs for a destination until the query has limit of them: first from the lines, then from unread keys.
+// collectJobs adds jobs for a destination until the query has limit jobs in
+// total. It serves the wait lists first, then resumes scanning the queue.
 func (q *dueQuery) collectJobs(b *backlog, to deliver.Destination, limit int) {
-	for _, mailbox := range slices.Sorted(maps.Keys(b.lines)) {
-		q.serveLine(b, mailbox, to, limit)
+	for _, mailbox := range slices.Sorted(maps.Keys(b.waitLists)) {
+		q.serveWaitList(b, mailbox, to, limit)
 	}
 
-	if b.unread > q.now || q.mustStop(limit) {
+	if b.scanFrom > q.now || q.mustStop(limit) {
 		return
 	}
-	from := b.unread
-	b.unread = never
+	from := b.scanFrom
+	b.scanFrom = never
 	for w := range q.v.DueFrom(q.self, to.Key, from) {
 		switch {
-		case b.known[w]:
+		case b.parked[w]:
 		case w.Next > q.now || q.mustStop(limit):
-			b.unread = w.Next
+			b.scanFrom = w.Next
 			return
-		case q.Taken(w.ID, to):
-			b.lineUp(w, noMailbox)
+		case q.Skip(w.ID, to):
+			b.park(w, noMailbox)
 		default:
-			b.lineUp(w, q.addJob(b, w.ID, to))
+			b.park(w, q.addJob(b, w.ID, to))
 		}
 	}
 }
 
-// serveLine adds jobs from the head of a line. Their keys stay there, because the deliverer may not start a job.
-func (q *dueQuery) serveLine(b *backlog, mailbox string, to deliver.Destination, limit int) {
-	line := b.lines[mailbox]
+// serveWaitList adds jobs from the head of a mailbox's wait list. An entry
+// stays on the list after its job is added, because the deliverer might not
+// start that job.
+func (q *dueQuery) serveWaitList(b *backlog, mailbox string, to deliver.Destination, limit int) {
+	list := b.waitLists[mailbox]
 	var kept []tables.Waiting
 	seen := 0
-	for ; seen < len(line) && !q.isFull(mailbox); seen++ {
-		w := line[seen]
-		if w.Next > q.now || q.Taken(w.ID, to) { // the clock may have been set back
+	for ; seen < len(list) && !q.isBusy(mailbox); seen++ {
+		w := list[seen]
+		if w.Next > q.now || q.Skip(w.ID, to) { // w.Next can be in the future if the clock was set back
 			kept = append(kept, w)
 			continue
 		}
 		if !q.v.IsWaiting(q.self, to.Key, w) {
-			delete(b.known, w)
+			delete(b.parked, w)
 			continue
 		}
 		if q.mustStop(limit) {
@@ -82,19 +87,19 @@ func (q *dueQuery) serveLine(b *backlog, mailbox string, to deliver.Destination,
 		}
 
 		if waitsFor := q.addJob(b, w.ID, to); waitsFor != noMailbox {
-			b.lineUp(w, waitsFor)
+			b.park(w, waitsFor)
 		} else {
 			kept = append(kept, w)
 		}
 	}
 
-	b.lines[mailbox] = line[seen-len(kept):]
-	copy(b.lines[mailbox], kept)
-	if len(b.lines[mailbox]) == 0 {
-		delete(b.lines, mailbox)
+	b.waitLists[mailbox] = list[seen-len(kept):]
+	copy(b.waitLists[mailbox], kept)
+	if len(b.waitLists[mailbox]) == 0 {
+		delete(b.waitLists, mailbox)
 	}
 }
 
 func (q *dueQuery) mustStop(limit int) bool {
-	return len(q.jobs) >= limit || len(q.moved) >= movedMax || q.linedUp >= linedUpMax
+	return len(q.jobs) >= limit || len(q.misrouted) >= maxMisrouted || q.blocked >= maxBlocked
 }

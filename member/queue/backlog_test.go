@@ -17,13 +17,14 @@ import (
 	"mailraft/store/state"
 )
 
-// scheduleBench plays the deliverer for a Schedule on a real state, and counts what the Schedule reads.
+// scheduleBench stands in for the deliverer. It drives a Schedule against a
+// real state and counts the Schedule's reads.
 type scheduleBench struct {
 	*admintest.Boundary
 	schedule *Schedule
 	running  []deliver.Job
 	accepted int
-	reads    int // rows, keys and seeks, and questions about destinations
+	reads    int // rows, keys, seeks and destination capacity queries
 }
 
 func newScheduleBench(t *testing.T) *scheduleBench {
@@ -71,7 +72,8 @@ func (b *scheduleBench) accept(to ...string) mail.ID {
 	}}).ID
 }
 
-// query returns the due jobs. Databases have room for 20 in all, and domains for domainRoom.
+// query returns the jobs that are due. Databases share 20 slots, and each
+// domain has domainRoom.
 func (b *scheduleBench) query(domainRoom int, recheck bool) []deliver.Job {
 	jobs, _, _ := b.schedule.Due(b.Now, b.limits(domainRoom, recheck))
 	return jobs
@@ -79,13 +81,13 @@ func (b *scheduleBench) query(domainRoom int, recheck bool) []deliver.Job {
 
 func (b *scheduleBench) limits(domainRoom int, recheck bool) deliver.Limits {
 	limits := deliver.Limits{Jobs: 5000, Recheck: recheck, Mailboxes: map[string]int{}}
-	limits.Room = func(to deliver.Destination) int {
-		if b.reads++; to.IsDomain() {
+	limits.Capacity = func(to deliver.Destination) int {
+		if b.reads++; to.IsMX() {
 			return domainRoom
 		}
 		return 20 - len(b.running)
 	}
-	limits.Taken = func(id mail.ID, _ deliver.Destination) bool {
+	limits.Skip = func(id mail.ID, _ deliver.Destination) bool {
 		return slices.ContainsFunc(b.running, func(j deliver.Job) bool { return j.ID == id })
 	}
 	for _, j := range b.running {
@@ -96,7 +98,8 @@ func (b *scheduleBench) limits(domainRoom int, recheck bool) deliver.Limits {
 	return limits
 }
 
-// finish reports a result for all recipients of jobs. Deferred ones are due after an hour.
+// finish reports result for every recipient in jobs. Deferred recipients are
+// due again in an hour.
 func (b *scheduleBench) finish(result mail.Result, jobs ...deliver.Job) {
 	report := command.Report{Member: admintest.M1}
 	for _, j := range jobs {
@@ -110,21 +113,22 @@ func (b *scheduleBench) finish(result mail.Result, jobs ...deliver.Job) {
 	b.Must(command.KindReport, report)
 }
 
-// costOfMessage delivers a message to a healthy mailbox, and returns how much the Schedule has read for it.
+// costOfMessage delivers a message to a healthy mailbox and returns the number
+// of reads that the Schedule needed.
 func (b *scheduleBench) costOfMessage(t *testing.T) int {
 	t.Helper()
 	b.reads = 0
 	id := b.accept("bob@example.test")
-	jobs := b.query(deliver.Resting, false)
+	jobs := b.query(deliver.Parked, false)
 	if len(jobs) != 1 || jobs[0].ID != id {
 		t.Fatalf("%d jobs, want the new message", len(jobs))
 	}
 	b.finish(mail.Delivered, jobs...)
-	b.query(deliver.Resting, false)
+	b.query(deliver.Parked, false)
 	return b.reads
 }
 
-func TestDeadDomainsCostOtherMailNothing(t *testing.T) {
+func TestDeadDomainsDoNotSlowOtherMail(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
 	}
@@ -141,7 +145,7 @@ func TestDeadDomainsCostOtherMailNothing(t *testing.T) {
 		}
 		b.accept(to...)
 	}
-	b.query(deliver.Resting, false)
+	b.query(deliver.Parked, false)
 	if cost := b.costOfMessage(t); cost > usual {
 		t.Errorf("%d reads while the domains wait for a slot, and %d before", cost, usual)
 	}
@@ -159,7 +163,7 @@ func TestDeadDomainsCostOtherMailNothing(t *testing.T) {
 	}
 }
 
-func TestMailWaitsDuringASwitchover(t *testing.T) {
+func TestDeliveryPausesDuringSwitchover(t *testing.T) {
 	const wait = 2 * time.Minute
 	for name, end := range map[string]func(*scheduleBench, command.DatabaseChange){
 		"it is given up": func(b *scheduleBench, c command.DatabaseChange) {
@@ -195,11 +199,11 @@ func TestSlowMailboxDelaysOnlyItsOwnMail(t *testing.T) {
 	b.costOfMessage(t) // fills the caches
 	usual := b.costOfMessage(t)
 	var waiting []mail.ID
-	for range linedUpMax + 50 {
+	for range maxBlocked + 50 {
 		waiting = append(waiting, b.accept(slow))
 	}
 	waiting = append(waiting, b.accept(slow, "cy@example.test"))
-	if b.running = b.query(0, false); len(b.running) != deliver.MailboxWidth {
+	if b.running = b.query(0, false); len(b.running) != deliver.MaxMailboxConcurrency {
 		t.Fatalf("%d deliveries to one mailbox", len(b.running))
 	}
 	jobs := b.query(0, false)
@@ -219,7 +223,7 @@ func TestSlowMailboxDelaysOnlyItsOwnMail(t *testing.T) {
 		b.running, b.reads = b.running[1:], 0
 		b.query(0, false) // the deliverer may refuse a job, and must get it again
 		b.running = append(b.running, b.query(0, false)...)
-		if b.reads > 3*usual || len(b.running) > deliver.MailboxWidth {
+		if b.reads > 3*usual || len(b.running) > deliver.MaxMailboxConcurrency {
 			t.Fatalf("%d reads, %d deliveries", b.reads, len(b.running))
 		}
 	}
@@ -234,34 +238,34 @@ func TestSlowMailboxDelaysOnlyItsOwnMail(t *testing.T) {
 func TestMessageForASlowAndABusyMailboxWaitsOnlyForTheBusyOne(t *testing.T) {
 	const slow, busy = "slow@example.test", "cy@example.test"
 	b := newScheduleBench(t)
-	for range 10 * deliver.MailboxWidth {
+	for range 10 * deliver.MaxMailboxConcurrency {
 		b.accept(slow)
 	}
-	for range deliver.MailboxWidth {
+	for range deliver.MaxMailboxConcurrency {
 		b.accept(busy)
 	}
 	both := b.accept(slow, busy)
 	b.running = b.query(0, false)
-	b.finish(mail.Delivered, b.running[deliver.MailboxWidth:]...)
-	b.running = b.running[:deliver.MailboxWidth]
+	b.finish(mail.Delivered, b.running[deliver.MaxMailboxConcurrency:]...)
+	b.running = b.running[:deliver.MaxMailboxConcurrency]
 	if jobs := b.query(0, false); len(jobs) != 1 || jobs[0].ID != both {
 		t.Errorf("jobs %+v, want the one for both mailboxes", jobs)
 	}
 }
 
-// newListBench returns a bench whose mailbox server takes one recipient at a time.
+// newListBench returns a bench whose mailbox server accepts one recipient at a time.
 func newListBench(t *testing.T) *scheduleBench {
 	b := newScheduleBench(t)
 	v := b.View()
 	defer v.Close()
 	to, _ := ResolveDestination(v, "db/DB1")
-	b.Must(command.KindNextHop, command.NextHops{Put: []directory.NextHop{{Address: to.Addr, RecipientsMax: 1}}})
+	b.Must(command.KindNextHop, command.NextHops{Put: []directory.NextHop{{Address: to.Addr, MaxRecipients: 1}}})
 	return b
 }
 
 func TestOtherMailDoesNotWaitForLists(t *testing.T) {
 	b := newListBench(t)
-	for range deliver.MailboxWidth {
+	for range deliver.MaxMailboxConcurrency {
 		b.accept("bob@example.test", "cy@example.test")
 	}
 	other := b.accept("cy@example.test")
@@ -270,7 +274,7 @@ func TestOtherMailDoesNotWaitForLists(t *testing.T) {
 	}
 }
 
-func TestListGoesOnBeforeItsRetries(t *testing.T) {
+func TestListTriesNewRecipientsBeforeRetries(t *testing.T) {
 	b := newListBench(t)
 	b.accept("bob@example.test", "cy@example.test")
 	first := b.query(0, false)[0]
@@ -286,13 +290,13 @@ func TestListGoesOnBeforeItsRetries(t *testing.T) {
 func TestRetryDoesNotWaitForASlowMailbox(t *testing.T) {
 	const slow = "slow@example.test"
 	b := newScheduleBench(t)
-	for range 2 * deliver.MailboxWidth {
+	for range 2 * deliver.MaxMailboxConcurrency {
 		b.accept(slow)
 	}
 	both := b.accept(slow, "cy@example.test")
 	b.running = b.query(0, false)
-	b.finish(mail.Deferred, b.running[deliver.MailboxWidth])
-	b.running = b.running[:deliver.MailboxWidth]
+	b.finish(mail.Deferred, b.running[deliver.MaxMailboxConcurrency])
+	b.running = b.running[:deliver.MaxMailboxConcurrency]
 	b.query(0, false)
 	b.Now = b.Now.Add(2 * time.Hour)
 	if jobs := b.query(0, false); len(jobs) != 1 || jobs[0].ID != both {

@@ -12,8 +12,11 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Open opens the content of a message for delivery. It implements deliver.Source. Several members have the content, so a bad disk
-// need not stop the delivery. If the content is missing or damaged here, Open fetches it from another member first.
+// Open opens a message's content for delivery. It implements deliver.Source.
+//
+// If the local copy is missing or corrupt, Open first fetches the content from
+// another member, which may block for up to a minute. If that fetch fails
+// because of corruption, the error wraps deliver.ErrCorrupt.
 func (q *Queue) Open(id mail.ContentID) (io.ReadSeekCloser, error) {
 	r, err := q.Content.Open(id)
 	if err == nil {
@@ -27,7 +30,7 @@ func (q *Queue) Open(id mail.ContentID) (io.ReadSeekCloser, error) {
 	}
 
 	v := q.State.View()
-	want, ok := v.HasContent(id)
+	want, ok := v.LookupContent(id)
 	v.Close()
 	if !ok {
 		return nil, fmt.Errorf("open content %s: %w", id, replica.ErrNotFound)
@@ -37,7 +40,7 @@ func (q *Queue) Open(id mail.ContentID) (io.ReadSeekCloser, error) {
 	defer cancel()
 	if err := q.Replica.Pull(ctx, want); err != nil {
 		if errors.Is(err, replica.ErrDamaged) {
-			err = fmt.Errorf("%w: %w", deliver.ErrDamaged, err)
+			err = fmt.Errorf("%w: %w", deliver.ErrCorrupt, err)
 		}
 		return nil, fmt.Errorf("fetch content %s: %w", id, err)
 	}
@@ -49,9 +52,9 @@ func (q *Queue) Open(id mail.ContentID) (io.ReadSeekCloser, error) {
 	return &checkedReader{ReadSeekCloser: r, refetch: q.Refetch}, nil
 }
 
-// checkedReader reads a stored content. If it finds damage, it has the content
-// fetched again from another member. The delivery fails, but the next attempt reads
-// the intact content.
+// checkedReader requests a fresh copy from another member when a read detects
+// corruption. The current delivery still fails, but a retry can use the
+// repaired content.
 type checkedReader struct {
 	io.ReadSeekCloser
 	refetch func(error)

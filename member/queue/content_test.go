@@ -10,23 +10,23 @@ import (
 	"mailraft/deliver"
 )
 
-// A damaged copy on this member is not the fault of the message, because other members
-// have intact copies. So it must not be reported as deliver.ErrDamaged, which would
-// set the message aside after several deliveries.
-func TestDamagedCopyIsNotFaultOfMessage(t *testing.T) {
+// A corrupt local copy doesn't mean that the message is bad, since other
+// members have intact copies. Reporting it as deliver.ErrCorrupt would set the
+// message aside after a few attempts.
+func TestCorruptLocalCopyIsNotBlamedOnMessage(t *testing.T) {
 	refetched := false
-	r := &checkedReader{ReadSeekCloser: damagedReader{}, refetch: func(error) { refetched = true }}
+	r := &checkedReader{ReadSeekCloser: corruptReader{}, refetch: func(error) { refetched = true }}
 	_, err := r.Read(make([]byte, 1))
 	if !refetched {
 		t.Error("the content is not fetched again")
 	}
-	if !errors.Is(err, replica.ErrDamaged) || errors.Is(err, deliver.ErrDamaged) {
+	if !errors.Is(err, replica.ErrDamaged) || errors.Is(err, deliver.ErrCorrupt) {
 		t.Errorf("%v", err)
 	}
 }
 
-type damagedReader struct{ io.ReadSeekCloser }
+type corruptReader struct{ io.ReadSeekCloser }
 
-func (damagedReader) Read([]byte) (int, error) {
+func (corruptReader) Read([]byte) (int, error) {
 	return 0, fmt.Errorf("record 7: %w", replica.ErrDamaged)
 }

@@ -18,27 +18,34 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A firewall rule or a missing route can cut one member off from a mailbox server or a next hop. Its mail
-// would wait, and be returned in the end, although other members could deliver it. So if deliveries fail,
-// this member asks the others to connect. If they can and it cannot, it gives them the mail for this
-// destination. That is a detour. Only these probes decide, so no reply about a message moves any mail.
+// A firewall rule or a missing route can leave one member unable to reach a
+// mailbox server or next hop. Its mail would sit in the queue and eventually
+// bounce, even though other members could deliver it.
+//
+// When deliveries to a destination fail or stall, we ask the other members to
+// probe it. If they can connect and we can't, we hand that destination's mail
+// over to them, which we call a detour. The decision depends only on these
+// probes, never on the server's reply to a message.
 
 const (
-	detourInterval = 5 * time.Second // between two looks at the failing destinations
-	probeTime      = 5 * time.Second // for a connection and its greeting
-	detourMax      = 10_000          // messages in one look, because deliveries are paused while they move
+	detourInterval    = 5 * time.Second // how often failing destinations are checked
+	probeTimeout      = 5 * time.Second // for connecting and reading the greeting
+	maxDetourMessages = 10_000          // messages per detour, limited because deliveries pause during the handover
 
-	// A message may have recipients at two destinations that no single member reaches. So that it does not go
-	// back and forth, it moves only for an attempt that is due within detourLead, and then stays for detourStay.
-	detourLead = 90 * time.Second // longer than the wait between two probes of a destination that is down
-	detourStay = time.Minute
+	// A message can have recipients at two destinations that no single member
+	// can reach. To keep it from moving back and forth, we only move it if its
+	// next attempt is due within detourLookahead, and it hasn't been taken over
+	// in the last detourCooldown.
+	detourLookahead = 90 * time.Second // must exceed the interval between probes of a down destination
+	detourCooldown  = time.Minute
 )
 
-// reachMethod asks a member whether it can deliver to an address. Without an address, it asks whether the
-// member delivers at all.
+// reachMethod asks a member whether it can reach an address. With an empty
+// address, it asks whether the member can take over deliveries at all.
 var reachMethod = link.Method[string, bool]{Kind: 0x38}
 
-// HandleRequests answers other members that look for a member to deliver their mail.
+// HandleRequests registers the handler that probes destinations on behalf of
+// other members.
 func (q *Queue) HandleRequests(mux link.Mux) {
 	reachMethod.Handle(mux, func(ctx context.Context, peer pki.Identity, addr string) (bool, error) {
 		mayHelp := peer.Role == pki.RoleMember && !q.KeepsRestarting()
@@ -47,13 +54,14 @@ func (q *Queue) HandleRequests(mux link.Mux) {
 }
 
 func (q *Queue) probe(ctx context.Context, addr string) error {
-	ctx, cancel := context.WithTimeout(ctx, probeTime)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	return q.Probe(ctx, addr)
 }
 
-// findHelpers returns the other members in service that can deliver to an address; see reachMethod. Only the
-// members of this member's shard count, because only they have the content of its mail.
+// findHelpers returns the other in-service members that can reach addr, which
+// may be empty as described at reachMethod. It only queries this member's
+// shard, since other shards don't have the message content.
 func (q *Queue) findHelpers(addr string) []mail.MemberID {
 	peers := map[mail.MemberID]string{}
 	s := q.State.Settings()
@@ -62,15 +70,17 @@ func (q *Queue) findHelpers(addr string) []mail.MemberID {
 			peers[m.ID] = m.Contact()
 		}
 	}
-	ctx, cancel := context.WithTimeout(q.ctx, probeTime)
+	ctx, cancel := context.WithTimeout(q.ctx, probeTimeout)
 	defer cancel()
 	replies, _ := reachMethod.CallAll(ctx, q.Caller, peers, addr)
 	maps.DeleteFunc(replies, func(_ mail.MemberID, reaches bool) bool { return !reaches })
 	return slices.Sorted(maps.Keys(replies))
 }
 
-// findDetour returns the members that reach an address, and why this member does not. cause is nil if
-// this member reaches the address, or if no member does.
+// findDetour returns the other members that can reach addr, along with this
+// member's own probe error. A detour is needed only if cause is non-nil. It's
+// nil if this member can reach addr, if no other member can, or if addr is
+// resolved by MX lookup.
 func (q *Queue) findDetour(addr string) (helpers []mail.MemberID, cause error) {
 	if addr == "" || strings.HasPrefix(addr, directory.MX+":") {
 		return nil, nil
@@ -78,43 +88,48 @@ func (q *Queue) findDetour(addr string) (helpers []mail.MemberID, cause error) {
 	if helpers = q.findHelpers(addr); len(helpers) == 0 {
 		return nil, nil
 	}
-	return helpers, q.probe(q.ctx, addr) // after the others, because the server may just have started
+	return helpers, q.probe(q.ctx, addr) // probe last, in case the server has only just come up
 }
 
-// HasDetour reports whether other members reach an address that this member does not reach.
+// HasDetour reports whether other members can reach addr while this member
+// can't. It blocks while the members probe the address.
 func (q *Queue) HasDetour(addr string) bool {
 	_, cause := q.findDetour(addr)
 	return cause != nil
 }
 
-// DetourCause returns why other members deliver this member's mail for a destination, or nil if they do not.
+// DetourCause returns the probe error that caused a destination's mail to be
+// detoured through other members, or nil if there is no detour.
 func (q *Queue) DetourCause(key mail.QueueKey) error {
 	stored, _ := q.detourCauses.Load(key)
 	cause, _ := stored.(error)
 	return cause
 }
 
-// WatchDestinations looks for detours to the destinations that fail, until the member stops.
+// WatchDestinations periodically looks for detours to d's failing or stalled
+// destinations. It runs until the member stops, and relies on [Queue.DrainSelf]
+// to perform the handovers.
 func (q *Queue) WatchDestinations(d *deliver.Deliverer) {
 	for await.Sleep(q.ctx, detourInterval) {
-		var looks sync.WaitGroup
+		var wg sync.WaitGroup
 		for _, to := range d.Destinations() {
 			if strings.HasPrefix(to.Addr, directory.MX+":") {
-				continue // domains take no detour, and thousands of them may fail
+				continue // MX domains are never detoured, and thousands of them may be failing
 			}
 			if to.Failures > 0 || to.Stalled {
-				looks.Go(func() { q.takeDetour(d, to.Key) })
+				wg.Go(func() { q.takeDetour(d, to.Key) })
 			} else {
 				q.detourCauses.Delete(to.Key)
 			}
 		}
-		looks.Wait()
+		wg.Wait()
 	}
 }
 
-// takeDetour has DrainSelf hand over the mail for a destination, if only other members reach it.
+// takeDetour tells DrainSelf to hand over a destination's mail if only other
+// members can reach it.
 func (q *Queue) takeDetour(d *deliver.Deliverer, key mail.QueueKey) {
-	addr, ids := q.listMovable(key)
+	addr, ids := q.detourCandidates(key)
 	if len(ids) == 0 && q.DetourCause(key) == nil {
 		return
 	}
@@ -124,22 +139,23 @@ func (q *Queue) takeDetour(d *deliver.Deliverer, key mail.QueueKey) {
 		return
 	}
 	q.Logger.Warn("cannot connect to destination, handing its mail over to other members", "destination", key, "error", cause)
-	d.EndHanging(key) // a message in flight cannot be handed over, so the next look moves these
+	d.InterruptStalled(key) // in-flight messages can't be handed over, so these move on the next check
 	select {
 	case q.detours <- command.HandOver{IDs: ids, To: helpers, Queue: key}:
 	case <-q.ctx.Done():
 	}
 }
 
-// listMovable returns the present address of a destination, and those of its messages that may take a detour.
-func (q *Queue) listMovable(key mail.QueueKey) (addr string, ids []mail.ID) {
+// detourCandidates returns a destination's current address and the queued
+// messages that are eligible for a detour.
+func (q *Queue) detourCandidates(key mail.QueueKey) (addr string, ids []mail.ID) {
 	v := q.State.View()
 	defer v.Close()
 	to, _ := ResolveDestination(v, key)
 	now := v.Applied().Time
-	isRecentMove := func(e tables.Event) bool { return e.Kind == tables.EventTakeover && now.Sub(e.At) < detourStay }
+	isRecentMove := func(e tables.Event) bool { return e.Kind == tables.EventTakeover && now.Sub(e.At) < detourCooldown }
 	for w := range v.Due(q.Self, key) {
-		if w.Next.Sub(now) > detourLead || len(ids) == detourMax {
+		if w.Next.Sub(now) > detourLookahead || len(ids) == maxDetourMessages {
 			break
 		}
 		if m, ok := v.Message(w.ID); ok && !slices.ContainsFunc(m.Events, isRecentMove) {

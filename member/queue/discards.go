@@ -8,13 +8,17 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Each message has a primary server, which delivers it, and a shadow server, which takes over if the primary
-// fails. When the primary has finished, it leaves a discard status for the shadow server in the replicated state.
-// This file is the shadow server's side: it acknowledges these statuses. The terms are those of Microsoft Exchange.
+// Each message has a primary server, which delivers it, and a shadow server,
+// which takes over if the primary fails. Once the primary is done with a
+// message, it leaves a discard status in the replicated state to tell the
+// shadow server that it no longer has to deliver it. This file implements the
+// shadow server's side, which acknowledges those statuses. The terms come from
+// Microsoft Exchange.
 
-// runShadowHeartbeat acknowledges discards at the interval of the parameter
-// shadow-heartbeat-frequency. It reads the parameter every second, because the interval can be a
-// day, and a new value must take effect at once.
+// runShadowHeartbeat acknowledges discards once every
+// shadow-heartbeat-frequency until the member stops. The interval can be as
+// long as a day, so it rereads the parameter every second to pick up changes
+// promptly.
 func (q *Queue) runShadowHeartbeat() {
 	last := time.Now()
 	for await.Sleep(q.ctx, time.Second) {
@@ -25,18 +29,18 @@ func (q *Queue) runShadowHeartbeat() {
 	}
 }
 
-// acknowledgeDiscards acknowledges all discard statuses that are addressed to this
-// member as shadow server: the primary server has delivered the message, so its
-// shadow is no longer needed.
+// acknowledgeDiscards acknowledges all pending discard statuses for which this
+// member is the shadow server. If a proposal fails, it leaves the rest for the
+// next call.
 func (q *Queue) acknowledgeDiscards() {
-	const idsMax = 100 // per command, because new mail waits while the command is applied
+	const maxIDs = 100 // per command; keep it small, since applying it holds up new mail
 	for {
-		began := time.Now()
+		start := time.Now()
 		v := q.State.View()
 		var ids []mail.ID
-		for id := range v.Discards(q.Self) {
+		for id := range v.PendingDiscards(q.Self) {
 			ids = append(ids, id)
-			if len(ids) == idsMax {
+			if len(ids) == maxIDs {
 				break
 			}
 		}
@@ -46,15 +50,15 @@ func (q *Queue) acknowledgeDiscards() {
 		}
 
 		discard := command.Discard{Member: q.Self, IDs: ids}
-		a, err := q.Proposer.ProposeAndApply(q.ctx, command.KindDiscard, discard)
+		result, err := q.Proposer.ProposeAndApply(q.ctx, command.KindDiscard, discard)
 		if err != nil {
 			q.Logger.Debug("cannot acknowledge discards, will retry", "messages", len(ids), "error", err)
 			return
 		}
 
-		// Pause for as long as the command took, so that new mail gets its turn.
-		hasMore := a.More || len(ids) == idsMax
-		if !hasMore || !await.Sleep(q.ctx, time.Since(began)) {
+		// Sleep for as long as the command took, to avoid starving new mail.
+		hasMore := result.More || len(ids) == maxIDs
+		if !hasMore || !await.Sleep(q.ctx, time.Since(start)) {
 			return
 		}
 	}

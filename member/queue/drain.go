@@ -13,30 +13,38 @@ import (
 )
 
 const (
-	handOverMax   = 250 // messages in one command
+	maxHandOver   = 250 // messages per HandOver command
 	drainInterval = 500 * time.Millisecond
-	checkInterval = drainInterval / 5 // shortest time between two looks at the state
-	// finishTime is how long a draining member delivers messages that no other
-	// member could take over. Then it tries again to hand them over.
-	finishTime = 10 * time.Second
+	checkInterval = drainInterval / 5 // minimum time between reads of the state
+	// localDeliveryPeriod is how long a draining member spends delivering
+	// messages that no other member could take, before trying to hand them over
+	// again.
+	localDeliveryPeriod = 10 * time.Second
 )
 
-// DrainSelf hands this member's messages over to other members: all of them while an operator drains it or
-// while it keeps restarting, and those that take a detour (detour.go). New deliveries are paused meanwhile, because
-// a message must not be delivered here after another member has taken it over. DrainSelf runs until the member stops.
+// DrainSelf hands this member's messages over to other members when necessary,
+// and runs until the member stops. It hands over all messages while the member
+// is being drained or is in a restart loop, and otherwise only those that need
+// a detour (see detour.go). It pauses d during a handover, because a message
+// must not be delivered here once another member owns it.
 //
-// The caller must have called d.Pause(true), because a HandOver of the last process may still be committed.
+// The caller must call d.Pause(true) first, since a HandOver proposed before
+// the last restart could still be committed.
 //
-// The lease proves recent contact with a majority, and so that the state is fresh. Each round does one of these:
+// Each iteration handles one of three cases:
 //
-//  1. Deliveries are paused and the state is not fresh: they stay paused, because a drain may have begun.
-//  2. The member works normally: deliveries are allowed, except while the messages of a detour are handed over.
-//  3. It is being drained or keeps restarting: deliveries are paused, and all messages are offered to other members.
-//     If some find no taker, deliveries are allowed for finishTime, so that these messages are not stuck.
+//   - If deliveries are paused and lease isn't valid, they stay paused. The
+//     local state may be stale, so a drain could have started without our
+//     knowledge.
+//   - In normal operation, deliveries run except during a detour's handover.
+//   - During a drain, or a restart loop in which other members are available to
+//     help, deliveries are paused and all messages are offered to other
+//     members. If some can't be handed over, deliveries resume for
+//     localDeliveryPeriod so that those messages don't get stuck.
 func (q *Queue) DrainSelf(lease Lease, d *deliver.Deliverer) {
 	paused := true
 	for {
-		changed := q.State.Changed() // before the state is read, so that no change is missed
+		changed := q.State.Changed() // subscribe before reading the state to avoid missing a change
 		var helpers []mail.MemberID
 		if q.KeepsRestarting() {
 			helpers = q.findHelpers("")
@@ -58,25 +66,25 @@ func (q *Queue) DrainSelf(lease Lease, d *deliver.Deliverer) {
 			case detour := <-q.detours:
 				d.Pause(true)
 				paused = true
-				_, _ = q.handOver(d, detour) // if it fails, the next look at the destination repeats it
+				_, _ = q.handOver(d, detour) // WatchDestinations retries on failure
 				continue
 			case <-changed:
 			case <-q.ctx.Done():
 			}
-			if !await.Sleep(q.ctx, checkInterval) { // so that the state is not read after each change
+			if !await.Sleep(q.ctx, checkInterval) { // coalesce bursts of changes
 				return
 			}
 			continue
 		default:
 			d.Pause(true)
 			paused = true
-			q.acknowledgeDiscards() // gives up the spare content of messages that other members have delivered
-			if left, err := q.handOver(d, command.HandOver{IDs: q.listActive(), To: helpers}); err != nil {
+			q.acknowledgeDiscards() // release our shadows of messages that other members have delivered
+			if left, err := q.handOver(d, command.HandOver{IDs: q.activeIDs(), To: helpers}); err != nil {
 				q.Logger.Debug("cannot hand over messages, will retry", "error", err)
 			} else if left > 0 && q.voidHandOvers(lease) {
 				paused = false
-				d.Pause(false) // no other member can take the remaining messages, so deliver them here
-				if !await.Sleep(q.ctx, finishTime) {
+				d.Pause(false) // no other member can take the rest, so deliver them here
+				if !await.Sleep(q.ctx, localDeliveryPeriod) {
 					return
 				}
 				continue
@@ -89,18 +97,18 @@ func (q *Queue) DrainSelf(lease Lease, d *deliver.Deliverer) {
 	}
 }
 
-// ownRow returns this member's row in the state, and whether the state is recent
-// enough to rely on it.
+// ownRow returns this member's row in the replicated state. The boolean is
+// false if the row doesn't exist or may be stale.
 func (q *Queue) ownRow(lease Lease) (tables.Member, bool) {
-	fresh := lease.Valid() // before the view is opened, so that the view is at least as new as the lease
+	fresh := lease.Valid() // check first, so the view is at least as recent as the lease
 	v := q.State.View()
 	defer v.Close()
 	mb, ok := v.Member(q.Self)
 	return mb, ok && fresh
 }
 
-// listActive returns the messages that this member has to deliver.
-func (q *Queue) listActive() (ids []mail.ID) {
+// activeIDs returns the IDs of all messages that this member still has to deliver.
+func (q *Queue) activeIDs() (ids []mail.ID) {
 	v := q.State.View()
 	defer v.Close()
 	for msg := range v.Active(q.Self) {
@@ -109,41 +117,43 @@ func (q *Queue) listActive() (ids []mail.ID) {
 	return ids
 }
 
-// handOver offers the messages of h that are not in flight to other members. It returns
-// how many of them no member could take over.
+// handOver offers the messages in h.IDs to other members, skipping any that are
+// in flight. It returns the number of offered messages that no member could
+// take. It modifies the h.IDs slice.
 func (q *Queue) handOver(d *deliver.Deliverer, h command.HandOver) (left int, err error) {
 	self, _ := q.ownRow(q.Lease)
-	h.Member, h.Number = q.Self, self.HandOverNumber // the state machine accepts each number once
+	h.Member, h.Number = q.Self, self.HandOverNumber // the state machine accepts each number only once
 	v := q.State.View()
-	batches := v.Batches(slices.DeleteFunc(h.IDs, d.InFlight), handOverMax)
+	batches := v.Batches(slices.DeleteFunc(h.IDs, d.InFlight), maxHandOver)
 	v.Close()
-	for _, some := range batches {
+	for _, batch := range batches {
 		if q.ctx.Err() != nil {
 			break
 		}
-		h.IDs = some
+		h.IDs = batch
 		n, err := q.proposeHandOver(h)
 		if err != nil {
 			return 0, err
 		}
 		h.Number++
-		left += len(some) - n
+		left += len(batch) - n
 	}
 	return left, nil
 }
 
-// voidHandOvers commits an empty HandOver. From then on, earlier HandOver commands whose
-// result is unknown are refused, so their messages may be delivered here. It returns
-// false if it did not succeed.
+// voidHandOvers commits an empty HandOver and reports whether it succeeded.
+// This acts as a fence: any earlier HandOver with an unknown outcome will be
+// rejected if it's applied later, so it's safe to resume delivering its
+// messages here.
 func (q *Queue) voidHandOvers(lease Lease) bool {
 	self, _ := q.ownRow(lease)
 	_, err := q.proposeHandOver(command.HandOver{Member: q.Self, Number: self.HandOverNumber})
 	return err == nil
 }
 
-// proposeHandOver commits a HandOver, and returns how many messages other members have
-// taken over.
+// proposeHandOver commits h and returns the number of messages that other
+// members took over.
 func (q *Queue) proposeHandOver(h command.HandOver) (int, error) {
-	a, err := proposal.RefusalAsError(q.Proposer.ProposeAndApply(q.ctx, command.KindHandOver, h))
-	return a.Count, err
+	result, err := proposal.RejectionAsError(q.Proposer.ProposeAndApply(q.ctx, command.KindHandOver, h))
+	return result.Count, err
 }

@@ -8,27 +8,31 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Holders decides which members must have stored the content of a message before the message is proposed.
-// The content does not pass through the Raft log, so Raft alone does not protect it. A member that has stored it
-// is a holder. Usually a majority of this member's shard must be holders, and at least two members. A member outside
-// of the shard may stand in for one of them. One holder must be able to be the shadow server, which takes over if
-// this member fails. The state machine applies the same rules, and rejects the message otherwise.
+// Holders decides which members must store a message's content before the
+// message is proposed. Content bypasses the Raft log, so it needs its own
+// replication rules.
+//
+// A holder is a member that has the content on disk. A message normally needs
+// as many holders as a majority of this member's shard, and at least two,
+// although a member from outside the shard can stand in. One holder must also
+// be eligible to be the shadow server, which takes over delivery if this member
+// fails. The state machine rejects messages that don't meet these rules.
 type Holders struct {
 	self  mail.MemberID
 	state Settings
 }
 
-// Settings gives the members, the voters and the parameters of the boundary.
+// Settings provides the cluster's current members, voters and parameters.
 type Settings interface {
 	Settings() *tables.Settings
 }
 
-// NewHolders returns the rules for messages that the member self receives.
+// NewHolders returns the replication rules for messages received by the member self.
 func NewHolders(self mail.MemberID, s Settings) *Holders { return &Holders{self: self, state: s} }
 
-// Peers returns the other members, for content replication. It returns none until this
-// member has applied its own joining, because its state may list members that have
-// been removed since.
+// Peers returns the other members that content can be replicated to. It returns
+// nil until this member has applied its own join, because until then its state
+// may list members that have since been removed.
 func (h *Holders) Peers() []replica.Peer {
 	s := h.state.Settings()
 	self := s.Member(h.self)
@@ -38,7 +42,7 @@ func (h *Holders) Peers() []replica.Peer {
 	ps := make([]replica.Peer, 0, len(s.Members))
 	for i := range s.Members {
 		if p := &s.Members[i]; p.ID != h.self && p.Retired == 0 {
-			ps = append(ps, replica.Peer{ID: p.ID, Name: p.Name, Addr: p.Contact(), Voter: s.Voter(p.ID), Rank: rankOf(p, self.Shard)})
+			ps = append(ps, replica.Peer{ID: p.ID, Name: p.Name, Addr: p.Contact(), Voter: s.IsVoter(p.ID), Rank: rankOf(p, self.Shard)})
 		}
 	}
 	return ps
@@ -54,7 +58,9 @@ func rankOf(m *tables.Member, ownShard tables.Shard) replica.Rank {
 	return replica.OwnShard
 }
 
-// shardOf returns the shard of a member. A member that has not applied its joining accepts no mail, so any will do.
+// shardOf returns a member's shard, or FirstShard if the member is unknown. The
+// fallback is arbitrary, since a member doesn't accept mail until it has
+// applied its own join.
 func shardOf(s *tables.Settings, id mail.MemberID) tables.Shard {
 	if m := s.Member(id); m != nil {
 		return m.Shard
@@ -62,9 +68,9 @@ func shardOf(s *tables.Settings, id mail.MemberID) tables.Shard {
 	return tables.FirstShard
 }
 
-// Min returns how many voters must have stored a content before its message is
-// proposed. The state machine accepts a message on fewer than its shard needs only if a
-// parameter allows it.
+// Min returns the number of voters that must store a message's content before
+// it's proposed. This is 1 if the parameters allow mail without a shadow
+// server. The argument is ignored.
 func (h *Holders) Min(int) int {
 	s := h.state.Settings()
 	if !s.Params.RequiresShadow() {
@@ -73,9 +79,9 @@ func (h *Holders) Min(int) int {
 	return s.HoldersNeeded(shardOf(s, h.self))
 }
 
-// Enough reports whether the state machine accepts a message that the holders have stored,
-// if they are as many as Min: one of them must be able to be the shadow server. It returns
-// true if the parameters do not require that.
+// Enough reports whether holders meets the state machine's shadow requirement:
+// either one of them can be the shadow server, or the parameters don't require
+// one. The caller must separately check the count against [Holders.Min].
 func (h *Holders) Enough(holders []mail.MemberID) bool {
 	s := h.state.Settings()
 	if !s.Params.RequiresShadow() {
@@ -85,10 +91,14 @@ func (h *Holders) Enough(holders []mail.MemberID) bool {
 	return h.hasShadow(s, holders, anyMember)
 }
 
-// Suffice reports whether no further member needs to stand in: the holders are as many as the shard needs, even if
-// the parameters allow fewer, and one that is in service can be the shadow server. A drained member would do for
-// Enough, but new mail would keep its drain from ending.
-func (h *Holders) Suffice(holders []mail.MemberID) bool {
+// NeedsNoStandIn reports whether holders is sufficient without recruiting a
+// stand-in. It's always true if shadow redundancy is disabled.
+//
+// It's stricter than Min and Enough in two ways. It requires the shard's full
+// number of holders even if the parameters allow fewer. It also requires an
+// in-service shadow server, because shadowing new mail on a draining member
+// would keep its drain from finishing.
+func (h *Holders) NeedsNoStandIn(holders []mail.MemberID) bool {
 	s := h.state.Settings()
 	if !s.Params.ShadowRedundancyEnabled {
 		return true
@@ -96,9 +106,9 @@ func (h *Holders) Suffice(holders []mail.MemberID) bool {
 	return hasEnoughHolders(s, h.self, holders) && h.Enough(holders) && h.hasShadow(s, holders, (*tables.Member).InService)
 }
 
-// Preferred reports whether the holders of a content are as good as possible: they suffice, and
-// the shadow server can be at another site if the shard has a member there. An upload waits for
-// this only briefly.
+// Preferred reports whether holders is ideal: no stand-in is needed, and the
+// shadow server can be at another site if the shard has a member there. Uploads
+// only wait briefly for this.
 func (h *Holders) Preferred(holders []mail.MemberID) bool {
 	s := h.state.Settings()
 	if !s.Params.ShadowRedundancyEnabled {
@@ -106,17 +116,18 @@ func (h *Holders) Preferred(holders []mail.MemberID) bool {
 	}
 	shard := shardOf(s, h.self)
 	atOtherSite := func(m *tables.Member) bool { return m.InService() && m.InShard(shard) && !s.SameSite(m, h.self) }
-	return h.Suffice(holders) && h.hasShadow(s, holders, atOtherSite)
+	return h.NeedsNoStandIn(holders) && h.hasShadow(s, holders, atOtherSite)
 }
 
-// hasEnoughHolders reports whether the holders are as many as the shard of a member needs.
+// hasEnoughHolders reports whether there are as many holders as member's shard
+// requires.
 func hasEnoughHolders(s *tables.Settings, member mail.MemberID, holders []mail.MemberID) bool {
 	return s.HasEnoughHolders(shardOf(s, member), func(id mail.MemberID) bool { return slices.Contains(holders, id) })
 }
 
-// hasShadow reports whether a holder can be the shadow server of this member's
-// messages. Only members that qualify count. It also returns true if
-// the boundary has no such member, because waiting for one would be useless.
+// hasShadow reports whether holders includes a member that satisfies qualifies
+// and can shadow this member's messages. It also returns true if the cluster
+// has no such member, since there would be no point in waiting for one.
 func (h *Holders) hasShadow(s *tables.Settings, holders []mail.MemberID, qualifies func(*tables.Member) bool) bool {
 	exists := false
 	for i := range s.Members {

@@ -12,11 +12,12 @@ type fixedSettings struct{ settings tables.Settings }
 
 func (f *fixedSettings) Settings() *tables.Settings { return &f.settings }
 
-// Member 2 is drained. Its copy is enough, because member 3 may be dead without being declared down. But an
-// upload waits briefly for member 3, so that the drain stays finished while that member works.
+// A copy on the drained member 2 is sufficient, because member 3 may be dead
+// but not yet marked down. Uploads still wait briefly for member 3, so that
+// member 2 remains drained as long as member 3 is working.
 func TestDrainedHolderIsTheLastResort(t *testing.T) {
 	state := &fixedSettings{settings: tables.Settings{
-		Params:   params.Standard,
+		Params:   params.Defaults,
 		Boundary: tables.Boundary{Voters: []mail.MemberID{1, 2, 3}},
 		Members:  []tables.Member{{ID: 1, Up: true}, {ID: 2, Up: true, Draining: true, Drained: 1}, {ID: 3, Up: true}},
 	}}
@@ -61,13 +62,13 @@ func TestWitnessStandsInWhileTheShardHasNoShadowServer(t *testing.T) {
 		if c.change != nil {
 			c.change(&state.settings)
 		}
-		if got := NewHolders(1, state).Suffice(c.voters); got != c.suffice {
+		if got := NewHolders(1, state).NeedsNoStandIn(c.voters); got != c.suffice {
 			t.Errorf("%s: they suffice: %t", name, got)
 		}
 	}
 }
 
-func TestUploadDoesNotWaitForTheSiteOfTheWitness(t *testing.T) {
+func TestUploadDoesNotWaitForWitnessSite(t *testing.T) {
 	if !NewHolders(1, newPairWithWitness()).Preferred([]mail.MemberID{1, 2}) {
 		t.Error("an upload to both members of the shard waits for another site")
 	}
@@ -75,7 +76,7 @@ func TestUploadDoesNotWaitForTheSiteOfTheWitness(t *testing.T) {
 
 func newPairWithWitness() *fixedSettings {
 	return &fixedSettings{settings: tables.Settings{
-		Params:   params.Standard,
+		Params:   params.Defaults,
 		Boundary: tables.Boundary{Voters: []mail.MemberID{1, 2, 3}},
 		Members:  []tables.Member{{ID: 1, Up: true}, {ID: 2, Up: true}, {ID: 3, Up: true, Witness: true, Site: "far"}},
 	}}

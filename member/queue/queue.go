@@ -1,11 +1,19 @@
-// Package queue is the mail queue as SMTP and delivery see it. It receives messages,
-// and has their content stored on enough members before the client is answered. It
-// lists the messages that this member must deliver, opens their content, and records
-// the results. While this member is being drained for maintenance, it hands its messages over to other members.
+// Package queue connects a member's SMTP server and delivery engine to the
+// replicated mail queue.
 //
-// The state machine decides whether a message is accepted, who delivers it, and when
-// (package fsm/queue). This package proposes commands, and acts on the state that
-// results. It knows neither SMTP sessions nor connections to other servers.
+// [Queue] is the main type. For incoming mail, it verifies recipients,
+// replicates the content to enough members, and commits the message before the
+// client gets its reply. For outgoing mail, it opens content and records
+// delivery results. It also hands messages over to other members during a
+// drain. [Schedule] selects the messages that are due for delivery, and
+// [Holders] decides which members must store a message's content.
+//
+// The state machine (package fsm/queue) decides whether a message is accepted,
+// which member delivers it, and when. This package proposes commands and acts
+// on the resulting state. It doesn't handle SMTP sessions or connections to
+// other mail servers.
+//
+// Start with upload.go for the receiving side, or schedule.go for delivery.
 package queue
 
 import (
@@ -28,10 +36,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Config contains what a queue needs from the other parts of its member.
+// Config holds a Queue's dependencies on the rest of the member.
 type Config struct {
 	Self     mail.MemberID
-	Hostname string // used in replies
+	Hostname string // used in SMTP replies
 	State    *fsm.FSM
 	Proposer *proposal.Proposer
 	Lease    Lease
@@ -39,79 +47,88 @@ type Config struct {
 	Content  *content.Store
 	Caller   link.Caller
 
-	// Probe returns nil if this member can deliver to the address.
+	// Probe returns nil if this member can connect to addr for delivery.
 	Probe func(ctx context.Context, addr string) error
-	// KeepsRestarting reports whether this member is killed during its deliveries again and again.
+	// KeepsRestarting reports whether this member is in a restart loop, meaning
+	// that it keeps being killed during deliveries.
 	KeepsRestarting func() bool
 
-	// CatchUp returns when this member has applied everything that was committed
-	// before the call.
+	// CatchUp blocks until this member has applied every entry committed before
+	// the call.
 	CatchUp  func(context.Context) error
-	Pressure func() resubmit.Pressure // on this member
-	Space    func() mail.Space        // of this member's disk, measured at the call
-	Refetch  func(error)              // replaces the damaged content that a content.Damage in the error names
-	Go       func(func())             // starts background work; the member waits for it when it stops
+	Pressure func() resubmit.Pressure // returns this member's back pressure
+	Space    func() mail.Space        // measures this member's disk space
+	Refetch  func(error)              // refetches the corrupt content identified by the error
+	Go       func(func())             // starts a goroutine that the member waits for at shutdown
 	Logger   hclog.Logger
 }
 
-// Lease reports whether this member has had contact to a quorum so recently that its state is up to date.
+// A Lease is valid while this member has been in contact with a quorum recently
+// enough to rely on its local state.
 type Lease interface {
 	Valid() bool
 }
 
-// Queue is the queue of one member. It implements smtpd.Queue and
-// smtpd.Gate, and deliver.Source, deliver.Uploader and deliver.Reporter. Schedule
-// implements deliver.Queue.
+// Queue is one member's interface to the replicated mail queue. It implements
+// smtpd.Queue, smtpd.Gate, deliver.Source, deliver.Uploader and
+// deliver.Reporter, and is safe for concurrent use. The deliver.Queue interface
+// is implemented by [Schedule].
 type Queue struct {
 	Config
-	ctx      context.Context // ends when the member stops
+	ctx      context.Context // canceled when the member stops
 	stopping atomic.Bool
 
-	moved       chan []mail.ID // messages for rerouteMoved
-	results     results        // it counts what Commit has lately accepted and refused
-	withdrawals atomic.Int64   // submissions answered 4xx because the result was not known in time
-	tooLate     atomic.Int64   // withdrawals that came after the message had been accepted
+	reroutes        chan []mail.ID // from Reroute to rerouteDue
+	stats           acceptStats    // recent accepted and deferred submissions
+	withdrawals     atomic.Int64   // submissions deferred because their outcome wasn't known in time
+	lateWithdrawals atomic.Int64   // withdrawals of messages that had already been accepted
 
 	arrivingMu sync.Mutex
-	arriving   map[mail.Client]int64 // guarded by arrivingMu; bytes of unfinished uploads
+	arriving   map[mail.Client]int64 // bytes in unfinished uploads; guarded by arrivingMu
 
-	detours      chan command.HandOver // for DrainSelf
-	detourCauses sync.Map              // by mail.QueueKey; see DetourCause
+	detours      chan command.HandOver // from takeDetour to DrainSelf
+	detourCauses sync.Map              // mail.QueueKey to error; see DetourCause
 }
 
-// New returns the queue of a member. ctx ends when the member stops.
+// New returns a member's Queue. The caller should cancel ctx when the member
+// stops. Call [Queue.Start] to start the background tasks.
 func New(ctx context.Context, c Config) *Queue {
 	return &Queue{
 		Config:   c,
 		ctx:      ctx,
-		moved:    make(chan []mail.ID, 1),
+		reroutes: make(chan []mail.ID, 1),
 		arriving: map[mail.Client]int64{},
 		detours:  make(chan command.HandOver),
 	}
 }
 
-// Start starts the background work. It gives up this member's spare content of delivered messages, finds
-// delayed messages whose senders must be notified, and reroutes messages when the directory changes.
+// Start launches the background tasks that acknowledge discard statuses,
+// trigger delay warnings, and reroute messages after directory changes. The
+// caller must run [Queue.DrainSelf] and [Queue.WatchDestinations] separately.
 func (q *Queue) Start() {
-	q.Go(q.rerouteMoved)
+	q.Go(q.rerouteDue)
 	q.Go(q.followDirectory)
 	q.Go(q.runShadowHeartbeat)
 	q.Go(q.reportDelays)
 }
 
-// RejectNew rejects new mail from now on, because the member is stopping.
+// RejectNew makes [Queue.Ready] turn away all new mail. It's called at shutdown
+// and can't be undone.
 func (q *Queue) RejectNew() { q.stopping.Store(true) }
 
-// Stopping reports whether RejectNew was called.
+// Stopping reports whether [Queue.RejectNew] has been called.
 func (q *Queue) Stopping() bool { return q.stopping.Load() }
 
-// Withdrawals returns how many submissions were answered 4xx because the result was
-// not known in time, and how many of these had been accepted nevertheless.
-// A submission is one attempt of a client to hand in a message. To withdraw it means to prevent its late acceptance.
-func (q *Queue) Withdrawals() (all, tooLate int64) { return q.withdrawals.Load(), q.tooLate.Load() }
+// Withdrawals returns the number of submissions that got a 4xx reply because
+// their outcome wasn't known in time. Such a submission is withdrawn to keep it
+// from being accepted later. late counts those that had already been accepted,
+// and so may be delivered twice.
+func (q *Queue) Withdrawals() (all, late int64) {
+	return q.withdrawals.Load(), q.lateWithdrawals.Load()
+}
 
-// Ready implements smtpd.Gate. It returns the reply with which new mail must be
-// rejected, or nil if this member can accept mail.
+// Ready returns nil if this member can accept mail, or else the SMTP reply for
+// turning clients away. It implements smtpd.Gate.
 func (q *Queue) Ready() error {
 	switch {
 	case q.stopping.Load():
@@ -120,88 +137,97 @@ func (q *Queue) Ready() error {
 		return reply.NoLease.Reply()
 	}
 	s := q.State.Settings()
-	if !s.Boundary.Opened { // a new cluster accepts mail only after enough voters (min-voters) have joined
+	if !s.Boundary.Opened { // a new cluster doesn't accept mail until min-voters have joined
 		return reply.NoVoters.Reply()
 	}
 	self := s.Member(q.Self)
-	if self == nil || !self.CanDeliver() || !s.Voter(q.Self) {
+	if self == nil || !self.CanDeliver() || !s.IsVoter(q.Self) {
 		return reply.NotAccepting.Reply()
 	}
 	return nil
 }
 
-// verifyTime limits how long RCPT waits for the leader.
-const verifyTime = 5 * time.Second
+// verifyTimeout limits how long a RCPT command waits for this member to catch
+// up with the leader.
+const verifyTimeout = 5 * time.Second
 
-// Verify returns the reply with which the directory refuses a recipient, or nil.
+// Verify checks rcpt against the directory, and returns nil or the SMTP reply
+// that rejects or defers it. If relay is true, the client may also send to
+// other domains.
 func (q *Queue) Verify(ctx context.Context, rcpt mail.Address, relay bool) error {
-	return q.ConfirmRefusal(ctx, func() error {
+	return q.ConfirmRejection(ctx, func() error {
 		v := q.State.View()
 		defer v.Close()
 		return directory.Verify(v, rcpt, relay)
 	})
 }
 
-// ConfirmRefusal returns the result of check, which decides about a recipient. Before it rejects the
-// recipient permanently, it catches up with the leader, and calls check again. A valid lease alone does
-// not guarantee that this member knows a mailbox that was created a moment ago.
-func (q *Queue) ConfirmRefusal(ctx context.Context, check func() error) error {
+// ConfirmRejection runs a recipient check and returns its result, making sure
+// that a permanent rejection isn't based on stale state. Even with a valid
+// lease, this member might not know about a mailbox created a moment ago, so
+// after a rejection it catches up with the leader and runs check again. If it
+// can't catch up, it returns a temporary error.
+func (q *Queue) ConfirmRejection(ctx context.Context, check func() error) error {
 	err := q.checkUnderLease(check)
 	if !mail.IsPermanent(err) {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, verifyTime)
+	ctx, cancel := context.WithTimeout(ctx, verifyTimeout)
 	defer cancel()
 	if err := q.CatchUp(ctx); err != nil {
-		return reply.Unverified.Reply()
+		return reply.DirectoryStale.Reply()
 	}
 	return q.checkUnderLease(check)
 }
 
-// checkUnderLease returns the result of check, but a permanent rejection only if the lease is valid. A member
-// without contact to the others may not know a new mailbox yet. check is repeated after the lease was seen, so that
-// it reads a state that is at least as new as the lease. Most recipients exist, so most calls need only one check.
+// checkUnderLease runs check, but turns a permanent rejection into a temporary
+// one unless the lease is valid, since an isolated member may not know about
+// new mailboxes. After validating the lease, it reruns check against state that
+// is at least as recent. Most recipients exist, so one call to check is usually
+// enough.
 func (q *Queue) checkUnderLease(check func() error) error {
 	err := check()
 	if !mail.IsPermanent(err) {
 		return err
 	}
 	if !q.Lease.Valid() {
-		return reply.Unverified.Reply()
+		return reply.DirectoryStale.Reply()
 	}
 	return check()
 }
 
-// FindUserOfDetail is directory.FindUserOfDetail with the present state.
-func (q *Queue) FindUserOfDetail(rcpt mail.Address) string {
+// SubaddressUser calls [directory.SubaddressUser] on the current state.
+func (q *Queue) SubaddressUser(rcpt mail.Address) string {
 	v := q.State.View()
 	defer v.Close()
-	return directory.FindUserOfDetail(v, rcpt)
+	return directory.SubaddressUser(v, rcpt)
 }
 
-// IsOwnAddress is directory.IsOwnAddress with the present state.
+// IsOwnAddress calls [directory.IsOwnAddress] on the current state.
 func (q *Queue) IsOwnAddress(user, sender mail.Address) bool {
 	v := q.State.View()
 	defer v.Close()
 	return directory.IsOwnAddress(v, user, sender)
 }
 
-// Report implements deliver.Reporter. The state machine can refuse single reports,
-// for example because the content of a bounce is on too few members. This is no
-// error: the recipient stays pending, and the next delivery attempt creates a new
-// bounce.
+// Report commits the results of delivery attempts and waits until this member
+// has applied them. It implements deliver.Reporter.
+//
+// The state machine may reject individual results, for example if a bounce's
+// content has too few holders. Report logs these without returning an error:
+// the recipient remains pending, and its next attempt generates a new bounce.
 func (q *Queue) Report(ctx context.Context, reports []mail.AttemptResult) error {
 	ctx, cancel := q.Proposer.WithCommitTimeout(ctx)
 	defer cancel()
 	report := command.Report{Member: q.Self, Reports: reports}
-	a, err := proposal.RefusalAsError(q.Proposer.Propose(ctx, command.KindReport, report))
+	result, err := proposal.RejectionAsError(q.Proposer.Propose(ctx, command.KindReport, report))
 	if err != nil {
 		return err
 	}
-	for i, r := range a.Items {
+	for i, r := range result.Items {
 		if r != nil {
 			q.Logger.Warn("cannot record failed recipient, will retry", "id", reports[i].ID.String(), "reason", r.String())
 		}
 	}
-	return q.Proposer.WaitApplied(ctx, a.Index)
+	return q.Proposer.WaitApplied(ctx, result.Index)
 }

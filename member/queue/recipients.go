@@ -14,36 +14,42 @@ import (
 	"mailraft/member/proposal"
 )
 
-// The directory need not list every mailbox. For an unlisted recipient, the member can ask the mailbox server
-// during RCPT, so that mail to unknown users is rejected and not bounced later. Package deliver/callout asks.
-// This file gives it what it needs from the replicated state.
+// The directory doesn't have to list every mailbox. For an unlisted recipient,
+// a member can query the mailbox server during RCPT (a callout), so that mail
+// for unknown users is rejected up front rather than bounced later. Package
+// deliver/callout performs the callouts, and this file connects it to the
+// replicated state.
 
-// Directory implements smtpd.Directory. The directory decides first, so that its mailboxes, aliases and
-// groups need no answer of a mailbox server.
+// Directory implements smtpd.Directory by combining the replicated directory
+// with callouts. It checks the directory first, so listed mailboxes, aliases
+// and groups don't depend on a mailbox server's reply.
 type Directory struct {
 	*Queue
 	Verifier *callout.Verifier
 }
 
-// Verify returns an error if the directory or the mailbox server refuses a recipient.
+// Verify returns an error if the directory or the mailbox server rejects or
+// defers the recipient a.
 func (d Directory) Verify(ctx context.Context, a mail.Address, relay bool, client mail.Client) error {
 	if err := d.Queue.Verify(ctx, a, relay); err != nil {
 		return err
 	}
-	// A refusal is confirmed with the newest state, because the directory may list the recipient by now.
-	return d.ConfirmRefusal(ctx, func() error { return d.Verifier.Verify(ctx, a, client) })
+	// Confirm a rejection against the latest state, in case the recipient was
+	// just added to the directory.
+	return d.ConfirmRejection(ctx, func() error { return d.Verifier.Verify(ctx, a, client) })
 }
 
-// FindRecipient returns a recipient whose mailbox server must be asked. For a database, that is its
-// active copy.
-func (q *Queue) FindRecipient(a mail.Address) (r callout.Recipient, ok bool) {
+// LookupRecipient returns the server to query for a, along with any cached
+// result. For a mailbox database, the server is the active copy. ok is false if
+// a doesn't need a callout.
+func (q *Queue) LookupRecipient(a mail.Address) (r callout.Recipient, ok bool) {
 	v := q.State.View()
 	defer v.Close()
-	return findRecipient(v, a)
+	return lookupRecipient(v, a)
 }
 
-func findRecipient(v *tables.View, a mail.Address) (r callout.Recipient, ok bool) {
-	to, ok := directory.FindUnlisted(v, a)
+func lookupRecipient(v *tables.View, a mail.Address) (r callout.Recipient, ok bool) {
+	to, ok := directory.NeedsVerification(v, a)
 	if !ok {
 		return r, false
 	}
@@ -55,20 +61,26 @@ func findRecipient(v *tables.View, a mail.Address) (r callout.Recipient, ok bool
 			r.Server = c.Addr
 		}
 	}
-	asked, _ := mail.ParseAddress(to.Address) // differs from a in an alias domain
-	r.Known, _ = v.KnownRecipient(directory.RecipientKey(asked))
+	queried, _ := mail.ParseAddress(to.Address) // differs from a if a is in an alias domain
+	r.Known, _ = v.KnownRecipient(directory.RecipientKey(queried))
 	return r, true
 }
 
-// FindOtherRecipients returns up to n other recipients of the server that has refused r. If the server refuses
-// them too, it has probably lost its list of users, and its refusal of r must not be believed.
-// The result comes from the first of these sources that has any:
+// FindOtherRecipients returns up to n other recipients on the server that
+// rejected r, for use as controls. If the server rejects them too, it has
+// probably lost its user database, and its rejection of r can't be trusted.
 //
-//  1. Recipients of the same domain that the server accepted last time. The search begins after r, so
-//     that different recipients are compared with different others.
-//  2. Such recipients of other domains, because many domains have only one user.
-//  3. If r is new, recipients that the server has refused. After an hour, they are forgotten.
-//  4. The recipients to which the database has delivered last. The directory may list them.
+// The recipients come from the first of these sources that yields any:
+//
+//  1. Recipients in the same domain that the server accepted when last queried.
+//     The search starts after r, so that different recipients get different
+//     controls.
+//  2. Accepted recipients in other domains, since many domains have only one
+//     user.
+//  3. If r has never been accepted, formerly valid recipients that the server
+//     now rejects. These are dropped from the cache after an hour.
+//  4. The recipients of the database's latest deliveries, which may be listed
+//     in the directory.
 func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Address) {
 	a, err := mail.ParseAddress(r.Address)
 	if err != nil {
@@ -79,51 +91,53 @@ func (q *Queue) FindOtherRecipients(r callout.Recipient, n int) (list []mail.Add
 	defer v.Close()
 	key, domain := directory.RecipientKey(a), directory.DomainKey(a.Domain)
 
-	// In the remembered answers, Since is when the server first accepted a recipient (zero: never), and Refused is
-	// when it began to refuse it (zero: it does not). add takes recipients of r's server that were accepted once, and
-	// are refused now or not, as the argument says.
-	add := func(known iter.Seq[directory.Recipient], refused bool) {
-		rows := 100 // so that a search without a result is fast
+	// add collects cached recipients that r's server has accepted at some
+	// point. The rejected argument selects either those it now rejects or those
+	// it still accepts.
+	add := func(known iter.Seq[directory.Recipient], rejected bool) {
+		rows := 100 // bounds the cost of a fruitless search
 		for x := range known {
 			rows--
 			if rows < 0 || len(list) == n {
 				return
 			}
 			other, err := mail.ParseAddress(x.Address)
-			isCandidate := err == nil && x.Since != 0 && (x.Refused != 0) == refused
+			isCandidate := err == nil && x.Since != 0 && (x.RejectedSince != 0) == rejected
 			if !isCandidate || directory.RecipientKey(other) == key || slices.Contains(list, other) {
 				continue
 			}
-			if to, ok := findRecipient(v, other); ok && to.Server == r.Server {
+			if to, ok := lookupRecipient(v, other); ok && to.Server == r.Server {
 				list = append(list, other)
 			}
 		}
 	}
 
-	// The first round is for sources 1 and 2, the second for source 3. Each search has two calls, to wrap around.
-	for _, refused := range []bool{false, true} {
-		if len(list) > 0 || refused && r.Known.Since != 0 {
+	// The first iteration covers sources 1 and 2, and the second covers source 3.
+	// Each search takes two calls to add, so that it wraps around.
+	for _, rejected := range []bool{false, true} {
+		if len(list) > 0 || rejected && r.Known.Since != 0 {
 			break
 		}
-		add(v.KnownRecipients(domain, key), refused)
-		add(v.KnownRecipients(domain, ""), refused)
+		add(v.KnownRecipients(domain, key), rejected)
+		add(v.KnownRecipients(domain, ""), rejected)
 		if len(list) == 0 {
-			add(v.KnownRecipientsAfter(domain), refused)
-			add(v.KnownRecipientsAfter(""), refused)
+			add(v.KnownRecipientsAfter(domain), rejected)
+			add(v.KnownRecipientsAfter(""), rejected)
 		}
 	}
 
 	if len(list) == 0 {
-		list = findLastRecipients(v, r.Destination, key, n)
+		list = findRecentRecipients(v, r.Destination, key, n)
 	}
 	return list
 }
 
-// findLastRecipients returns up to n recipients to whom a database has delivered last, without the recipient
-// whose key is except. It finds them in the Safety Net, which keeps delivered mail for some time.
-func findLastRecipients(v *tables.View, database, except string, n int) (list []mail.Address) {
+// findRecentRecipients returns up to n recipients of a database's latest
+// deliveries, according to the Safety Net. It skips the recipient whose key is
+// except.
+func findRecentRecipients(v *tables.View, database, except string, n int) (list []mail.Address) {
 	end := mail.Time(math.MaxInt64)
-	for range 20 { // so that a search without a result is fast
+	for range 20 { // bounds the cost of a fruitless search
 		d, ok := v.LastDelivery(database, 0, end)
 		if !ok || len(list) == n {
 			break
@@ -141,12 +155,13 @@ func findLastRecipients(v *tables.View, database, except string, n int) (list []
 	return list
 }
 
-// ShareAnswers records the answers of mailbox servers in the replicated state, so that all members know them.
-func (q *Queue) ShareAnswers(ctx context.Context, answers []callout.Verification) error {
+// ShareVerifications records callout results in the replicated state, making
+// them available to all members. It blocks until this member has applied them.
+func (q *Queue) ShareVerifications(ctx context.Context, verifications []callout.Verification) error {
 	var c command.RecipientAnswers
-	for _, a := range answers {
+	for _, a := range verifications {
 		c.Answers = append(c.Answers, command.RecipientAnswer(a))
 	}
-	_, err := proposal.RefusalAsError(q.Proposer.ProposeAndApply(ctx, command.KindRecipients, c))
+	_, err := proposal.RejectionAsError(q.Proposer.ProposeAndApply(ctx, command.KindRecipients, c))
 	return err
 }

@@ -10,32 +10,38 @@ import (
 	"mailraft/member/proposal"
 )
 
-// A message gets its destination when it is accepted. If an administrator then moves the mailbox or changes a
-// route in the directory, the queued message must follow. This file finds such messages, and proposes to reroute them.
+// A message's destinations are chosen when it's accepted. If an administrator
+// later moves a mailbox or changes a route in the directory, queued messages
+// have to be rerouted.
 //
-// They are found in two ways. Schedule checks each message when its delivery is due, and passes it to Reroute.
-// followDirectory searches all undelivered (active) messages of this member after a change.
+// We detect these misrouted messages in two ways. Schedule checks each message
+// as it becomes due and passes it to Reroute if necessary. In addition,
+// followDirectory scans all of this member's active (undelivered) messages
+// after a directory change.
 
 const (
-	rerouteInterval   = time.Second
-	rerouteRecipients = 500  // a command is full when its messages have so many recipients
-	reroutePage       = 5000 // messages read from one view, because an open view keeps old state on the disk
+	rerouteInterval      = time.Second
+	maxRerouteRecipients = 500  // a command is full once its messages have this many recipients
+	reroutePageSize      = 5000 // messages read per view, since an open view pins old state on disk
 )
 
-// Reroute has messages rerouted in the background. It returns at once. If it is busy, it
-// ignores the messages, and Schedule finds them again.
+// Reroute reroutes messages in the background without blocking. If the worker
+// is backed up, the request is dropped, and Schedule will find the same
+// messages again.
 func (q *Queue) Reroute(ids []mail.ID) {
 	select {
-	case q.moved <- ids:
+	case q.reroutes <- ids:
 	default:
 	}
 }
 
-// rerouteMoved reroutes the messages that were passed to Reroute. They are due, and their delivery waits for this.
-func (q *Queue) rerouteMoved() {
+// rerouteDue processes the messages passed to Reroute until the member stops.
+// These messages are already due, and can't be delivered until they've been
+// rerouted.
+func (q *Queue) rerouteDue() {
 	for {
 		select {
-		case ids := <-q.moved:
+		case ids := <-q.reroutes:
 			v := q.State.View()
 			batches := v.Batches(ids, len(ids))
 			v.Close()
@@ -49,69 +55,71 @@ func (q *Queue) rerouteMoved() {
 	}
 }
 
-// followDirectory reroutes the messages that are not due, after each change of the directory: those
-// that wait for a later attempt, for a dead server, or for the end of a suspension. It pauses
-// ten times as long as it has searched, so that many changes do not keep it busy.
+// followDirectory scans for misrouted messages after each directory change,
+// until the member stops. This catches messages that Schedule doesn't see
+// because they're waiting for a retry, for a server to come back, or to be
+// resumed. After a scan, it sleeps for at least ten times as long as the scan
+// took, so that frequent changes can't keep it busy.
 func (q *Queue) followDirectory() {
 	const never = -1
-	done := int64(never) // number of changes of the directory at the last complete search
-	pause := rerouteInterval
-	for await.Sleep(q.ctx, pause) {
+	done := int64(never) // directory change count at the last complete scan
+	delay := rerouteInterval
+	for await.Sleep(q.ctx, delay) {
 		changes := q.State.DirectoryChanges()
-		began := time.Now()
+		start := time.Now()
 		if changes == done || !q.Lease.Valid() {
 			continue
 		}
 		if q.rerouteAll() {
 			done = changes
 		}
-		pause = max(rerouteInterval, 10*time.Since(began))
+		delay = max(rerouteInterval, 10*time.Since(start))
 	}
 }
 
-// rerouteAll reroutes all active messages of this member whose destination has changed. It
-// returns false if it could not finish.
+// rerouteAll reroutes all of this member's active messages whose destination
+// has changed, and reports whether it finished.
 func (q *Queue) rerouteAll() bool {
 	var from mail.ID
 	for more := true; more; {
-		var moved []mail.ID
-		moved, from, more = q.findMoved(from)
-		if len(moved) > 0 && !q.proposeReroute(moved) {
+		var misrouted []mail.ID
+		misrouted, from, more = q.findMisrouted(from)
+		if len(misrouted) > 0 && !q.proposeReroute(misrouted) {
 			return false
 		}
 	}
 	return q.ctx.Err() == nil
 }
 
-// findMoved returns messages that must be rerouted, beginning at the ID from. If there may be
-// more, it returns the ID to continue with.
-func (q *Queue) findMoved(from mail.ID) (moved []mail.ID, next mail.ID, more bool) {
+// findMisrouted returns a batch of messages that need rerouting, scanning from
+// the given ID. If more is true, the caller should continue at next.
+func (q *Queue) findMisrouted(from mail.ID) (misrouted []mail.ID, next mail.ID, more bool) {
 	v := q.State.View()
 	defer v.Close()
 	seen, recipients := 0, 0
 	for m := range v.ActiveFrom(q.Self, from) {
 		seen++
-		if seen > reroutePage || recipients >= rerouteRecipients {
-			return moved, m.ID, true
+		if seen > reroutePageSize || recipients >= maxRerouteRecipients {
+			return misrouted, m.ID, true
 		}
 		for i := range m.Recipients {
 			if queue.NeedsReroute(v.Tables, m, i) {
-				moved = append(moved, m.ID)
+				misrouted = append(misrouted, m.ID)
 				recipients += len(m.Recipients)
 				break
 			}
 		}
 	}
-	return moved, from, false
+	return misrouted, from, false
 }
 
 func (q *Queue) proposeReroute(ids []mail.ID) bool {
-	a, err := proposal.RefusalAsError(q.Proposer.ProposeAndApply(q.ctx, command.KindReroute, command.Reroute{IDs: ids}))
+	result, err := proposal.RejectionAsError(q.Proposer.ProposeAndApply(q.ctx, command.KindReroute, command.Reroute{IDs: ids}))
 	if err != nil {
 		q.Logger.Debug("cannot reroute messages after a directory change, will retry",
 			"messages", len(ids), "error", err)
 		return false
 	}
-	q.Logger.Info("rerouted messages after a directory change", "messages", a.Count)
+	q.Logger.Info("rerouted messages after a directory change", "messages", result.Count)
 	return true
 }

@@ -14,61 +14,71 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Schedule selects the messages that this member must deliver now. It implements deliver.Queue: it reads the
-// replicated state, and turns its rows into the jobs that package deliver understands.
+// Schedule selects the messages that this member should deliver now. It
+// implements deliver.Queue by turning rows of the replicated state into jobs,
+// each of which is one message for one destination.
 //
-// A destination is a queue with the server that its mail goes to now: the active copy of a mailbox database, or a
-// next hop. Mail that is delivered again after a failover (resubmitted) has queues of its own, and so have notices to
-// senders. A job is one message for one destination.
+// A destination is a queue together with the server that currently receives its
+// mail: either a mailbox database's active copy or a next hop. Resubmitted mail
+// and DSNs have their own queues.
 //
-// The cost of a query must not depend on the mail that cannot be delivered now. So the Schedule remembers how far it
-// has read each queue (backlog.go), and looks only at the destinations that are awake.
+// The cost of a query must not grow with the amount of mail that can't be
+// delivered yet. A Schedule therefore keeps its scan position in each queue
+// (see backlog.go), and puts destinations to sleep while there is nothing to do
+// for them.
 type Schedule struct {
-	self  mail.MemberID
-	state State
-	last  mail.QueueKey   // destination at which the last call of Due reached its limit
-	moved func([]mail.ID) // see NewSchedule
+	self    mail.MemberID
+	state   State
+	last    mail.QueueKey   // where the previous call to Due hit its job limit, if it did
+	reroute func([]mail.ID) // see NewSchedule
 
-	backlogs map[mail.QueueKey]*backlog // of all destinations with mail; nil before the first query
-	awake    map[mail.QueueKey]bool     // destinations that may have due mail, and are not deliver.Resting
-	wakeAt   mail.Time                  // until this time, no mail falls due at the other destinations
+	backlogs map[mail.QueueKey]*backlog // one per destination with mail; nil until the first query
+	awake    map[mail.QueueKey]bool     // destinations that may have due mail and aren't deliver.Parked
+	wakeAt   mail.Time                  // earliest time that mail becomes due at a sleeping destination
 
-	// since is the state time of the first call of Due. Messages that are older may have been
-	// delivered by an earlier process of this member, which could not report it.
-	since mail.Time
+	// startedAt is the state machine's time at the first call to Due. Older
+	// messages may have been delivered before a restart without the result
+	// being reported.
+	startedAt mail.Time
 }
 
-// State is the part of fsm.FSM that a Schedule reads.
+// State is the subset of fsm.FSM that a Schedule needs.
 type State interface {
 	View() *tables.View
 	Changed() <-chan struct{}
 	TakeScheduled(primary mail.MemberID) map[mail.QueueKey]mail.Time
 }
 
-// movedMax limits the messages that one call of Due passes to moved.
-const movedMax = 250
+// maxMisrouted limits the number of messages that one call to Due submits for
+// rerouting.
+const maxMisrouted = 250
 
-// NewSchedule returns the schedule of a member. Due calls moved with due messages that have
-// another destination in the directory now. It must return at once, and have them rerouted.
-func NewSchedule(self mail.MemberID, state State, moved func([]mail.ID)) *Schedule {
-	return &Schedule{self: self, state: state, moved: moved}
+// NewSchedule returns the schedule for the member self. If Due finds messages
+// whose destination has changed in the directory, it passes them to reroute
+// instead of returning jobs for them. That function, normally [Queue.Reroute],
+// must not block.
+func NewSchedule(self mail.MemberID, state State, reroute func([]mail.ID)) *Schedule {
+	return &Schedule{self: self, state: state, reroute: reroute}
 }
 
 // Changed implements deliver.Queue.
 func (s *Schedule) Changed() <-chan struct{} { return s.state.Changed() }
 
-// Due implements deliver.Queue.
+// Due returns the jobs that are due at now, within limits, and the time at
+// which it should be called again even if nothing changes. It implements
+// deliver.Queue and must not be called concurrently.
 //
-// The messages are indexed by destination, so a destination with ten thousand
-// deferred messages does not slow down the others. If the limit is reached, the next
-// call continues with the next destination. Otherwise the destinations that come
-// first in the alphabet would use all connections. Resubmitted messages come last.
+// Messages are indexed by destination, so a large backlog for one doesn't slow
+// down the others. Destinations are served round-robin: after hitting the job
+// limit, the next call resumes with the following destination, so those that
+// sort first can't monopolize the connections. Resubmitted mail always comes
+// last.
 func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job, next mail.Time, err error) {
 	scheduled := s.state.TakeScheduled(s.self)
 	v := s.state.View()
 	defer v.Close()
-	if s.since == 0 {
-		s.since = v.Applied().Time
+	if s.startedAt == 0 {
+		s.startedAt = v.Applied().Time
 	}
 
 	s.addScheduled(v, scheduled)
@@ -76,10 +86,10 @@ func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job
 		s.wakeDestinations(now)
 	}
 
-	q := dueQuery{Limits: limits, v: v, since: s.since, self: s.self, now: now, params: v.Params()}
+	q := dueQuery{Limits: limits, v: v, startedAt: s.startedAt, self: s.self, now: now, params: v.Params()}
 	settings := v.Settings()
-	keys := []mail.QueueKey{mail.NoticeQueue} // reports to senders are sent even if all delivery is suspended
-	if !slices.Contains(settings.Stopped, mail.EveryQueue) {
+	keys := []mail.QueueKey{mail.DSNQueue} // DSNs are generated even while all delivery is suspended
+	if !slices.Contains(settings.Suspended, mail.EveryQueue) {
 		keys = rotateDestinations(slices.Sorted(maps.Keys(s.awake)), s.last)
 	}
 
@@ -95,50 +105,55 @@ func (s *Schedule) Due(now mail.Time, limits deliver.Limits) (jobs []deliver.Job
 		}
 	}
 
-	if len(q.moved) > 0 {
-		s.moved(q.moved)
+	if len(q.misrouted) > 0 {
+		s.reroute(q.misrouted)
 	}
-	if q.linedUp >= linedUpMax {
+	if q.blocked >= maxBlocked {
 		return q.jobs, now.Add(time.Millisecond), nil
 	}
 	return q.jobs, s.wakeAt, nil
 }
 
-// addScheduled wakes the destinations that have new attempts. If scheduled is nil, it begins again with all destinations.
+// addScheduled wakes the destinations that have newly scheduled attempts. If
+// scheduled is nil, or on the first call, it discards all backlogs and rescans
+// every destination.
 func (s *Schedule) addScheduled(v *tables.View, scheduled map[mail.QueueKey]mail.Time) {
 	if scheduled == nil || s.backlogs == nil {
 		s.backlogs, s.awake = map[mail.QueueKey]*backlog{}, map[mail.QueueKey]bool{}
 		scheduled = map[mail.QueueKey]mail.Time{}
 		for _, key := range v.Destinations(s.self) {
-			scheduled[key] = 0 // from the beginning of time
+			scheduled[key] = 0 // scan the whole queue
 		}
 	}
 	for key, at := range scheduled {
 		if s.backlogs[key] == nil {
-			s.backlogs[key] = &backlog{unread: never}
+			s.backlogs[key] = &backlog{scanFrom: never}
 		}
-		s.backlogs[key].unread = min(s.backlogs[key].unread, at)
+		s.backlogs[key].scanFrom = min(s.backlogs[key].scanFrom, at)
 		s.awake[key] = true
 	}
 }
 
-// wakeDestinations wakes all destinations that may have due mail.
+// wakeDestinations wakes every destination that may have due mail, and
+// recomputes s.wakeAt.
 func (s *Schedule) wakeDestinations(now mail.Time) {
 	s.wakeAt = never
 	for key, b := range s.backlogs {
 		if b.mayBeDue(now) {
 			s.awake[key] = true
 		}
-		if b.unread > now {
-			s.wakeAt = min(s.wakeAt, b.unread)
+		if b.scanFrom > now {
+			s.wakeAt = min(s.wakeAt, b.scanFrom)
 		}
 	}
 }
 
-// visit collects the jobs for a destination, and lets the destination sleep if it needs no attention for now.
+// visit collects a destination's jobs, then puts it to sleep if there is
+// nothing more to do for now.
 //
-// A database gets no mail during a switchover. The last run of the replication would miss it, so the new copy
-// would get it twice: from the Safety Net, and from the old copy.
+// It skips a database during a switchover. Mail delivered then would miss the
+// final replication run, and the new copy would end up receiving it twice: once
+// from the Safety Net and once from the old copy.
 func (s *Schedule) visit(q *dueQuery, to deliver.Destination) {
 	if d, _ := q.v.SharedDatabase(to.Database); d.Switchover > q.now {
 		s.wakeAt = min(s.wakeAt, d.Switchover)
@@ -146,28 +161,28 @@ func (s *Schedule) visit(q *dueQuery, to deliver.Destination) {
 	}
 
 	b := s.backlogs[to.Key]
-	isResting := false
+	destinationParked := false
 	if b.mayBeDue(q.now) {
-		room := q.Room(to)
-		isResting = room == deliver.Resting
-		q.collectJobs(b, to, min(len(q.jobs)+room, q.Jobs))
+		slots := q.Capacity(to)
+		destinationParked = slots == deliver.Parked
+		q.collectJobs(b, to, min(len(q.jobs)+slots, q.Jobs))
 	}
 
-	if b.unread > q.now {
-		s.wakeAt = min(s.wakeAt, b.unread)
+	if b.scanFrom > q.now {
+		s.wakeAt = min(s.wakeAt, b.scanFrom)
 	}
-	if isResting || !b.mayBeDue(q.now) {
+	if destinationParked || !b.mayBeDue(q.now) {
 		delete(s.awake, to.Key)
 	}
-	if b.unread == never && len(b.lines) == 0 {
+	if b.scanFrom == never && len(b.waitLists) == 0 {
 		delete(s.backlogs, to.Key)
 	}
 }
 
-// rotateDestinations returns the sorted keys, beginning after last. Keys of
-// resubmitted messages stay at the end.
+// rotateDestinations rotates the sorted keys so that they start after last.
+// Resubmit queues remain at the end.
 func rotateDestinations(keys []mail.QueueKey, last mail.QueueKey) []mail.QueueKey {
-	end := len(keys) // of the keys that take turns
+	end := len(keys) // only keys[:end] are rotated
 	if i := slices.IndexFunc(keys, func(k mail.QueueKey) bool { return k.Kind() == mail.QueueResubmit }); i >= 0 {
 		end = i
 	}
@@ -178,21 +193,22 @@ func rotateDestinations(keys []mail.QueueKey, last mail.QueueKey) []mail.QueueKe
 	return slices.Concat(keys[n:end], keys[:n], keys[end:])
 }
 
-// Current implements deliver.Queue.
-// It reports whether the mail of a queue still goes to the same server, which is not so after a failover.
+// Current reports whether to is still its queue's destination, which may not be
+// the case after a failover. It implements deliver.Queue.
 func (s *Schedule) Current(to deliver.Destination) bool {
 	v := s.state.View()
 	defer v.Close()
-	now, ok := ResolveDestination(v, to.Key)
-	return ok && now == to
+	current, ok := ResolveDestination(v, to.Key)
+	return ok && current == to
 }
 
-// ResolveDestination returns where mail with the given queue key is delivered now. It
-// returns false if there is no such place, for example because the database has no
-// active copy; then the mail stays queued until an administrator changes that.
-// Resubmitted messages go where new mail for their database goes.
+// ResolveDestination returns the current destination for a queue. Resubmitted
+// mail goes to the same server as new mail for its database.
+//
+// It returns false if the queue's database doesn't exist or has no active copy.
+// The mail then stays queued until an administrator intervenes.
 func ResolveDestination(v *tables.View, key mail.QueueKey) (deliver.Destination, bool) {
-	to := deliver.Destination{Key: key, Addr: key.NextHop(), Yields: key.Kind() == mail.QueueResubmit}
+	to := deliver.Destination{Key: key, Addr: key.NextHop(), IsResubmit: key.Kind() == mail.QueueResubmit}
 	if key.Database() == "" {
 		return to, true
 	}
@@ -211,49 +227,51 @@ func ResolveDestination(v *tables.View, key mail.QueueKey) (deliver.Destination,
 	return to, true
 }
 
-// dueQuery collects the jobs for one call of Due.
+// dueQuery holds the state of a single call to Due.
 type dueQuery struct {
 	deliver.Limits
-	v       *tables.View
-	since   mail.Time // see Schedule
-	self    mail.MemberID
-	now     mail.Time
-	params  params.Params
-	retry   []time.Duration // nil before the first job, because most queries find none
-	read    *tables.Message // the last message that was read, because one message may have many destinations
-	jobs    []deliver.Job
-	moved   []mail.ID // messages that must be rerouted first
-	linedUp int       // messages that were put into the line of a mailbox
+	v         *tables.View
+	startedAt mail.Time // see Schedule.startedAt
+	self      mail.MemberID
+	now       mail.Time
+	params    params.Params
+	retry     []time.Duration // retry schedule; parsed lazily, since most queries find no jobs
+	msg       *tables.Message // last message decoded, cached because it may have many destinations
+	jobs      []deliver.Job
+	misrouted []mail.ID // messages that must be rerouted before delivery
+	blocked   int       // messages parked behind a busy mailbox by this query
 }
 
-// addJob adds the job for a due message, without the recipients whose mailboxes have enough deliveries. If no recipient
-// is left, it returns the mailbox for which the message must wait. Otherwise it returns noMailbox.
+// addJob adds a job for a due message, omitting recipients whose mailboxes are
+// busy. If all of them are busy, it adds nothing and returns the wait list to
+// park the message on. In all other cases it returns noMailbox, including when
+// the message no longer exists or has to be rerouted first.
 func (q *dueQuery) addJob(b *backlog, id mail.ID, to deliver.Destination) (waitsFor string) {
-	if q.read == nil || q.read.ID != id {
+	if q.msg == nil || q.msg.ID != id {
 		m, ok := q.v.Message(id)
 		if !ok {
 			return noMailbox
 		}
-		q.read = m
+		q.msg = m
 	}
 
-	j := q.newJob(q.read, to)
-	hasMoved := func(r deliver.Recipient) bool { return queue.NeedsReroute(q.v.Tables, q.read, r.Index) }
-	if slices.ContainsFunc(j.Recipients, hasMoved) {
-		q.moved = append(q.moved, id)
+	j := q.newJob(q.msg, to)
+	isMisrouted := func(r deliver.Recipient) bool { return queue.NeedsReroute(q.v.Tables, q.msg, r.Index) }
+	if slices.ContainsFunc(j.Recipients, isMisrouted) {
+		q.misrouted = append(q.misrouted, id)
 		return noMailbox
 	}
 
-	if to.Key == mail.NoticeQueue {
-		j.Notices = pendingNotices(q.read)
+	if to.Key == mail.DSNQueue {
+		j.PendingDSNs = pendingDSNs(q.msg)
 	}
 
 	if to.Database != "" && len(j.Recipients) > 0 {
-		isFull := func(r deliver.Recipient) bool { return q.isFull(r.Address) }
-		if !slices.ContainsFunc(j.Recipients, func(r deliver.Recipient) bool { return !isFull(r) }) {
-			return q.chooseLine(b, j)
+		isBusy := func(r deliver.Recipient) bool { return q.isBusy(r.Address) }
+		if !slices.ContainsFunc(j.Recipients, func(r deliver.Recipient) bool { return !isBusy(r) }) {
+			return q.chooseWaitList(b, j)
 		}
-		j.Recipients = slices.DeleteFunc(j.Recipients, isFull)
+		j.Recipients = slices.DeleteFunc(j.Recipients, isBusy)
 		q.orderTransactions(&j)
 		for _, r := range j.Recipients[:min(len(j.Recipients), j.TransactionSize())] {
 			q.Mailboxes[r.Address]++
@@ -264,81 +282,88 @@ func (q *dueQuery) addJob(b *backlog, id mail.ID, to deliver.Destination) (waits
 	return noMailbox
 }
 
-// orderTransactions gives a job the limit of its mailbox server. Recipients with the fewest attempts come first,
-// because a mailbox that hangs would otherwise hold up the rest of a list at each of its retries.
+// orderTransactions applies the mailbox server's per-transaction recipient
+// limit to j. If j needs several transactions, the recipients with the fewest
+// attempts go first. Otherwise one hung mailbox would hold up the rest of a
+// mailing list on every retry.
 func (q *dueQuery) orderTransactions(j *deliver.Job) {
 	if len(j.Recipients) == 1 {
-		return // the usual case needs no lookup
+		return // skip the lookup in the common case
 	}
 	hop, _ := q.v.NextHop(j.Destination.Addr)
-	j.RecipientsMax = hop.RecipientsMax
+	j.MaxRecipients = hop.MaxRecipients
 	if len(j.Recipients) > j.TransactionSize() {
 		slices.SortStableFunc(j.Recipients, func(a, b deliver.Recipient) int { return a.Attempts - b.Attempts })
 	}
 }
 
-// chooseLine returns the line for a job whose mailboxes are all full. A slow mailbox must not delay the other recipients.
-// So it is the shortest of their lines, and noMailbox if the retry of another recipient may be due before.
-func (q *dueQuery) chooseLine(b *backlog, j deliver.Job) string {
-	for i := range q.read.Recipients {
-		r := &q.read.Recipients[i]
+// chooseWaitList picks the wait list for a job whose mailboxes are all busy. To
+// keep one slow mailbox from delaying the other recipients, it picks the
+// shortest list. If another recipient at this destination has a retry
+// scheduled, it returns noMailbox, since that retry may come due first.
+func (q *dueQuery) chooseWaitList(b *backlog, j deliver.Job) string {
+	for i := range q.msg.Recipients {
+		r := &q.msg.Recipients[i]
 		if r.State == tables.Pending && r.Next > q.now && r.Destination() == j.Destination.Key {
 			return noMailbox
 		}
 	}
-	q.linedUp++
-	byLength := func(x, y deliver.Recipient) int { return len(b.lines[x.Address]) - len(b.lines[y.Address]) }
+	q.blocked++
+	byLength := func(x, y deliver.Recipient) int { return len(b.waitLists[x.Address]) - len(b.waitLists[y.Address]) }
 	return slices.MinFunc(j.Recipients, byLength).Address
 }
 
-func (q *dueQuery) isFull(mailbox string) bool { return q.Mailboxes[mailbox] >= deliver.MailboxWidth }
+func (q *dueQuery) isBusy(mailbox string) bool {
+	return q.Mailboxes[mailbox] >= deliver.MaxMailboxConcurrency
+}
 
-// newJob returns the job that delivers a message to those of its recipients that are
-// due at the destination.
+// newJob builds the job for those of m's recipients that are due at the given
+// destination.
 func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job {
 	if q.retry == nil {
 		q.retry = q.params.Schedule()
 	}
 
 	j := deliver.Job{
-		ID:          m.ID,
-		Content:     m.Content,
-		ReversePath: m.Envelope.ReversePath,
-		EightBit:    m.Envelope.EightBit,
-		UTF8:        m.Envelope.UTF8,
-		EnvelopeID:  m.Envelope.EnvelopeID,
-		Return:      m.Envelope.Return,
-		Trace:       m.Trace,
-		Fields:      m.Fields,
-		Overlay:     m.Overlay,
-		Accepted:    m.Accepted,
-		Expires:     q.v.Settings().BounceTime(m, to.Key),
-		Retry:       q.retry,
-		Destination: to,
-		RowSize:     len(m.Recipients),
-		Bounce:      m.Bounce(),
-		Faults:      m.Faults,
-		All:         m.Envelope.Recipients,
+		ID:                 m.ID,
+		Content:            m.Content,
+		ReversePath:        m.Envelope.ReversePath,
+		EightBit:           m.Envelope.EightBit,
+		UTF8:               m.Envelope.UTF8,
+		EnvelopeID:         m.Envelope.EnvelopeID,
+		Return:             m.Envelope.Return,
+		Trace:              m.Trace,
+		Fields:             m.Fields,
+		Overlay:            m.Overlay,
+		Accepted:           m.Accepted,
+		Expires:            q.v.Settings().BounceTime(m, to.Key),
+		RetrySchedule:      q.retry,
+		Destination:        to,
+		TotalRecipients:    len(m.Recipients),
+		NullSender:         m.HasNullSender(),
+		Faults:             m.Faults,
+		EnvelopeRecipients: m.Envelope.Recipients,
 	}
 
-	if m.Request != 0 { // the message is delivered again for a resubmit request
+	if m.Request != 0 { // m is a resubmission
 		request, _ := q.v.Request(m.Request)
-		j.Quiet = true // the sender gets no notices about it
-		j.Header = m.Marks()
+		j.SuppressDSN = true // don't send DSNs
+		j.Header = m.ResubmitHeader()
 		j.Request = m.Request
-		j.Requested = request.Created
-		j.Again = request.Again // store it even if the mailbox has it
+		j.RequestedAt = request.Created
+		j.AllowDuplicates = request.AllowDuplicates // deliver even if the mailbox already has the message
 	}
-	isNotice := !m.Origin.IsZero() && m.Request == 0
-	j.ToNoticeHop = isNotice && to.Key == mail.QueueRelay.Key(q.params.NoticeNextHop)
+	isDSN := !m.Origin.IsZero() && m.Request == 0
+	j.ToNoticeHop = isDSN && to.Key == mail.QueueRelay.Key(q.params.NoticeNextHop)
 	if id := tables.OriginOf(m); id != m.ID {
 		j.Origin = id
 	}
 
-	// For each recipient, after has the recipients that were redirected to it. Their deliveries must end first.
+	// after[i] lists the recipients that were redirected to recipient i,
+	// directly or indirectly. Their deliveries must finish first.
 	after := map[int][]int{}
 	for i := range m.Recipients {
-		// RedirectedTo counts positions from 1. Zero ends the chain.
+		// RedirectedTo is a 1-based index, and zero ends the chain.
 		for n := m.Recipients[i].RedirectedTo; n > 0; n = m.Recipients[n-1].RedirectedTo {
 			after[n-1] = append(after[n-1], i)
 		}
@@ -352,30 +377,34 @@ func (q *dueQuery) newJob(m *tables.Message, to deliver.Destination) deliver.Job
 		}
 		dr := recipientOf(m, i)
 		dr.Attempts = r.Attempts
-		dr.After = after[i]
-		// Three degrees of "it may be there already": an earlier delivery cannot be ruled out (Repeated), the whole
-		// message was sent without a clear result (InDoubt), or a server has accepted it (DeliveredBefore).
-		dr.Repeated = m.Accepted <= q.since || m.MayHaveArrived(r)
+		dr.RedirectedFrom = after[i]
+		// The next three fields express increasing certainty that the mailbox
+		// already has the message: an earlier delivery can't be ruled out, the
+		// whole message was sent without a clear reply, or a server accepted
+		// it.
+		dr.Repeated = m.Accepted <= q.startedAt || m.MayHaveArrived(r)
 		dr.InDoubt = r.InDoubt
 		dr.DeliveredBefore = r.DeliveredBefore
 		dr.Detail = r.Detail
-		dr.Doubt = r.Doubt                              // why the last refusal was not believed; unrelated to InDoubt
-		if to.Key == mail.FailQueue && r.Reply != nil { // this queue only bounces, with this reply
-			dr.Refused, dr.Returned = *r.Reply, r.BouncedByOperator
+		dr.Doubt = r.Doubt                              // why the last rejection wasn't trusted; unrelated to InDoubt
+		if to.Key == mail.FailQueue && r.Reply != nil { // this queue only generates bounces, using the stored reply
+			dr.Rejection, dr.BouncedByOperator = *r.Reply, r.BouncedByOperator
 		}
 		j.Recipients = append(j.Recipients, dr)
 	}
 	return j
 }
 
-// recipientOf returns what both deliveries and notices need to know about the recipient at a position.
+// recipientOf converts m's i'th recipient, filling in only the fields shared by
+// deliveries and DSNs.
 func recipientOf(m *tables.Message, i int) deliver.Recipient {
 	r := &m.Recipients[i]
-	return deliver.Recipient{Index: i, Address: r.Address, Original: r.Original, Asked: m.Asked(r)}
+	return deliver.Recipient{Index: i, Address: r.Address, Original: r.Original, DSN: m.RequestedDSN(r)}
 }
 
-// NextHop returns the settings for an address. Domains that are delivered by MX
-// records and have no settings of their own use those for all such domains.
+// NextHop returns the delivery settings for addr. An MX domain without its own
+// settings uses the ones shared by all MX domains. If nothing is configured,
+// only the Address field is set.
 func (q *Queue) NextHop(addr string) directory.NextHop {
 	v := q.State.View()
 	defer v.Close()

@@ -7,7 +7,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Destinations are served in turns, and resubmitted messages come last.
+// Destinations are served round-robin, with resubmitted messages last.
 func TestRotateDestinations(t *testing.T) {
 	keys := []mail.QueueKey{"db/A", "db/B", "relay/x", "resubmit/A", "resubmit/B"}
 	for last, want := range map[mail.QueueKey]string{

@@ -6,17 +6,21 @@ import (
 	"mailraft/smtpd"
 )
 
-// Delivered mail stays on the disks for days, so one client could fill them, and stop the mail of all others. This file
-// defers the clients that have stored most while space is short. mail.Space has the rule, and the state has the sums.
-// A message is in these sums only after its end, so this member adds the bytes that it is still receiving.
+// Delivered mail stays on disk for days, so a single client could fill the
+// disks and block everyone else's mail. When space is low, we defer the clients
+// that are using the most, as decided by mail.Space. The replicated state
+// tracks each client's usage, but only for accepted messages, so we add the
+// bytes that this member is still receiving.
 
-// chargeStep is the number of received bytes after which they are charged, and the space is checked again.
+// chargeStep is how many bytes an upload receives before it updates its
+// client's usage and checks the disk space again.
 const chargeStep = 1 << 20
 
-// checkSpace returns the reply for a client that must wait for disk space, or nil.
+// checkSpace returns a temporary SMTP reply if client has exceeded its share of
+// the remaining disk space, and nil otherwise.
 func (q *Queue) checkSpace(client mail.Client) error {
 	space := q.Space()
-	if !space.IsShort() {
+	if !space.IsLow() {
 		return nil
 	}
 	v := q.State.View()
@@ -24,7 +28,7 @@ func (q *Queue) checkSpace(client mail.Client) error {
 	q.arrivingMu.Lock()
 	arriving := q.arriving[client]
 	q.arrivingMu.Unlock()
-	if space.Defers(client, v.StoredBy(client)+arriving) {
+	if space.ShouldDefer(client, v.StoredBy(client)+arriving) {
 		return reply.ShareUsed.Reply()
 	}
 	return nil
@@ -32,7 +36,9 @@ func (q *Queue) checkSpace(client mail.Client) error {
 
 var _ smtpd.Charger = (*upload)(nil)
 
-// Charge implements smtpd.Charger. The bytes count for the client until the upload ends.
+// Charge counts bytes toward the client's disk usage until the upload is
+// committed or aborted. It returns an SMTP reply if the client has exceeded its
+// share. It implements smtpd.Charger.
 func (u *upload) Charge(bytes int) error {
 	u.received += int64(bytes)
 	if u.received-u.charged < chargeStep {

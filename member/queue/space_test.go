@@ -12,8 +12,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// A client must not fill the disk with many messages that it never ends.
-func TestUnfinishedUploadsCountForTheirClient(t *testing.T) {
+// A client mustn't be able to fill the disk by starting many messages and never
+// finishing them.
+func TestUnfinishedUploadsAreChargedToTheirClient(t *testing.T) {
 	fatal := func(err error) { t.Error(err) }
 	db, err := state.Open(state.Options{FS: vfs.NewMem(), Dir: "state", Fatal: fatal, Logger: hclog.NewNullLogger()})
 	if err != nil {
@@ -24,7 +25,7 @@ func TestUnfinishedUploadsCountForTheirClient(t *testing.T) {
 	defer s.Close()
 	space := mail.Space{Free: 18 << 20, Min: 10 << 20, Medium: 20 << 20} // 3 MiB are left for strangers
 	q := New(t.Context(), Config{State: s, Space: func() mail.Space { return space }})
-	flood := mail.Client{Kind: mail.StrangerClient, Name: "192.0.2.0/24"}
+	flood := mail.Client{Kind: mail.UntrustedClient, Name: "192.0.2.0/24"}
 	first := &upload{q: q, client: flood}
 	second := &upload{q: q, client: flood}
 
@@ -32,7 +33,7 @@ func TestUnfinishedUploadsCountForTheirClient(t *testing.T) {
 	if _, err := second.Write(make([]byte, 2<<20)); err == nil || err.Error() != reply.ShareUsed.Reply().String() {
 		t.Errorf("the second upload has got %v", err)
 	}
-	if err := q.checkSpace(mail.Client{Kind: mail.StrangerClient, Name: "198.51.100.0/24"}); err != nil {
+	if err := q.checkSpace(mail.Client{Kind: mail.UntrustedClient, Name: "198.51.100.0/24"}); err != nil {
 		t.Errorf("another network has got %v", err)
 	}
 	first.setCharge(0)

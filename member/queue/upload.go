@@ -17,25 +17,32 @@ import (
 	"mailraft/smtpd"
 )
 
-// This file accepts a message in two steps. First its content is uploaded to enough members (holders.go), outside
-// of the Raft log. Then a small Accept command goes through the log. The client gets 250 only after both steps. If
-// the result of the command is unknown, the client gets 4xx, and the submission is withdrawn to avoid a duplicate.
+// A message is accepted in two steps. First, its content is replicated to
+// enough members (see holders.go), bypassing the Raft log. Then a small Accept
+// command is committed through the log. The client only gets a 250 reply once
+// both have succeeded.
 //
-// A submission is one such attempt, and has the ID of its content. The holders are the members that have stored the
-// content. Back pressure means that disk space or memory is short, or the queue is too long.
+// Each attempt to hand us a message is called a submission, and is identified
+// by its content ID. If the Accept command's outcome is unknown, the client
+// gets a 4xx reply and we withdraw the submission, so that the client's retry
+// doesn't create a duplicate.
 
-// notAfterTime is how long an Accept command may still be applied after its content
-// was uploaded. It is measured in state machine time, from what this member has
-// applied (fsm/DESIGN.md).
-const notAfterTime = 10 * time.Minute
+// acceptWindow is how long an Accept command remains valid after its content is
+// uploaded. It's measured in state machine time, starting from the last entry
+// that this member applied. See fsm/DESIGN.md.
+const acceptWindow = 10 * time.Minute
 
-// withdrawTime is how long withdrawLater keeps trying. After that, the submission has
-// passed its not-after time and can no longer be accepted, even if state machine time
-// runs at half speed (cluster/DESIGN.md).
-const withdrawTime = 2*notAfterTime + time.Minute
+// withdrawTimeout is how long withdrawLater keeps trying. By then the
+// submission's acceptWindow has passed, even if state machine time is running
+// at half speed. See cluster/DESIGN.md.
+const withdrawTimeout = 2*acceptWindow + time.Minute
 
-// Begin implements smtpd.Queue. It rejects new mail while back pressure is high, or if space is lacking.
-// Reports to senders are still accepted, because they use beginUpload.
+// Begin starts receiving a message from client. It implements smtpd.Queue.
+//
+// It returns a temporary SMTP reply if back pressure is high (disk space or
+// memory is low, or the queue is too long), if the client has exceeded its
+// share of the disk, or if the other members are out of space. DSNs bypass
+// these checks by using [Queue.Upload].
 func (q *Queue) Begin(_ context.Context, client mail.Client) (smtpd.Upload, error) {
 	if err := q.checkPressure(); err != nil {
 		return nil, err
@@ -43,8 +50,8 @@ func (q *Queue) Begin(_ context.Context, client mail.Client) (smtpd.Upload, erro
 	if err := q.checkSpace(client); err != nil {
 		return nil, err
 	}
-	if q.Replica.LacksRoom() {
-		return nil, reply.NoRoom.Reply()
+	if q.Replica.PeersOutOfSpace() {
+		return nil, reply.NoSpace.Reply()
 	}
 	u, err := q.beginUpload()
 	if err != nil {
@@ -54,7 +61,7 @@ func (q *Queue) Begin(_ context.Context, client mail.Client) (smtpd.Upload, erro
 	return u, nil
 }
 
-// checkPressure returns the SMTP reply for a resource that is short, or nil.
+// checkPressure returns an SMTP reply if back pressure is high, and nil otherwise.
 func (q *Queue) checkPressure() error {
 	if r, _ := q.Pressure().Worst(); r.Level >= resubmit.High {
 		return q.shortageReply(r.Name)
@@ -62,15 +69,15 @@ func (q *Queue) checkPressure() error {
 	return nil
 }
 
-// shortageReply returns the SMTP reply for a resource that is short: "disk", "memory"
-// or "queue".
+// shortageReply returns the SMTP reply for an exhausted resource, which must be
+// "disk", "memory" or "queue".
 func (q *Queue) shortageReply(resource string) *mail.Reply {
-	what := map[string]*reply.Entry{
+	replies := map[string]*reply.Entry{
 		resubmit.Disk:   reply.DiskFull,
 		resubmit.Memory: reply.MemoryLow,
 		resubmit.Queue:  reply.QueueFull,
 	}
-	return what[resource].Reply(q.Hostname)
+	return replies[resource].Reply(q.Hostname)
 }
 
 // beginUpload starts an upload without checking back pressure.
@@ -89,19 +96,19 @@ func (q *Queue) beginUpload() (*upload, error) {
 	return &upload{q: q, id: id, u: u}, nil
 }
 
-// upload is one message that is being received.
+// upload is a message being received. It implements smtpd.Upload.
 type upload struct {
 	q    *Queue
 	id   mail.ContentID
 	u    *replica.Upload
 	size int64 // bytes written so far
 
-	client            mail.Client // is charged for the space, see space.go; zero for notices and salvaged mail, which never wait
-	received, charged int64       // bytes
+	client            mail.Client // charged for disk space (space.go); zero for DSNs and salvaged mail, which are exempt
+	received, charged int64       // bytes passed to Charge, and how many of them are counted in q.arriving
 }
 
-// Submission returns the ID under which the state machine knows this submission. The
-// simulation uses it to find out what became of the message.
+// Submission returns the ID that identifies this submission to the state
+// machine. The simulator uses it to look up the message's outcome.
 func (u *upload) Submission() mail.ContentID { return u.id }
 
 // Write implements smtpd.Upload.
@@ -112,7 +119,7 @@ func (u *upload) Write(p []byte) (int, error) {
 	n, err := u.u.Write(p)
 	u.size += int64(n)
 	if err = u.q.uploadError(err); err != nil {
-		u.q.countResult(err) // the message does not reach Commit
+		u.q.recordOutcome(err) // this message won't reach Commit, so count it here
 	}
 	return n, err
 }
@@ -123,26 +130,26 @@ func (u *upload) Abort() {
 	u.u.Abort()
 }
 
-// storeContent ends the content. When it returns without an error, enough members
-// have written the content to disk.
+// storeContent finishes the upload and waits until enough members have the
+// content on disk. It returns the content's description and its holders.
 func (u *upload) storeContent(ctx context.Context) (mail.Content, []mail.MemberID, error) {
 	_, now := u.q.State.Applied()
-	c, holders, err := u.u.Close(ctx, now.Add(notAfterTime))
+	c, holders, err := u.u.Close(ctx, now.Add(acceptWindow))
 	return c, holders, u.q.uploadError(err)
 }
 
-// Commit implements smtpd.Upload. It stores the content on enough members first, and then
-// proposes the command that accepts the message. It returns an ID only if the state
-// machine has accepted the message.
+// Commit waits for the content to be replicated, then proposes the Accept
+// command. It returns a queue ID only if the state machine accepted the
+// message. It implements smtpd.Upload.
 func (u *upload) Commit(ctx context.Context, s mail.Submission) (id mail.ID, err error) {
 	return u.commit(ctx, command.Accept{Submission: s})
 }
 
 func (u *upload) commit(ctx context.Context, accept command.Accept) (id mail.ID, err error) {
 	defer u.setCharge(0)
-	done := u.q.results.wait(time.Now())
+	done := u.q.stats.beginWait(time.Now())
 	defer done()
-	defer func() { u.q.countResult(err) }()
+	defer func() { u.q.recordOutcome(err) }()
 
 	ctx, cancel := context.WithTimeout(ctx, u.q.State.Settings().Params.CommitTimeout+replica.ResendTime(u.size))
 	defer cancel()
@@ -154,7 +161,7 @@ func (u *upload) commit(ctx context.Context, accept command.Accept) (id mail.ID,
 	accept.Submission.Content = c
 	accept.Submission.Primary = u.q.Self
 	accept.Submission.Holders = holders
-	a, err := u.q.Proposer.Propose(ctx, command.KindAccept, accept)
+	result, err := u.q.Proposer.Propose(ctx, command.KindAccept, accept)
 	if noQuorum, ok := errors.AsType[*cluster.NoQuorumError](err); ok {
 		if noQuorum.Unknown {
 			u.q.withdrawLater(u.id)
@@ -164,15 +171,16 @@ func (u *upload) commit(ctx context.Context, accept command.Accept) (id mail.ID,
 	if err != nil {
 		return mail.ID{}, fmt.Errorf("accept: %w", err)
 	}
-	if a.Refused != nil {
-		return mail.ID{}, a.Refused
+	if result.Rejected != nil {
+		return mail.ID{}, result.Rejected
 	}
-	return a.ID, nil
+	return result.ID, nil
 }
 
-// uploadError returns the SMTP reply for an error of content replication.
+// uploadError translates a content replication error into an SMTP reply.
+// Unrecognized errors are wrapped instead, and nil is returned unchanged.
 func (q *Queue) uploadError(err error) error {
-	var few *replica.NoMajority
+	var noMajority *replica.NoMajority
 	switch {
 	case err == nil:
 		return nil
@@ -180,34 +188,36 @@ func (q *Queue) uploadError(err error) error {
 		return q.shortageReply(resubmit.Disk)
 	case errors.Is(err, replica.ErrNoMajority) && !q.Lease.Valid():
 		return reply.NoQuorum.Reply()
-	// Enough members have the content, but none of them can be the shadow server, which takes over if this member fails.
-	case errors.As(err, &few) && hasEnoughHolders(q.State.Settings(), q.Self, few.Holders):
-		return reply.NoShadow.Reply() // the state machine would reject the message for the same reason
+	// Enough members have the content, but none of them can be the shadow server.
+	case errors.As(err, &noMajority) && hasEnoughHolders(q.State.Settings(), q.Self, noMajority.Holders):
+		return reply.NoShadow.Reply() // the state machine would reject it for the same reason
 	case errors.Is(err, replica.ErrNoMajority):
 		return reply.NoMajority.Reply()
 	}
 	return fmt.Errorf("store content: %w", err)
 }
 
-// withdrawLater withdraws a submission in the background. Its client was answered 4xx
-// although the Accept command may still be applied. The client will send the message
-// again, so accepting both would deliver it twice.
+// withdrawLater withdraws a submission in the background. It's used when the
+// client gets a 4xx reply but the Accept command might still be applied. The
+// client will retry, so accepting this submission as well would deliver the
+// message twice.
 func (q *Queue) withdrawLater(id mail.ContentID) {
 	q.withdrawals.Add(1)
 	q.Go(func() {
-		ctx, cancel := context.WithTimeout(q.ctx, withdrawTime)
+		ctx, cancel := context.WithTimeout(q.ctx, withdrawTimeout)
 		defer cancel()
-		a, err := q.Proposer.Propose(ctx, command.KindWithdraw, command.Withdraw{Content: id})
-		if err == nil && !a.ID.IsZero() {
-			q.tooLate.Add(1)
+		result, err := q.Proposer.Propose(ctx, command.KindWithdraw, command.Withdraw{Content: id})
+		if err == nil && !result.ID.IsZero() {
+			q.lateWithdrawals.Add(1)
 			q.Logger.Warn("message accepted after the client was told to retry; it may be delivered twice",
-				"id", a.ID.String())
+				"id", result.ID.String())
 		}
 	})
 }
 
-// Salvage accepts a message that "mailraft salvage" has read from a data directory that is out of use. It
-// returns an error if the content does not have the size that the command names.
+// Salvage enqueues a message that "mailraft salvage" recovered from an unused
+// data directory, and returns its queue ID. It fails if back pressure is high,
+// or if the length of content doesn't match the size in c.
 func (q *Queue) Salvage(ctx context.Context, c command.Accept, content io.Reader) (mail.ID, error) {
 	if err := q.checkPressure(); err != nil {
 		return mail.ID{}, err
@@ -227,7 +237,8 @@ func (q *Queue) Salvage(ctx context.Context, c command.Accept, content io.Reader
 	return u.commit(ctx, c)
 }
 
-// Upload implements deliver.Uploader. It stores the content of a report to a sender.
+// Upload replicates a DSN's content and returns its description and holders. It
+// ignores back pressure. It implements deliver.Uploader.
 func (q *Queue) Upload(ctx context.Context, r io.Reader) (mail.Content, []mail.MemberID, error) {
 	u, err := q.beginUpload()
 	if err != nil {

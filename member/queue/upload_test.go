@@ -19,7 +19,7 @@ type testLease bool
 
 func (l testLease) Valid() bool { return bool(l) }
 
-// Each reason why a message cannot be stored has its own reply.
+// Each kind of storage failure has its own SMTP reply.
 func TestStorageErrorsHaveReplies(t *testing.T) {
 	const host = "mx.example.test"
 	fatal := func(err error) { t.Error(err) }

@@ -7,20 +7,23 @@ import (
 	"mailraft/smtpd"
 )
 
-// CountMail returns what a member has accepted, rejected and delivered since its start.
+// CountMail combines a member's SMTP and delivery counters into its totals
+// since startup.
 func CountMail(received smtpd.Counts, sent deliver.Counts) Totals {
 	c := Totals{Accepted: uint64(received.Received), Delivered: sent.Delivered + sent.Relayed, Deferred: sent.Deferred}
-	for r, n := range received.Rejects {
-		if r.Code != badSequence && slices.Contains(refusedStages, r.Stage) {
+	for r, n := range received.Rejections {
+		if r.Code != badSequence && slices.Contains(rejectionStages, r.Stage) {
 			c.Rejected += uint64(n)
 		}
 	}
 	return c
 }
 
-// refusedStages are the commands whose refusal counts as rejected mail. A refusal of DATA is left out,
-// because it follows from the refusal of all recipients.
-var refusedStages = []string{"mail", "rcpt", "message"}
+// rejectionStages lists the SMTP stages at which a rejection counts as rejected
+// mail. The DATA command is excluded, because it's rejected as a consequence of
+// all the recipients being rejected.
+var rejectionStages = []string{"mail", "rcpt", "message"}
 
-// badSequence is the reply to a command that follows a refused one.
+// badSequence is the SMTP reply code for "bad sequence of commands". It's not
+// counted, since it just follows from an earlier rejection.
 const badSequence = 503

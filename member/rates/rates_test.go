@@ -27,23 +27,22 @@ type testMember struct {
 	counts Totals // guarded by mu
 }
 
-// change changes the counts as clients and mailbox servers do.
+// change updates the counters to simulate traffic.
 func (m *testMember) change(f func(*Totals)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	f(&m.counts)
 }
 
-// count returns the counts.
 func (m *testMember) count() (c Totals) {
 	m.change(func(now *Totals) { c = *now })
 	return c
 }
 
-// testBoundary is a state machine that all test members share.
+// testBoundary is a state machine shared by all test members.
 type testBoundary struct {
 	t       *testing.T
-	members map[mail.MemberID]*testMember // running ones
+	members map[mail.MemberID]*testMember // running members
 
 	mu          sync.Mutex
 	state       *admintest.Boundary // guarded by mu
@@ -64,28 +63,28 @@ func now() mail.Time { return mail.At(time.Now()) }
 
 func (b *testBoundary) member(id mail.MemberID) *testMember { return b.members[id] }
 
-// change changes the faults of the boundary.
+// change calls f with mu held, so that it can inject or clear faults.
 func (b *testBoundary) change(f func()) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	f()
 }
 
-// propose waits for ten seconds if there is no quorum, as a member does.
-func (b *testBoundary) propose(ctx context.Context, kind command.Kind, body any) (command.Answer, error) {
+// propose blocks for ten seconds if there's no quorum, like a real member.
+func (b *testBoundary) propose(ctx context.Context, kind command.Kind, body any) (command.Result, error) {
 	b.mu.Lock()
 	if b.noQuorum {
 		b.mu.Unlock()
 		ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 		defer cancel()
 		<-ctx.Done()
-		return command.Answer{}, ctx.Err()
+		return command.Result{}, ctx.Err()
 	}
 	defer b.mu.Unlock()
 	b.state.Now = now()
 	answer, err := b.state.Propose(ctx, kind, body)
 	if b.loseAnswers {
-		return command.Answer{}, errors.New("result unknown")
+		return command.Result{}, errors.New("result unknown")
 	}
 	return answer, err
 }
@@ -123,7 +122,7 @@ func (b *testBoundary) stop() {
 	}
 }
 
-// perMinute returns the sums of a column in messages per minute, and -1 for an unknown minute.
+// perMinute converts rates to messages per minute, using -1 for unknown minutes.
 func perMinute(rates []float64) (list []int) {
 	for _, x := range rates {
 		list = append(list, int(max(x*60+0.5, -1)))
@@ -131,7 +130,7 @@ func perMinute(rates []float64) (list []int) {
 	return list
 }
 
-func TestMembersKnowTheMailOfAll(t *testing.T) {
+func TestRatesAreSummedAcrossMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newTestBoundary(t, 1, 2)
 		b.member(1).change(func(c *Totals) { *c = Totals{Accepted: 60, Rejected: 6, Delivered: 20, Deferred: 30} })
@@ -198,7 +197,7 @@ func TestMinutesWithoutQuorumAreProposedLater(t *testing.T) {
 		defer b.stop()
 		b.change(func() { b.noQuorum = true })
 		time.Sleep(time.Minute / 2)
-		const minutes = command.MailCountsMax + 20
+		const minutes = command.MaxMailCounts + 20
 		for range minutes {
 			b.member(1).change(func(c *Totals) { c.Accepted, c.Rejected = c.Accepted+60, c.Rejected+6 })
 			time.Sleep(time.Minute)
@@ -232,13 +231,13 @@ func TestStopWithoutQuorumIsQuick(t *testing.T) {
 		time.Sleep(time.Minute + time.Second) // the member now waits for its proposal
 		began := time.Now()
 		b.stop()
-		if took := time.Since(began); took > flushTime {
+		if took := time.Since(began); took > flushTimeout {
 			t.Errorf("stopping took %s", took)
 		}
 	})
 }
 
-func TestLongTimesHaveLargerSteps(t *testing.T) {
+func TestLongPeriodsUseLargerSteps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newTestBoundary(t, 1)
 		defer b.stop()
@@ -251,7 +250,7 @@ func TestLongTimesHaveLargerSteps(t *testing.T) {
 			minutes, values int
 			step            time.Duration
 		}{
-			{1, 1, time.Minute}, {60, 60, time.Minute}, {360, 360, time.Minute}, {24 * 60, 288, 5 * time.Minute}, {api.RatesMinutesMax, 336, 30 * time.Minute},
+			{1, 1, time.Minute}, {60, 60, time.Minute}, {360, 360, time.Minute}, {24 * 60, 288, 5 * time.Minute}, {api.MaxRatesMinutes, 336, 30 * time.Minute},
 		} {
 			r := b.sum(c.minutes)
 			if len(r.Accepted) != c.values || r.Step.Std() != c.step || len(r.Queue) != len(r.Accepted) {
@@ -264,13 +263,13 @@ func TestLongTimesHaveLargerSteps(t *testing.T) {
 	})
 }
 
-func TestLittleMailIsCountedByHourOrDay(t *testing.T) {
+func TestLowTrafficIsCountedByHourOrDay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newTestBoundary(t, 1)
 		defer b.stop()
 		b.member(1).change(func(c *Totals) { c.Accepted = 7 })
 		time.Sleep(3 * time.Minute)
-		for minutes, step := range map[int]time.Duration{60: time.Minute, 24 * 60: time.Hour, api.RatesMinutesMax: 24 * time.Hour} {
+		for minutes, step := range map[int]time.Duration{60: time.Minute, 24 * 60: time.Hour, api.MaxRatesMinutes: 24 * time.Hour} {
 			r := b.sum(minutes)
 			if r.Step.Std() != step {
 				t.Errorf("%d minutes: step %s, want %s", minutes, r.Step.Std(), step)
@@ -282,8 +281,8 @@ func TestLittleMailIsCountedByHourOrDay(t *testing.T) {
 	})
 }
 
-func TestStateKeepsAllMinutesOfTheAPI(t *testing.T) {
-	if tables.MailCountsKept != api.RatesMinutesMax*time.Minute {
-		t.Errorf("the state keeps %s, and the API offers %d minutes", tables.MailCountsKept, api.RatesMinutesMax)
+func TestRetentionMatchesAPIRange(t *testing.T) {
+	if tables.MailCountRetention != api.MaxRatesMinutes*time.Minute {
+		t.Errorf("the state keeps %s, and the API offers %d minutes", tables.MailCountRetention, api.MaxRatesMinutes)
 	}
 }

@@ -8,33 +8,38 @@ import (
 	"mailraft/internal/mail"
 )
 
-// settleTime is how long after its end a minute is shown. By then, all members have proposed their counts.
+// settleTime is how long to wait after a minute ends before charting it, so
+// that every member has time to propose its counts.
 const settleTime = 10 * time.Second
 
-// The possible intervals between two values, for much and for little mail, and how many values there are at most.
+// Candidate intervals between data points for busy and quiet clusters, in
+// ascending order.
 var (
 	busySteps  = []time.Duration{time.Minute, 2 * time.Minute, 5 * time.Minute, 10 * time.Minute, 15 * time.Minute, 30 * time.Minute}
 	quietSteps = []time.Duration{time.Minute, time.Hour, 24 * time.Hour}
 )
 
-const busyValuesMax, quietValuesMax = 360, 120
+// The maximum number of data points for busy and quiet clusters.
+const maxBusyValues, maxQuietValues = 360, 120
 
-// Sum returns the mail of all members in the last minutes before now. A quiet boundary gets longer steps, because most
-// short ones would be empty.
+// Sum returns the cluster-wide mail rates for the given number of minutes
+// leading up to now. It uses longer steps for a quiet cluster, where most short
+// ones would be empty.
 func Sum(t tables.Tables, now mail.Time, minutes int) api.Rates {
 	span := time.Duration(minutes) * time.Minute
-	rates := sumSteps(t, now, span, busySteps, busyValuesMax)
+	rates := sumSteps(t, now, span, busySteps, maxBusyValues)
 	if rates.IsQuiet() {
-		return sumSteps(t, now, span, quietSteps, quietValuesMax)
+		return sumSteps(t, now, span, quietSteps, maxQuietValues)
 	}
 	return rates
 }
 
-// sumSteps returns the rates for the shortest of the steps that gives at most valuesMax values.
-func sumSteps(t tables.Tables, now mail.Time, span time.Duration, steps []time.Duration, valuesMax int) api.Rates {
+// sumSteps returns the rates over span, using the shortest of steps that
+// divides it into at most maxValues data points.
+func sumSteps(t tables.Tables, now mail.Time, span time.Duration, steps []time.Duration, maxValues int) api.Rates {
 	var step time.Duration
 	for _, step = range steps {
-		if int(span/step) <= valuesMax {
+		if int(span/step) <= maxValues {
 			break
 		}
 	}
@@ -54,33 +59,35 @@ func sumSteps(t tables.Tables, now mail.Time, span time.Duration, steps []time.D
 	return rates
 }
 
-// sum is the mail of all members in some minutes.
-type sum struct {
+// bucket holds the cluster-wide counts for one data point.
+type bucket struct {
 	Totals
 	step    time.Duration
-	isKnown bool // a member has counts for one of the minutes
-	queue   int  // at the end, or api.RatesUnknown
+	hasData bool // at least one member recorded counts in this period
+	queue   int  // queue length at the end of the period, or api.RatesUnknown
 }
 
-// perSecond returns the average of a total over the whole step, so that clients can compute the total again.
-func (s *sum) perSecond(total uint64) float64 {
-	if !s.isKnown {
+// perSecond converts total to a rate. It always divides by the full step, even
+// for a partial bucket, so that clients can multiply to recover the total.
+func (s *bucket) perSecond(total uint64) float64 {
+	if !s.hasData {
 		return api.RatesUnknown
 	}
 	return float64(total) / s.step.Seconds()
 }
 
-// sumMinutes adds up the minutes in [begin, end).
-func sumMinutes(t tables.Tables, begin, end mail.Time) sum {
-	s := sum{queue: api.RatesUnknown}
+// sumMinutes adds up all members' counts for the minutes in [begin, end).
+func sumMinutes(t tables.Tables, begin, end mail.Time) bucket {
+	s := bucket{queue: api.RatesUnknown}
 	var queueMinute mail.Time
 	for count := range t.MailCounts(begin, end) {
-		s.isKnown = true
+		s.hasData = true
 		s.Accepted += count.Accepted
 		s.Rejected += count.Rejected
 		s.Delivered += count.Delivered
 		s.Deferred += count.Deferred
-		// Each member counts the queue of the whole boundary, so the highest number of the last minute is used.
+		// Every member reports the length of the whole cluster's queue, so
+		// don't add them up. Use the highest value from the latest minute.
 		if count.HasQueue && (count.Minute > queueMinute || count.Queue > s.queue) {
 			queueMinute, s.queue = count.Minute, count.Queue
 		}

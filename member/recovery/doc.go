@@ -1,8 +1,11 @@
-// Package recovery has all ways to get mail back after a disaster:
+// Package recovery implements backups and disaster recovery:
 //
-//   - Saver writes a backup, and Restore makes a new boundary from the backup.
-//   - Recover continues a boundary with one member after a majority was lost.
-//   - Salvage sends the undelivered messages of a data directory that is out of use to the boundary.
+//   - [Saver] writes a backup, and [Restore] creates a new cluster from one.
+//   - [Recover] restarts a cluster from one surviving member after the majority
+//     has been lost.
+//   - [Salvage] rescues undelivered messages from an abandoned data directory
+//     and sends them to a running cluster.
 //
-// Only Saver works on a running member. The others open the data directory of a member that is not running.
+// Saver runs inside a member. The others work directly on a data directory,
+// which must not be in use.
 package recovery

@@ -22,31 +22,33 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// RecoverOrder contains the options of Recover.
-type RecoverOrder struct {
+// RecoverRequest holds the options for [Recover].
+type RecoverRequest struct {
 	DryRun  bool   // only report what may be lost
-	Consent string // must be the name of the boundary
-	Alive   bool   // recover although something answers at the address of another member
-	By      string // name of the operator
-	Reason  string // stored in the state
+	Confirm string // must match the cluster's name
+	Force   bool   // proceed even if something is listening at another member's address
+	By      string // administrator's name
+	Reason  string // recorded in the state
 }
 
-// ErrConsent reports that Recover needs the consent of the operator. It is wrapped in an error that
-// says why.
-var ErrConsent = errors.New("no changes made")
+// ErrNotConfirmed means that [Recover] made no changes, because it was a dry
+// run or needs confirmation from the administrator. It's wrapped in an error
+// that explains which.
+var ErrNotConfirmed = errors.New("no changes made")
 
-// Recover makes this member the only member of its boundary, after a majority of the
-// voters was lost for good. It begins a new generation of the boundary, to which all
-// other members no longer belong; they can join again. The member must not be
-// running.
+// Recover makes the member configured in c the cluster's only member, after a
+// majority of the voters have been permanently lost. This starts a new
+// generation of the cluster, which the other members have to rejoin. The member
+// must be stopped.
 //
-// Recover returns a report on what may be lost, also if it returns ErrConsent.
+// Recover returns a report of what may be lost, even if the error wraps
+// [ErrNotConfirmed]. A fatal storage error terminates the process.
 //
-// The new configuration and the new generation are
-// written to the log in one transaction. If the process dies after that, the next
-// start or the next Recover completes the recovery. See "Recovery" in
-// cluster/DESIGN.md for why this is safe.
-func Recover(c config.Config, o RecoverOrder, log hclog.Logger) (r Recovery, err error) {
+// The new configuration and generation are written to the log in one
+// transaction. If the process dies after that, the recovery is completed at the
+// next startup or call to Recover. See "Recovery" in cluster/DESIGN.md for why
+// this is safe.
+func Recover(c config.Config, req RecoverRequest, log hclog.Logger) (r Recovery, err error) {
 	dir, err := datadir.OpenOffline(&c, log, func(err error) {
 		fmt.Fprintf(os.Stderr, "mailraft: cannot recover the cluster from this member: %v\n", err)
 		os.Exit(1)
@@ -55,29 +57,30 @@ func Recover(c config.Config, o RecoverOrder, log hclog.Logger) (r Recovery, err
 		return r, fmt.Errorf("cannot recover the cluster from this member: %w", err)
 	}
 	defer func() { logCloseError(log, dir.Close()) }()
-	return RecoverOpened(dir, o)
+	return RecoverOpened(dir, req)
 }
 
-// RecoverOpened is Recover for stores that the caller has opened, for example on a simulated disk.
-func RecoverOpened(dir *datadir.Offline, o RecoverOrder) (Recovery, error) {
+// RecoverOpened is like [Recover], but uses a data directory that's already
+// open, such as one on a simulated disk.
+func RecoverOpened(dir *datadir.Offline, req RecoverRequest) (Recovery, error) {
 	p, err := planRecovery(dir)
 	if err != nil {
 		return Recovery{}, err
 	}
-	defer p.end()
+	defer p.release()
 
-	// An earlier call has recovered the boundary. Only its last step may be left: to remove the marks that keep this
-	// member from voting.
+	// An earlier call already recovered the cluster, but may have been
+	// interrupted before clearing the marks that prevent voting.
 	if p.report.Done {
-		return p.report, dir.Identity.ClearLimits()
+		return p.report, dir.Identity.ClearRestrictions()
 	}
 
 	p.report.probeMembers()
-	if err := p.report.checkConsent(o); err != nil {
+	if err := p.report.checkConfirmed(req); err != nil {
 		return p.report, err
 	}
 
-	logs, err := p.newEntries(o)
+	logs, err := p.newEntries(req)
 	if err != nil {
 		return p.report, err
 	}
@@ -89,27 +92,28 @@ func RecoverOpened(dir *datadir.Offline, o RecoverOrder) (Recovery, error) {
 	}
 
 	p.report.Done = true
-	return p.report, dir.Identity.ClearLimits()
+	return p.report, dir.Identity.ClearRestrictions()
 }
 
-// logCloseError logs an error from closing the stores. Everything is on disk before.
+// logCloseError logs an error from closing the stores. It isn't treated as a
+// failure, because everything has already been written to disk.
 func logCloseError(log hclog.Logger, err error) {
 	if err != nil {
 		log.Error("cannot close the data directory cleanly", "error", err)
 	}
 }
 
-// recoveryPlan contains the report on a recovery, and the state as it will be when
-// the whole log is applied.
+// recoveryPlan holds a recovery's report, and a preview of the state with the
+// entire log applied. Call release when done with it.
 type recoveryPlan struct {
-	report Recovery
-	state  tables.Tables
-	self   tables.Member
-	end    func()
+	report  Recovery
+	state   tables.Tables
+	self    tables.Member
+	release func()
 }
 
-// planRecovery reads the state and applies the whole log to it in memory. Nothing is
-// written.
+// planRecovery applies the entire log in memory and builds the report, without
+// writing anything.
 func planRecovery(dir *datadir.Offline) (*recoveryPlan, error) {
 	v := dir.FSM.View()
 	at := v.Applied()
@@ -120,7 +124,8 @@ func planRecovery(dir *datadir.Offline) (*recoveryPlan, error) {
 	}
 	last = max(last, at.Index)
 
-	// With an old state, the member would delete the content of all newer messages.
+	// A member that hasn't caught up after healing has an old state. Recovering
+	// from it would delete the content of all newer messages.
 	if healing, _ := dir.Identity.LastHealing(); last < healing.Index {
 		return nil, fmt.Errorf("this member has not caught up since its state was corrupted: recover on another member, "+
 			"or create a new cluster and run: %s",
@@ -139,15 +144,16 @@ func planRecovery(dir *datadir.Offline) (*recoveryPlan, error) {
 		return nil, err
 	}
 
-	p.state, p.end = dir.FSM.Preview(dir.Entries(at.Index+1, last))
+	p.state, p.release = dir.FSM.Preview(dir.Entries(at.Index+1, last))
 	if err := p.fillReport(dir); err != nil {
-		p.end()
+		p.release()
 		return nil, err
 	}
 	return p, nil
 }
 
-// termOf returns the term of a log entry, which may be the last one applied.
+// termOf returns the term of the entry at index. The last applied entry,
+// described by at, doesn't have to be in the log.
 func termOf(log *raftlog.Store, index uint64, at tables.Applied) (uint64, error) {
 	if index == at.Index {
 		return at.Term, nil
@@ -159,30 +165,31 @@ func termOf(log *raftlog.Store, index uint64, at tables.Applied) (uint64, error)
 	return l.Term, nil
 }
 
-// newEntries returns the log entries of the recovery: a Raft configuration with this
-// member only, and the command that begins the new generation. They must be written in
-// one transaction, because the first has no meaning without the second.
-func (p *recoveryPlan) newEntries(o RecoverOrder) ([]*raft.Log, error) {
-	begin := command.Recover{
+// newEntries returns the log entries that perform the recovery: a Raft
+// configuration containing only this member, and the command that starts the
+// new generation. They must be written in one transaction, since the first
+// makes no sense without the second.
+func (p *recoveryPlan) newEntries(req RecoverRequest) ([]*raft.Log, error) {
+	cmd := command.Recover{
 		Generation:   p.report.Generation + 1,
 		Survivor:     p.self.ID,
 		CertainIndex: p.report.CertainIndex,
-		By:           o.By,
-		Reason:       o.Reason,
+		By:           req.By,
+		Reason:       req.Reason,
 		Nonce:        rand.Uint64(),
 		Config:       p.report.config,
 		LastIndex:    p.report.LastIndex,
 	}
 	log := newSoleMemberLog(p.self, p.report.LastTime)
-	err := log.addCommand(command.KindRecover, begin)
+	err := log.addCommand(command.KindRecover, cmd)
 	return log.logs, err
 }
 
-// probeTimeout limits how long to wait for another member to answer.
+// probeTimeout is the connection timeout for probeMembers.
 const probeTimeout = time.Second
 
-// probeMembers checks whether something answers at the addresses of the other
-// members.
+// probeMembers sets Reachable for each lost member whose address accepts a TCP
+// connection.
 func (r *Recovery) probeMembers() {
 	var probes sync.WaitGroup
 	for i := range r.Lost {
@@ -191,35 +198,36 @@ func (r *Recovery) probeMembers() {
 			if err == nil {
 				c.Close()
 			}
-			r.Lost[i].Answers = err == nil
+			r.Lost[i].Reachable = err == nil
 		})
 	}
 	probes.Wait()
 }
 
-// checkConsent returns an error with ErrConsent if the operator has not agreed to the
-// recovery, or if another member may still be running.
-func (r *Recovery) checkConsent(o RecoverOrder) error {
+// checkConfirmed returns an error wrapping ErrNotConfirmed if this is a dry
+// run, if the administrator hasn't confirmed the recovery, or if another member
+// may still be running and Force isn't set.
+func (r *Recovery) checkConfirmed(req RecoverRequest) error {
 	for _, l := range r.Lost {
-		if l.Answers && !o.Alive && !o.DryRun {
+		if l.Reachable && !req.Force && !req.DryRun {
 			return fmt.Errorf("%s is responding at %s: %w. If it is still running, try starting the other members instead of recovering;"+
 				" if the cluster must continue without it, stop it first."+
-				" If a different program is using this address, add --force", l.Name, l.Address, ErrConsent)
+				" If a different program is using this address, add --force", l.Name, l.Address, ErrNotConfirmed)
 		}
 	}
 	switch {
-	case o.DryRun:
-		return fmt.Errorf("dry run: %w", ErrConsent)
-	case o.Consent != r.Name:
+	case req.DryRun:
+		return fmt.Errorf("dry run: %w", ErrNotConfirmed)
+	case req.Confirm != r.Name:
 		return fmt.Errorf("recovery requires confirmation: %w. Review what may be lost, then add %s (the cluster name)",
-			ErrConsent, mail.ShellCommand("--confirm", r.Name))
+			ErrNotConfirmed, mail.ShellCommand("--confirm", r.Name))
 	}
 	return nil
 }
 
-// checkRecoverable returns an error if there is nothing to recover, or if it cannot
-// be done with this member.
-// It also sets p.self, and sets p.report.Done if this member is the only voter because of an earlier recovery.
+// checkRecoverable returns an error if there's nothing to recover, or if this
+// member can't be the survivor. It also sets p.self, and sets p.report.Done if
+// an earlier recovery already made this member the only voter.
 func (p *recoveryPlan) checkRecoverable(self mail.MemberID, b tables.Boundary) error {
 	row, ok := p.state.Member(self)
 	p.self = row
@@ -228,7 +236,7 @@ func (p *recoveryPlan) checkRecoverable(self mail.MemberID, b tables.Boundary) e
 		return errors.New("this member has not received the cluster state yet: recover on another member")
 	case !ok || row.Retired != 0:
 		return fmt.Errorf("this member was removed or replaced: %w", datadir.ErrUnusable)
-	case !slices.Equal(b.Voters, []mail.MemberID{self}): // the usual case: there are other voters to give up
+	case !slices.Equal(b.Voters, []mail.MemberID{self}): // the usual case: there are other voters to remove
 	case b.Recovery != nil && b.Recovery.Survivor == self:
 		p.report.Done = true
 	default:
@@ -237,7 +245,7 @@ func (p *recoveryPlan) checkRecoverable(self mail.MemberID, b tables.Boundary) e
 	return nil
 }
 
-// lostMembers returns the other members, which will be given up.
+// lostMembers returns the members that the recovery will remove.
 func (p *recoveryPlan) lostMembers(self mail.MemberID, b tables.Boundary) (lost []LostMember) {
 	for other := range p.state.Members() {
 		if other.ID == self || other.Retired != 0 {

@@ -11,23 +11,24 @@ import (
 	"github.com/dustin/go-humanize/english"
 )
 
-// Recovery tells an operator what may be lost if the boundary continues with this member alone. The operator
-// reads it before giving consent, and to choose among the remaining members. It is based on this member's disk only.
+// Recovery reports what may be lost if the cluster continues with only this
+// member. Administrators review it before confirming a recovery, and use it to
+// choose between survivors. It's based solely on this member's disk.
 //
-// A message is "unstored" if this member should have its content, but this disk lacks it.
+// A message is "unstored" if this member should have its content but doesn't.
 type Recovery struct {
-	Boundary   string        `json:"boundary"` // ID
+	Boundary   string        `json:"boundary"` // cluster ID
 	Name       string        `json:"name"`
-	Generation uint64        `json:"generation"` // before the recovery, which increments it
-	Member     string        `json:"member"`     // the member that remains
+	Generation uint64        `json:"generation"` // before the recovery increments it
+	Member     string        `json:"member"`     // survivor's name
 	MemberID   mail.MemberID `json:"queue_database_id"`
-	Done       bool          `json:"done"` // the boundary has been recovered
+	Done       bool          `json:"done"` // the recovery has been performed
 
-	// Entries up to CertainIndex were committed. Entries from there to LastIndex
-	// are in the log of this member, and count as committed after the recovery.
-	// Entries committed after LastIndex are lost. If several members remain,
-	// recover with the one that has the highest LastTerm or, if these are equal,
-	// the highest LastIndex.
+	// Entries up to CertainIndex are known to have been committed. Later
+	// entries up to LastIndex are in this member's log and will be treated as
+	// committed. Anything committed after LastIndex is lost. If several members
+	// survive, choose the one with the highest LastTerm, then the highest
+	// LastIndex.
 	CertainIndex uint64    `json:"certain_index"`
 	AppliedIndex uint64    `json:"applied_index"`
 	AppliedTime  mail.Time `json:"applied_time"`
@@ -36,38 +37,40 @@ type Recovery struct {
 	LastTime     mail.Time `json:"last_time"`
 
 	Lost      []LostMember `json:"lost_members"`
-	Messages  int          `json:"messages"`  // including those in the Safety Net
-	Active    int          `json:"active"`    // messages still to be delivered
+	Messages  int          `json:"messages"`  // total, including the Safety Net
+	Active    int          `json:"active"`    // messages awaiting delivery
 	Uncertain int          `json:"uncertain"` // messages accepted after CertainIndex
 
-	// Unstored lists the messages whose content is not on this disk.
-	Unstored      []api.Unstored `json:"unstored"`
-	UnstoredCount int            `json:"unstored_active"` // those of Unstored that are still to be delivered
-	UnstoredBytes int64          `json:"unstored_bytes"`
+	// Unstored lists the messages whose content is missing from this disk.
+	Unstored       []api.Unstored `json:"unstored"`
+	UnstoredActive int            `json:"unstored_active"` // unstored messages awaiting delivery
+	UnstoredBytes  int64          `json:"unstored_bytes"`
 
-	// Elsewhere counts the messages that this member was never meant to store, because they belong to another shard, or
-	// because it is a witness. They are not marked as lost, but wait for members of their shard.
+	// Elsewhere counts the messages that this member was never meant to store,
+	// because they belong to another shard or because it's a witness. They
+	// aren't marked as lost, and will wait for their shard's members to rejoin.
 	Elsewhere int `json:"elsewhere"`
 
 	appliedTerm uint64
-	config      []byte // encoded raft.Configuration before the recovery
+	config      []byte // encoded raft.Configuration from before the recovery
 }
 
-// LostMember is a member that is given up by a recovery.
+// LostMember describes a member that a recovery removes from the cluster.
 type LostMember struct {
 	Name          string        `json:"name"`
 	ID            mail.MemberID `json:"queue_database_id"`
 	Address       string        `json:"address"`
 	Voter         bool          `json:"voter"`
-	Up            bool          `json:"up"`             // according to the state
-	Answers       bool          `json:"answers"`        // something answers at its address
-	CommitIndex   uint64        `json:"commit_index"`   // as last reported
+	Up            bool          `json:"up"`             // last known status in the state
+	Reachable     bool          `json:"answers"`        // something is listening at its address
+	CommitIndex   uint64        `json:"commit_index"`   // last commit index it reported
 	CompleteIndex uint64        `json:"complete_index"` // it had all content up to this log index
-	Active        int           `json:"active"`         // messages that it had to deliver
+	Active        int           `json:"active"`         // messages it was responsible for delivering
 	ActiveBytes   int64         `json:"active_bytes"`
 }
 
-// fillReport fills the report from the state as it will be after the recovery.
+// fillReport completes p.report from the previewed state. It returns an error
+// if the cluster can't be recovered from this member.
 func (p *recoveryPlan) fillReport(dir *datadir.Offline) error {
 	r := &p.report
 	b, _ := p.state.Boundary()
@@ -78,7 +81,8 @@ func (p *recoveryPlan) fillReport(dir *datadir.Offline) error {
 		return err
 	}
 
-	// An entry is certainly committed if it was applied here, or if any member has reported it as committed.
+	// We know an entry was committed if we applied it, or if any member
+	// reported it as committed.
 	committed := r.AppliedIndex
 	for f := range p.state.Members() {
 		committed = max(committed, f.Commit)
@@ -89,12 +93,12 @@ func (p *recoveryPlan) fillReport(dir *datadir.Offline) error {
 	r.CertainIndex = min(committed, r.LastIndex)
 
 	contents := dir.Content.Lookup()
-	for id, c := range p.state.MessageContents(mail.ID{}) {
+	for id, c := range p.state.Placements(mail.ID{}) {
 		r.Messages++
 		if id.Index() > r.CertainIndex {
 			r.Uncertain++
 		}
-		if !c.KeptBy(&p.self) {
+		if !c.MustBeStoredBy(&p.self) {
 			r.Elsewhere++
 		} else if _, ok := contents.Stat(c.ID); !ok {
 			p.addUnstored(id)
@@ -103,7 +107,7 @@ func (p *recoveryPlan) fillReport(dir *datadir.Offline) error {
 	return nil
 }
 
-// addUnstored adds a message to the report whose content is not on this disk.
+// addUnstored adds message id to the report's list of messages with missing content.
 func (p *recoveryPlan) addUnstored(id mail.ID) {
 	e, ok := p.state.Message(id)
 	if !ok {
@@ -113,16 +117,16 @@ func (p *recoveryPlan) addUnstored(id mail.ID) {
 	r.Unstored = append(r.Unstored, UnstoredOf(e))
 	r.UnstoredBytes += e.Content.Size
 	if e.Active() {
-		r.UnstoredCount++
+		r.UnstoredActive++
 	}
 }
 
-// UnstoredOf describes a message whose content is missing.
+// UnstoredOf returns the API description of a message whose content is missing.
 func UnstoredOf(e *tables.Message) api.Unstored {
 	return api.Unstored{ID: e.ID, Sender: e.Envelope.ReversePath, Size: e.Content.Size, Active: e.Active()}
 }
 
-// Warnings returns what the operator should know in addition to the figures.
+// Warnings explains the consequences of the recovery, for display alongside the report.
 func (r *Recovery) Warnings() (text []string) {
 	text = append(text, fmt.Sprintf("everything committed after entry %d of term %d (%s) will be lost, "+
 		"including accepted messages and administrative changes; messages delivered since then will be delivered again",

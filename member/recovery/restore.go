@@ -22,37 +22,40 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// RestoreOrder contains the options of Restore.
-type RestoreOrder struct {
-	Name     string                                     // of the new boundary; if empty, the name of the old one
-	By       string                                     // name of the operator
-	Reason   string                                     // stored in the state
-	Progress func(h backup.Head, contents, bytes int64) // called after each content; may be nil
+// RestoreRequest holds the options for [Restore].
+type RestoreRequest struct {
+	Name     string                                       // new cluster's name; defaults to the name in the backup
+	By       string                                       // administrator's name
+	Reason   string                                       // recorded in the state
+	Progress func(h backup.Header, contents, bytes int64) // called with running totals after each blob; may be nil
 }
 
-// Restoration reports what was restored.
+// Restoration is the result of [Restore].
 type Restoration struct {
-	Boundary string        `json:"boundary"` // ID of the new boundary
+	Boundary string        `json:"boundary"` // new cluster's ID
 	Name     string        `json:"name"`
 	Member   string        `json:"member"`
 	MemberID mail.MemberID `json:"queue_database_id"`
-	Of       backup.Head   `json:"backup"`
+	Backup   backup.Header `json:"backup"`
 	Counts   backup.Counts `json:"counts"`
-	Unstored int           `json:"unstored"` // number of messages whose content is not in the backup
+	Unstored int           `json:"unstored"` // messages whose content wasn't in the backup
 }
 
-// fileRestoring exists while a restore is running. If it is still there when the next
-// restore begins, the files of the unfinished restore can be deleted.
+// fileRestoring marks a restore in progress. If a later restore finds it, the
+// existing stores are known to be left over from a failed attempt and can be
+// deleted.
 const fileRestoring = "RESTORING"
 
-// Restore creates a new boundary from a backup, with this data directory as its first
-// member. The boundary has the state and the content of the backup, but a new ID, a
-// new CA and a new Raft configuration. Delivery is suspended until the operator
-// resumes it. Other members can then join.
+// Restore creates a new cluster from the backup read from in, with the member
+// configured in c as its first member. The data directory must not already
+// contain an identity or stores. The cluster gets the backup's state and
+// content, but a new ID, CA and Raft configuration. Other members can then
+// join. Delivery is suspended until an administrator resumes it.
 //
-// The identity is written last. Until then the data directory belongs to no member,
-// and Restore can be repeated.
-func Restore(c config.Config, in io.Reader, o RestoreOrder, log hclog.Logger) (r Restoration, err error) {
+// The identity is written last, so a restore that's interrupted before that
+// step begins can simply be rerun. A fatal storage error terminates the
+// process.
+func Restore(c config.Config, in io.Reader, req RestoreRequest, log hclog.Logger) (r Restoration, err error) {
 	unlock, err := files.LockDir(c.Dir)
 	if err != nil {
 		return r, err
@@ -62,7 +65,7 @@ func Restore(c config.Config, in io.Reader, o RestoreOrder, log hclog.Logger) (r
 		return r, err
 	}
 
-	stores, err := datadir.OpenTables(&c, vfs.Default, log, func(err error) {
+	stores, err := datadir.OpenWithoutLog(&c, vfs.Default, log, func(err error) {
 		fmt.Fprintf(os.Stderr, "mailraft: cannot restore the backup: %v\n", err)
 		os.Exit(1)
 	})
@@ -71,7 +74,7 @@ func Restore(c config.Config, in io.Reader, o RestoreOrder, log hclog.Logger) (r
 	}
 
 	rs := &restorer{config: c, Stores: stores}
-	first, err := rs.restoreStores(in, o, &r)
+	first, err := rs.restoreStores(in, req, &r)
 	logCloseError(log, stores.Close())
 	if err != nil {
 		return r, err
@@ -83,8 +86,9 @@ func Restore(c config.Config, in io.Reader, o RestoreOrder, log hclog.Logger) (r
 	return r, os.Remove(c.Path(fileRestoring))
 }
 
-// clearForRestore returns an error if the data directory is in use, and deletes the
-// files of an unfinished restore.
+// clearForRestore prepares the data directory by deleting anything left by an
+// unfinished restore, and ensuring that fileRestoring exists. It returns an
+// error if the directory has an identity or any other stores.
 func clearForRestore(c *config.Config) error {
 	if _, err := os.Stat(datadir.IdentityDir(c.Dir)); err == nil {
 		return fmt.Errorf("data directory %s already belongs to a member or a joining host: "+
@@ -96,7 +100,7 @@ func clearForRestore(c *config.Config) error {
 				return fmt.Errorf("%s exists: a backup can only be restored into an empty data directory", c.Path(name))
 			}
 		}
-		return files.WriteFile(c.Path(fileRestoring), nil) // from now on the next restore may delete these directories
+		return files.WriteFile(c.Path(fileRestoring), nil) // lets a later restore delete what we create
 	}
 	for _, name := range restoredDirs {
 		if err := os.RemoveAll(c.Path(name)); err != nil {
@@ -106,7 +110,7 @@ func clearForRestore(c *config.Config) error {
 	return nil
 }
 
-// restoredDirs are the directories that a restore creates.
+// restoredDirs lists the subdirectories that a restore creates.
 var restoredDirs = []string{datadir.DirState, datadir.DirContent, datadir.DirLog, "snapshots"}
 
 // restorer restores a backup into empty stores.
@@ -115,53 +119,53 @@ type restorer struct {
 	*datadir.Stores
 }
 
-// restoreStores reads the backup into the stores, and returns the first member of the
-// new boundary.
-func (rs *restorer) restoreStores(in io.Reader, o RestoreOrder, r *Restoration) (*boundary.Founder, error) {
+// restoreStores loads the backup into the stores, fills in r, and returns the
+// new cluster's first member.
+func (rs *restorer) restoreStores(in io.Reader, req RestoreRequest, r *Restoration) (*boundary.Founder, error) {
 	b, err := backup.NewReader(in)
 	if err != nil {
 		return nil, err
 	}
-	r.Of = b.Head
+	r.Backup = b.Header
 
 	rows := b.State()
 	if err := rs.FSM.ReadBackup(rows); err != nil {
 		return nil, fmt.Errorf("%w: %w", backup.ErrDamaged, err)
 	}
-	if _, err := io.Copy(io.Discard, rows); err != nil { // reads to the end of the rows, where the content begins
+	if _, err := io.Copy(io.Discard, rows); err != nil { // skip to the start of the content
 		return nil, err
 	}
 
-	if err := rs.restoreContents(b, o.Progress); err != nil {
+	if err := rs.restoreContents(b, req.Progress); err != nil {
 		return nil, err
 	}
 	if err := b.Close(); err != nil {
 		return nil, err
 	}
-	r.Counts = b.Tail.Counts
+	r.Counts = b.Trailer.Counts
 
-	if err := rs.checkRestored(b.Head); err != nil {
+	if err := rs.checkRestored(b.Header); err != nil {
 		return nil, err
 	}
-	rs.FSM.MergeShards(b.Head.WithoutSafetyNet)
-	return rs.foundRestored(o, r)
+	rs.FSM.MergeShards(b.Header.WithoutSafetyNet)
+	return rs.foundCluster(req, r)
 }
 
-// restoreContents stores all content of the backup on disk. It does not wait for the sync of each content before
-// it reads the next, because that would be slow.
-func (rs *restorer) restoreContents(b *backup.Reader, progress func(backup.Head, int64, int64)) error {
-	const pendingMax = 256 // contents that wait for the disk at the same time
-	pending := make(chan error, pendingMax)
-	var w *content.Writer // of the content that is being read; nil between two contents
-	open := 0             // contents that wait for the disk
+// restoreContents writes all the backup's content to the content store. Commits
+// are pipelined, because waiting for each blob to be synced would be slow.
+func (rs *restorer) restoreContents(b *backup.Reader, progress func(backup.Header, int64, int64)) error {
+	const maxPending = 256 // maximum number of commits in flight
+	pending := make(chan error, maxPending)
+	var w *content.Writer // writer for the current blob; nil between blobs
+	numPending := 0       // commits that we haven't waited for yet
 	wait := func() error {
-		open--
+		numPending--
 		return <-pending
 	}
 
-	// b.Contents calls take with each part of a content, and done at its end. whole is false if the backup has only a
-	// part of this content, which is then discarded.
-	take := func(c mail.Content, p []byte) (err error) {
+	// ReadContents calls write for each chunk of a blob, then done. If complete
+	// is false, the backup only has part of the blob, so we discard it.
+	write := func(c mail.Content, p []byte) (err error) {
 		if w == nil {
 			if w, err = rs.Content.Create(c.ID); err != nil {
 				return fmt.Errorf("restore content %s: %w", c.ID, err)
@@ -171,38 +175,38 @@ func (rs *restorer) restoreContents(b *backup.Reader, progress func(backup.Head,
 		return err
 	}
 
-	done := func(c mail.Content, whole bool) (err error) {
-		if err := take(c, nil); err != nil { // take was not called yet if the content is empty
+	done := func(c mail.Content, complete bool) (err error) {
+		if err := write(c, nil); err != nil { // create the writer if the blob is empty
 			return err
 		}
-		if !whole {
+		if !complete {
 			w.Abort()
 			w = nil
 			return nil
 		}
 
-		if open == pendingMax {
+		if numPending == maxPending {
 			err = wait()
 		}
-		open++
+		numPending++
 		w.Commit(c.NotAfter, func(err error) { pending <- err })
 		w = nil
 		if progress != nil {
-			progress(b.Head, b.Tail.Contents+1, b.Tail.Bytes+c.Size)
+			progress(b.Header, b.Trailer.Contents+1, b.Trailer.Bytes+c.Size)
 		}
 		return err
 	}
 
-	err := b.Contents(take, done)
-	for open > 0 {
+	err := b.ReadContents(write, done)
+	for numPending > 0 {
 		err = errors.Join(err, wait())
 	}
 	return err
 }
 
-// checkRestored returns an error if the restored state is not the one that the backup
-// describes.
-func (rs *restorer) checkRestored(h backup.Head) error {
+// checkRestored returns an error if the restored state doesn't match the
+// backup's header.
+func (rs *restorer) checkRestored(h backup.Header) error {
 	v := rs.FSM.View()
 	defer v.Close()
 	b, _ := v.Boundary()
@@ -215,25 +219,24 @@ func (rs *restorer) checkRestored(h backup.Head) error {
 	return nil
 }
 
-// foundRestored turns the restored state into that of a new boundary with this member
-// only. It creates an identity and a CA, and writes and applies the first log
-// entries.
-func (rs *restorer) foundRestored(o RestoreOrder, r *Restoration) (*boundary.Founder, error) {
+// foundCluster turns the restored state into a new single-member cluster. It
+// generates an identity and CA, then writes and applies the first log entries.
+func (rs *restorer) foundCluster(req RestoreRequest, r *Restoration) (*boundary.Founder, error) {
 	f, err := boundary.NewFounder(rs.config)
 	if err != nil {
 		return nil, err
 	}
 
-	// Refound is the command that gives the restored state its new boundary ID, CA and first member.
+	// The Refound command replaces the state's cluster ID, CA and membership.
 	refound := command.Refound{
 		Boundary: f.Identity.Boundary,
-		Name:     o.Name,
+		Name:     req.Name,
 		CA:       f.CA,
 		CAKey:    f.CAKey,
 		First:    f.Row,
-		Index:    r.Of.Index,
-		By:       o.By,
-		Reason:   o.Reason,
+		Index:    r.Backup.Index,
+		By:       req.By,
+		Reason:   req.Reason,
 		Nonce:    rand.Uint64(),
 	}
 
@@ -244,10 +247,10 @@ func (rs *restorer) foundRestored(o RestoreOrder, r *Restoration) (*boundary.Fou
 	if err := rs.OpenLog(); err != nil {
 		return nil, err
 	}
-	if err := rs.Log.Extend(r.Of.Index, r.Of.Term, logs); err != nil {
+	if err := rs.Log.Extend(r.Backup.Index, r.Backup.Term, logs); err != nil {
 		return nil, err
 	}
-	rs.FSM.Replay(rs.Entries(r.Of.Index+1, r.Of.Index+uint64(len(logs))))
+	rs.FSM.Replay(rs.Entries(r.Backup.Index+1, r.Backup.Index+uint64(len(logs))))
 
 	v := rs.FSM.View()
 	defer v.Close()
@@ -262,24 +265,24 @@ func (rs *restorer) foundRestored(o RestoreOrder, r *Restoration) (*boundary.Fou
 	return f, nil
 }
 
-// firstEntries returns the first log entries of the new boundary: a Raft
-// configuration with this member only, the messages whose content is missing in the
-// backup, and the Refound command.
+// firstEntries returns the new cluster's first log entries: a Raft
+// configuration containing only this member, commands that mark any content
+// missing from the backup as lost, and f. It also sets r.Unstored.
 func (rs *restorer) firstEntries(f command.Refound, r *Restoration) ([]*raft.Log, error) {
 	v := rs.FSM.View()
 	defer v.Close()
 	var missing []mail.ID
 	contents := rs.Content.Lookup()
-	for id, c := range v.MessageContents(mail.ID{}) {
+	for id, c := range v.Placements(mail.ID{}) {
 		if _, ok := contents.Stat(c.ID); !ok {
 			missing = append(missing, id)
 		}
 	}
 	r.Unstored = len(missing)
 
-	log := newSoleMemberLog(f.First, r.Of.Time)
-	for some := range slices.Chunk(missing, command.ContentLostMax) {
-		lost := command.ContentLost{IDs: some, By: f.By, Reason: "it was not in the backup"}
+	log := newSoleMemberLog(f.First, r.Backup.Time)
+	for batch := range slices.Chunk(missing, command.MaxContentLost) {
+		lost := command.ContentLost{IDs: batch, By: f.By, Reason: "it was not in the backup"}
 		if err := log.addCommand(command.KindContentLost, lost); err != nil {
 			return nil, err
 		}

@@ -20,37 +20,46 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Salvage rescues mail that exists only in a data directory that is out of use, for example because the
-// boundary was recovered without this member. It sends the undelivered messages to the boundary, if the boundary
-// has never received them, and each content that the boundary lacks. The directory is only read. The boundary
-// decides which messages are accepted, and accepts each message once. So a salvage can be interrupted and repeated.
+// Salvage rescues mail that exists only in an abandoned data directory, such as
+// that of a member that was left out of a recovery. It sends a running cluster
+// the undelivered messages that it never received, along with any content it's
+// missing.
+//
+// Call [OpenSalvage], then [Salvage.Find], then [Salvage.Send] for each
+// message. The directory is never modified. The cluster decides which messages
+// to accept and accepts each one only once, so an interrupted salvage can
+// safely be rerun.
 type Salvage struct {
-	archive  *datadir.Archive
-	boundary tables.Boundary
-	end      tables.Applied
-	terms    []tables.Term
-	messages []*tables.Message // the undelivered ones, the oldest first
+	archive   *datadir.Archive
+	boundary  tables.Boundary
+	lastEntry tables.Applied
+	terms     []tables.Term
+	messages  []*tables.Message // undelivered messages, oldest first
 }
 
-// SalvagedMessage describes a message in the directory.
+// SalvagedMessage describes a message in the salvaged directory, and the result
+// of sending it.
 type SalvagedMessage struct {
-	ID         mail.ID   `json:"id"` // in the data directory
+	ID         mail.ID   `json:"id"` // original queue ID
 	Accepted   mail.Time `json:"accepted"`
 	Sender     string    `json:"sender"`
-	Recipients []string  `json:"recipients"` // pending ones
+	Recipients []string  `json:"recipients"` // pending recipients only
 	Size       int64     `json:"size"`
-	Missing    bool      `json:"missing"`           // its content is not in the data directory
-	NewID      mail.ID   `json:"new_id,omitzero"`   // its new queue ID, when it was sent
-	Refused    string    `json:"refused,omitempty"` // why the boundary did not accept it
+	Missing    bool      `json:"missing"`           // the content isn't in the directory
+	NewID      mail.ID   `json:"new_id,omitzero"`   // queue ID assigned by the cluster; set by Send
+	Refused    string    `json:"refused,omitempty"` // why it couldn't be salvaged; set by Send
 
-	// ContentOnly means that the boundary knows the message, and lacks only its content.
+	// ContentOnly is set if the cluster already has the message and only needs
+	// its content.
 	ContentOnly bool `json:"content_only,omitempty"`
 
 	stranded api.StrandedMessage
 	row      *tables.Message
 }
 
-// OpenSalvage opens the data directory of a member that is not running.
+// OpenSalvage opens a stopped member's data directory and loads its undelivered
+// messages. The caller should check [Salvage.Damage], and must call
+// [Salvage.Close].
 func OpenSalvage(dir string, log hclog.Logger) (*Salvage, error) {
 	a, err := datadir.OpenArchive(dir, log)
 	if errors.Is(err, fs.ErrPermission) {
@@ -59,7 +68,7 @@ func OpenSalvage(dir string, log hclog.Logger) (*Salvage, error) {
 	if err != nil {
 		return nil, err
 	}
-	sv := &Salvage{archive: a, end: a.State.Applied()}
+	sv := &Salvage{archive: a, lastEntry: a.State.Applied()}
 	sv.boundary, _ = a.State.Boundary()
 	sv.terms = slices.Collect(a.State.Terms())
 	for m := range a.State.AllActive() {
@@ -71,33 +80,38 @@ func OpenSalvage(dir string, log hclog.Logger) (*Salvage, error) {
 	return sv, nil
 }
 
-// Close closes the directory.
+// Close closes and unlocks the directory.
 func (sv *Salvage) Close() { sv.archive.Close() }
 
-// Damage returns why the list of undelivered messages may be incomplete, or nil. The boundary takes the messages
-// that Find does not list for finished, and then refuses them from other directories too.
+// Damage returns an error if corruption may have left the list of undelivered
+// messages incomplete. Check it before calling [Salvage.Find]. The cluster
+// assumes that any message Find omits is finished, and will then reject it from
+// other directories too.
 func (sv *Salvage) Damage() error { return sv.archive.Damage }
 
-// End returns index, term and time of the last log entry in the directory.
-func (sv *Salvage) End() (index, term uint64, at mail.Time) {
-	return sv.end.Index, sv.end.Term, sv.end.Time
+// LastEntry returns the index, term and timestamp of the directory's last log entry.
+func (sv *Salvage) LastEntry() (index, term uint64, at mail.Time) {
+	return sv.lastEntry.Index, sv.lastEntry.Term, sv.lastEntry.Time
 }
 
-// isUndelivered reports whether a message must be sent. A message to large groups is expanded into several pieces.
-// If that was not complete, the whole message is sent, and its pieces are not.
+// isUndelivered reports whether m needs to be salvaged. Mail for large groups
+// is expanded into smaller messages called pieces. If the expansion didn't
+// finish, we salvage the original message and skip its pieces.
 func isUndelivered(m *tables.Message) bool {
 	switch m.Status {
 	case tables.StatusPiece:
 		return false
 	case tables.StatusExpanding:
-		// Abort is an operator's order to bounce or delete the message. Only a deleted one is left out.
+		// Skip it if an administrator asked to delete it, but not if they asked
+		// to bounce it.
 		return m.Abort == nil || m.Abort.Bounce
 	}
 	return len(pendingRecipients(m)) > 0
 }
 
-// pendingRecipients returns the positions of the pending recipients. It returns none if the
-// groups of the message are not expanded, because nothing was delivered then.
+// pendingRecipients returns the indexes of m's pending recipients. It returns
+// nil if m is still being expanded, in which case nothing has been delivered
+// and the original envelope applies.
 func pendingRecipients(m *tables.Message) (list []int) {
 	for i := range m.Recipients {
 		if m.Recipients[i].State == tables.Pending && m.Status != tables.StatusExpanding {
@@ -107,7 +121,8 @@ func pendingRecipients(m *tables.Message) (list []int) {
 	return list
 }
 
-// All returns all undelivered messages, the oldest first. The boundary may have received some.
+// All returns every undelivered message in the directory, oldest first. It
+// doesn't contact the cluster, which may already have some of them.
 func (sv *Salvage) All() (list []SalvagedMessage) {
 	for _, m := range sv.messages {
 		stranded := tables.Stranded{ID: m.ID, Recipients: pendingRecipients(m)}
@@ -116,14 +131,15 @@ func (sv *Salvage) All() (list []SalvagedMessage) {
 	return list
 }
 
-// Find returns the messages that the boundary of a running member has never received or whose content
-// it lacks, and the name of this boundary. Unless it is a dry run, they can be sent afterwards.
-func (sv *Salvage) Find(ctx context.Context, c *api.Client, o api.Order) (name string, list []SalvagedMessage, err error) {
-	order := api.SalvageOrder{
-		Order:    o,
-		Boundary: sv.boundary.Boundary,
-		Terms:    sv.terms,
-		End:      sv.end.Index,
+// Find queries a running member through c. It returns the cluster's name, and
+// the messages that the cluster never received or is missing the content for.
+// Unless change is a dry run, they can then be passed to [Salvage.Send].
+func (sv *Salvage) Find(ctx context.Context, c *api.Client, change api.ChangeRequest) (name string, list []SalvagedMessage, err error) {
+	req := api.SalvageRequest{
+		ChangeRequest: change,
+		Boundary:      sv.boundary.Boundary,
+		Terms:         sv.terms,
+		End:           sv.lastEntry.Index,
 	}
 
 	for _, m := range sv.messages {
@@ -131,40 +147,41 @@ func (sv *Salvage) Find(ctx context.Context, c *api.Client, o api.Order) (name s
 			Stranded: tables.Stranded{ID: m.ID, Recipients: pendingRecipients(m)},
 			Root:     m.ID.Index(),
 		}
-		// A piece, a notice or a repeated delivery was made from another message. Root is the oldest of their log
-		// indexes.
+		// Pieces, DSNs and resubmissions are derived from another message. Root
+		// is the lowest log index among the message and its sources.
 		for _, source := range []mail.ID{m.Parent, m.Origin} {
 			if !source.IsZero() {
 				e.Root = min(e.Root, source.Index())
 			}
 		}
-		order.Messages = append(order.Messages, e)
+		req.Messages = append(req.Messages, e)
 	}
 
-	var reply api.Salvage
-	if err := c.Post(ctx, "/v1/salvage", nil, order, &reply); err != nil {
+	var resp api.Salvage
+	if err := c.Post(ctx, "/v1/salvage", nil, req, &resp); err != nil {
 		return "", nil, err
 	}
 
-	for _, s := range reply.Messages {
-		m, _ := sv.archive.State.Message(s.ID) // the boundary replies only with messages of the order
+	for _, s := range resp.Messages {
+		m, _ := sv.archive.State.Message(s.ID) // the response only contains messages from our request
 		list = append(list, sv.describe(m, s))
 	}
-	return reply.Name, append(list, sv.findContents(reply.Absent)...), nil
+	return resp.Name, append(list, sv.findContents(resp.Absent)...), nil
 }
 
-// findContents returns the messages whose absent content is in the directory, the oldest first.
+// findContents takes the messages whose content the cluster is missing, and
+// returns the ones that this directory can supply, oldest first.
 func (sv *Salvage) findContents(absent map[mail.ID]mail.ContentID) (list []SalvagedMessage) {
 	if sv.archive.Content == nil {
 		return nil
 	}
 	for _, id := range slices.SortedFunc(maps.Keys(absent), mail.ID.Compare) {
-		c, isHere := sv.archive.Content.Stat(absent[id])
-		if !isHere {
+		c, isStored := sv.archive.Content.Stat(absent[id])
+		if !isStored {
 			continue
 		}
 		m, ok := sv.archive.State.Message(id)
-		if !ok || m.Content.ID != absent[id] { // content arrives before the log entry, and outlasts the message
+		if !ok || m.Content.ID != absent[id] { // content is stored before its log entry, and outlives the message
 			m = &tables.Message{ID: id, Content: c}
 		}
 		found := sv.describe(m, api.StrandedMessage{})
@@ -192,12 +209,13 @@ func (sv *Salvage) describe(m *tables.Message, s api.StrandedMessage) SalvagedMe
 	}
 }
 
-// newEnvelope returns the envelope for the recipients at the given positions. Their addresses are
-// those that the old boundary has found, so that the members of a group who have received the
-// message do not get it again.
+// newEnvelope returns m's envelope restricted to the recipients at the given
+// indexes, or with the original recipients if there are none. It uses the
+// addresses as resolved by the old cluster, so group members who already have
+// the message don't get a duplicate.
 func newEnvelope(m *tables.Message, recipients []int) mail.Envelope {
 	e := m.Envelope
-	e.Relay = true // the old boundary has allowed it
+	e.Relay = true // the old cluster already authorized it
 	if len(recipients) == 0 {
 		return e
 	}
@@ -205,13 +223,16 @@ func newEnvelope(m *tables.Message, recipients []int) mail.Envelope {
 	for _, i := range recipients {
 		r := &m.Recipients[i]
 		e.Recipients = append(e.Recipients, r.Address)
-		e.DSNParams = append(e.DSNParams, m.Asked(r))
+		e.DSNParams = append(e.DSNParams, m.RequestedDSN(r))
 	}
 	return e
 }
 
-// Send sends a message, or only its content, to a running member. If the content is damaged, or if the boundary
-// refuses the message for good, Refused is set. After an error, the command can be repeated.
+// Send uploads m, or just its content if m.ContentOnly is set, to a running
+// member. m must come from [Salvage.Find] and must not be Missing.
+//
+// If the content is corrupt or the cluster permanently rejects the message,
+// Send sets m.Refused and returns nil. It's safe to retry after an error.
 func (sv *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) error {
 	old := m.row
 	if err := sv.archive.Content.Verify(old.Content.ID); err != nil {
@@ -235,7 +256,7 @@ func (sv *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) 
 		Fields:   old.Fields,
 		Overlay:  old.Overlay,
 	}
-	if old.Suspension != nil { // it stays suspended
+	if old.Suspension != nil { // keep it suspended
 		s.Quarantine = cmp.Or(old.Suspension.Text, "suspended in the old data directory")
 	}
 
@@ -247,14 +268,15 @@ func (sv *Salvage) Send(ctx context.Context, c *api.Client, m *SalvagedMessage) 
 	return m.upload(ctx, c, api.PathSalvaged, io.MultiReader(bytes.NewReader(head), r))
 }
 
-// upload sends a request, and records the reply in m.
+// upload sends body to path, and records the new queue ID or a permanent
+// rejection in m.
 func (m *SalvagedMessage) upload(ctx context.Context, c *api.Client, path string, body io.Reader) error {
-	var reply api.Salvaged
-	err := c.Upload(ctx, path, body, &reply)
+	var resp api.Salvaged
+	err := c.Upload(ctx, path, body, &resp)
 	if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Code/100 == 5 {
 		m.Refused = problem.Text
 		return nil
 	}
-	m.NewID = reply.ID
+	m.NewID = resp.ID
 	return err
 }

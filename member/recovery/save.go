@@ -22,10 +22,10 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Saver writes backups of the boundary on a running member.
+// Saver writes backups of the cluster from a running member.
 type Saver struct {
-	Member  string // name
-	Version string // of this binary
+	Member  string // this member's name
+	Version string // mailraft version
 	State   *fsm.FSM
 	Content *content.Store
 	Replica *replica.Replica
@@ -33,16 +33,18 @@ type Saver struct {
 	Logger  hclog.Logger
 }
 
-// Save writes a backup: the state as this member has it now, and the content of all
-// its messages. Mail is accepted and delivered meanwhile. Content that this member
-// lacks is fetched from another member.
+// Save writes a backup to out, consisting of a snapshot of this member's state
+// and the content of its messages. The cluster keeps accepting and delivering
+// mail in the meantime. Content that isn't stored locally is fetched from
+// another member, or recorded as absent if that fails.
 //
-// With several shards, the backup has no Safety Net, because a restore begins with one member, whose disk has no
-// room for the mail of all shards.
+// If there are multiple shards, the backup excludes the Safety Net. A restore
+// starts with a single member, whose disk wouldn't have space for every shard's
+// mail.
 //
-// The content on this member is kept until the backup is written, even if its
-// messages expire meanwhile. Content that must be fetched may have expired on the
-// other members. It is left out and counted, because its messages have expired too.
+// Local content is pinned until Save returns, even if its messages expire.
+// Remote content isn't, so it may expire before we fetch it. In that case it's
+// omitted and counted as expired, since its messages have expired too.
 func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 	v, unpin := s.Repair.Pin()
 	defer unpin()
@@ -52,7 +54,7 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 	}
 
 	at := v.Applied()
-	head := backup.Head{
+	header := backup.Header{
 		Boundary:         b.Boundary,
 		Name:             b.Name,
 		Generation:       b.Generation,
@@ -64,23 +66,23 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 		WithoutSafetyNet: len(v.Settings().Shards()) > 1,
 	}
 
-	// Choose the messages and contents, and count the contents for the head, which is written first.
+	// Select the messages and content up front, because the header needs the totals.
 	messages, contents := v.Messages(mail.ID{}), v.Contents(mail.ContentID{})
 	placements := map[mail.ContentID]tables.Placement{}
-	if head.WithoutSafetyNet {
-		undelivered := map[mail.ContentID]mail.Content{} // several messages may share a content
-		messages, contents = findUndelivered(v), maps.Values(undelivered)
+	if header.WithoutSafetyNet {
+		undelivered := map[mail.ContentID]mail.Content{} // deduplicates content shared by several messages
+		messages, contents = undeliveredMessages(v), maps.Values(undelivered)
 		for m := range messages {
 			undelivered[m.Content.ID] = m.Content
 			placements[m.Content.ID] = m.Placement()
 		}
 	}
 	for c := range contents {
-		head.Contents++
-		head.Bytes += c.Size
+		header.Contents++
+		header.Bytes += c.Size
 	}
 
-	w := backup.NewWriter(out, head)
+	w := backup.NewWriter(out, header)
 	rows := bufio.NewWriterSize(w, 256<<10)
 	if err := errors.Join(fsm.WriteBackup(v.Tables, rows), rows.Flush()); err != nil {
 		return err
@@ -90,8 +92,8 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		if p, isKnown := placements[c.ID]; isKnown && !s.isInReach(p) {
-			w.Absent(c.ID)
+		if p, isKnown := placements[c.ID]; isKnown && !s.isReachable(p) {
+			w.RecordAbsent(c.ID)
 		} else if err := s.saveContent(ctx, w, c); err != nil {
 			return err
 		}
@@ -103,41 +105,43 @@ func (s *Saver) Save(ctx context.Context, out io.Writer) error {
 	return w.Close(countMessages(v, messages))
 }
 
-// findUndelivered returns the messages that must not expire in the Safety Net. Besides the queue, these are
-// messages that a mailbox still lacks, or whose sender must still get a notice.
-// A restore keeps the same messages, see fsm.MergeShards.
-func findUndelivered(v *tables.View) iter.Seq[*tables.Message] {
+// undeliveredMessages returns the messages that can't be purged from the Safety
+// Net yet. Besides queued mail, that includes messages that a mailbox is still
+// missing or that still need a DSN. A restore keeps the same set; see
+// fsm.MergeShards.
+func undeliveredMessages(v *tables.View) iter.Seq[*tables.Message] {
 	requests := slices.Collect(v.OpenRequests())
 	return func(yield func(*tables.Message) bool) {
 		for m := range v.Messages(mail.ID{}) {
-			if _, isKept := safetynet.WhyKept(v.Tables, m, requests); isKept && !yield(m) {
+			if _, isKept := safetynet.KeepReason(v.Tables, m, requests); isKept && !yield(m) {
 				return
 			}
 		}
 	}
 }
 
-// isInReach reports whether a content is on this disk, or is kept by a connected member. If the hosts of a whole shard
-// are off, an attempt to fetch would wait for each of them, again for each message.
-func (s *Saver) isInReach(p tables.Placement) bool {
-	_, isHere := s.Content.Stat(p.ID)
-	return isHere || slices.ContainsFunc(s.Replica.Stats().Peers, func(peer replica.PeerStats) bool {
+// isReachable reports whether the content is on this disk or should be on a
+// connected member. Without this check, if a whole shard were down, we'd wait
+// for each of its hosts to time out for every message.
+func (s *Saver) isReachable(p tables.Placement) bool {
+	_, isLocal := s.Content.Stat(p.ID)
+	return isLocal || slices.ContainsFunc(s.Replica.Stats().Peers, func(peer replica.PeerStats) bool {
 		m := s.State.Settings().Member(peer.ID)
-		return peer.Connected && m != nil && p.KeptBy(m)
+		return peer.Connected && m != nil && p.MustBeStoredBy(m)
 	})
 }
 
-// saveTries is how often to try to read a content. If it is damaged here, the
-// second try fetches it from another member.
-const saveTries = 2
+// maxReadAttempts allows for one retry, which fetches the content from another
+// member if the local copy is corrupt.
+const maxReadAttempts = 2
 
-// saveContent writes one content to the backup, or records that it is missing. It
-// returns an error only if the backup cannot be written.
+// saveContent writes c to the backup, or records it as absent or expired. It
+// only returns an error if the backup can't be written.
 func (s *Saver) saveContent(ctx context.Context, w *backup.Writer, c mail.Content) error {
-	for range saveTries {
+	for range maxReadAttempts {
 		r, err := s.openForBackup(ctx, c)
 		if err == nil {
-			err = w.Content(c, r)
+			err = w.WriteContent(c, r)
 			_ = r.Close()
 		}
 		switch {
@@ -151,29 +155,30 @@ func (s *Saver) saveContent(ctx context.Context, w *backup.Writer, c mail.Conten
 		s.Logger.Debug("cannot read content for the backup", "content", c.ID.String(), "error", err)
 	}
 
-	// All attempts have failed. That is a loss only if a message still needs the content.
+	// We couldn't read it, but that only counts as a loss if a message still
+	// references it.
 	v := s.State.View()
 	defer v.Close()
-	if _, wanted := v.HasContent(c.ID); wanted {
+	if _, wanted := v.LookupContent(c.ID); wanted {
 		s.Logger.Warn("content omitted from the backup because no running member has it", "content", c.ID.String())
-		w.Absent(c.ID)
+		w.RecordAbsent(c.ID)
 	} else {
-		w.Expired()
+		w.RecordExpired()
 	}
 	return w.Err()
 }
 
-// saveFetchTime limits how long fetching one content for a backup may take.
-const saveFetchTime = time.Minute
+// fetchTimeout limits the time to fetch one blob from another member.
+const fetchTimeout = time.Minute
 
-// openForBackup opens a content, or fetches it first. The content may belong to a
-// message that has expired since the backup began.
+// openForBackup opens c, first fetching it from another member if necessary.
+// Its message may have expired since the backup started.
 func (s *Saver) openForBackup(ctx context.Context, c mail.Content) (io.ReadCloser, error) {
 	r, err := s.Content.Open(c.ID)
 	if !errors.Is(err, replica.ErrNotFound) {
 		return r, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, saveFetchTime)
+	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	if err := s.Replica.Pull(ctx, c); err != nil {
 		return nil, err
@@ -181,19 +186,19 @@ func (s *Saver) openForBackup(ctx context.Context, c mail.Content) (io.ReadClose
 	return s.Content.Open(c.ID)
 }
 
-// countMessages counts the messages of a backup for its summary.
+// countMessages computes the statistics for the backup's trailer.
 func countMessages(v *tables.View, messages iter.Seq[*tables.Message]) backup.Counts {
 	var c backup.Counts
-	all := map[string]*backup.Database{}
-	of := func(name string) *backup.Database {
-		if all[name] == nil {
-			all[name] = &backup.Database{Name: name}
+	databases := map[string]*backup.Database{}
+	database := func(name string) *backup.Database {
+		if databases[name] == nil {
+			databases[name] = &backup.Database{Name: name}
 		}
-		return all[name]
+		return databases[name]
 	}
 
 	for d := range v.Databases() {
-		of(d.Name)
+		database(d.Name)
 	}
 
 	for m := range messages {
@@ -212,13 +217,13 @@ func countMessages(v *tables.View, messages iter.Seq[*tables.Message]) backup.Co
 		}
 		for i := range m.Recipients {
 			if r := &m.Recipients[i]; r.Database != "" {
-				countRecipient(of(r.Database), r, m.Content.Size)
+				countRecipient(database(r.Database), r, m.Content.Size)
 			}
 		}
 	}
 
-	for _, name := range slices.Sorted(maps.Keys(all)) {
-		c.Databases = append(c.Databases, *all[name])
+	for _, name := range slices.Sorted(maps.Keys(databases)) {
+		c.Databases = append(c.Databases, *databases[name])
 	}
 	return c
 }

@@ -8,11 +8,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// soleMemberLog contains the log entries with which one member becomes the only member of a boundary: a Raft
-// configuration with this member only, and commands. Recover and Restore have no quorum that could commit these
-// entries, so they build them here, and write them directly to the log in one transaction.
+// soleMemberLog builds the log entries that make one member the cluster's only
+// member: a Raft configuration followed by commands. Recover and Restore have
+// no quorum to commit these entries, so they write them directly to the log in
+// one transaction.
 type soleMemberLog struct {
-	at   mail.Time // state machine time of all commands
+	at   mail.Time // state machine timestamp for all commands
 	logs []*raft.Log
 }
 
@@ -27,7 +28,7 @@ func (l *soleMemberLog) addCommand(k command.Kind, body any) error {
 	if err != nil {
 		return err
 	}
-	command.Stamp(e, l.at) // sets the time, as the leader does for other commands
+	command.SetTimestamp(e, l.at) // normally done by the leader
 	l.logs = append(l.logs, &raft.Log{Type: raft.LogCommand, Data: e})
 	return nil
 }

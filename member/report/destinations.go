@@ -18,14 +18,17 @@ import (
 	"mailraft/member/queue"
 )
 
-// Outflows returns the destinations to which this member delivers at present, and those that accept no
-// mail from it, sorted by name. The status shows them as the flow of mail out of the boundary.
+// Outflows summarizes this member's outgoing mail for the status display. It
+// returns the destinations that are currently receiving mail or having trouble,
+// sorted by queue. dnsFailingSince is zero unless all DNS resolvers are
+// failing.
 //
-// Domains that are found by MX records count as one destination. Some of them are always down, which is not
-// the operator's problem. So this destination is down only if no DNS resolver answers.
+// A destination is down if the latest attempts to reach it failed, and slow if
+// its server responds but defers all mail.
 //
-// Any other destination is down if the last attempts to reach it have failed (Failures). It is slow if its server
-// answers, but defers all mail (Refusing, the time since when it does).
+// All MX domains are combined into one entry. Some remote domains are always
+// down, and the operator can't fix that, so this entry is only marked down when
+// no DNS resolver is responding.
 func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Time) []api.Outflow {
 	flows := map[mail.QueueKey]api.Outflow{}
 	for _, d := range destinations {
@@ -37,13 +40,13 @@ func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Tim
 		f := flows[queue]
 		f.Queue = queue
 		f.Rate += d.PerSecond
-		switch byMX := queue != d.Key; { // FlowQueue renames only the queues of MX domains
+		switch byMX := queue != d.Key; { // FlowQueue only changes the keys of MX domains
 		case byMX && !dnsFailingSince.IsZero() && d.Failures > 0:
 			f.State, f.Note = api.FlowDown, "no DNS resolver is responding"
 		case byMX:
 		case d.Failures > 0:
 			f.State, f.Note = api.FlowDown, d.Reply.String()
-		case d.Refusing != 0:
+		case d.DeferringSince != 0:
 			f.State, f.Note = api.FlowSlow, d.Reply.String()
 		}
 
@@ -55,9 +58,13 @@ func Outflows(destinations []deliver.DestinationStatus, dnsFailingSince time.Tim
 	return slices.SortedFunc(maps.Values(flows), func(a, b api.Outflow) int { return cmp.Compare(a.Queue, b.Queue) })
 }
 
-// SplitDetours returns the destinations to which this member delivers by itself, and a notice for each reason why
-// other members deliver its mail. That mail flows, so its destinations must not be shown as down.
-// Deliveries to a database that hang get a notice, too, because they fail only after minutes.
+// SplitDetours filters out the destinations whose mail is being detoured
+// through other members. That mail is still flowing, so they shouldn't be shown
+// as down.
+//
+// It also returns status notices for each detour, for a restart loop, and for
+// stalled deliveries to a database, which would otherwise take minutes to show
+// up as failures.
 func SplitDetours(q *queue.Queue, all []deliver.DestinationStatus) (own []deliver.DestinationStatus, notices []string) {
 	if q.KeepsRestarting() {
 		notices = append(notices, "keeps restarting during deliveries, so other members are delivering its mail where possible; "+
@@ -77,13 +84,14 @@ func SplitDetours(q *queue.Queue, all []deliver.DestinationStatus) (own []delive
 	return own, notices
 }
 
-// failingDomainsMin is the number of domains without reachable DNS records from which status
-// reports a problem. There are always some domains whose DNS is broken.
-const failingDomainsMin = 5
+// minFailingDomains is how many MX domains must be failing before we report a
+// DNS problem. A few domains always have broken DNS.
+const minFailingDomains = 5
 
-// UnusableDestinations returns the next hops and databases that accept no mail
-// although this member has mail for them. Domains whose MX records cannot be found
-// are reported as one entry, and only if all DNS queries fail.
+// UnusableDestinations returns the next hops and databases that this member has
+// mail for, but that are unreachable or deferring everything. MX domains are
+// combined into one entry, which is only included if DNS is down
+// (dnsFailingSince is nonzero) and at least minFailingDomains are affected.
 func UnusableDestinations(
 	state *fsm.FSM, self mail.MemberID, destinations []deliver.DestinationStatus, dnsFailingSince time.Time,
 ) (list []api.UnusableDestination) {
@@ -91,10 +99,11 @@ func UnusableDestinations(
 	defer v.Close()
 	domains := 0
 	for _, d := range destinations {
-		// since is when the trouble began: the first deferral of all mail, or the first failure if that was earlier.
-		since := d.Refusing
-		if d.Failures > 0 && (since == 0 || d.Since < since) {
-			since = d.Since
+		// The problem started with the first failure or when the server began
+		// deferring all mail, whichever was earlier.
+		since := d.DeferringSince
+		if d.Failures > 0 && (since == 0 || d.FailingSince < since) {
+			since = d.FailingSince
 		}
 		byMX := strings.HasPrefix(d.Key.NextHop(), directory.MX+":")
 		isOurProblem := since != 0 && (!byMX || !dnsFailingSince.IsZero())
@@ -111,7 +120,7 @@ func UnusableDestinations(
 			})
 		}
 	}
-	if domains >= failingDomainsMin {
+	if domains >= minFailingDomains {
 		list = append(list, api.UnusableDestination{
 			Name:  fmt.Sprintf("%d domains (no DNS resolver is responding)", domains),
 			Since: mail.At(dnsFailingSince),
@@ -120,7 +129,8 @@ func UnusableDestinations(
 	return list
 }
 
-// destinationName returns the next hop or the database of a queue. Other queues keep their keys.
+// destinationName returns a queue's display name: its next hop or database if
+// it has one, and otherwise its key.
 func destinationName(key mail.QueueKey) string {
 	if key.Kind() == mail.QueueRelay || key.Kind() == mail.QueueDatabase {
 		return key.Name()
@@ -128,7 +138,7 @@ func destinationName(key mail.QueueKey) string {
 	return string(key)
 }
 
-// hasMail reports whether a member has mail for a destination.
+// hasMail reports whether the member primary has any mail in the given queue.
 func hasMail(v *tables.View, primary mail.MemberID, key mail.QueueKey) bool {
 	for range v.Due(primary, key) {
 		return true

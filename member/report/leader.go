@@ -9,16 +9,17 @@ import (
 	"slices"
 )
 
-// LeaderView returns the part of the status that only the leader knows. The leader decides about failovers, so
-// it knows which databases cannot fail over. It receives the heartbeats of all members, so it knows how far each
-// member has applied the log, and how much its clock differs.
+// LeaderView returns the part of the cluster status that only the leader knows.
+// This includes the databases that can't fail over and, from the heartbeats,
+// each member's log progress and clock offset.
 func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
-	// The time in the log is trusted if the clocks of a majority agree. ahead is how far it is ahead of these clocks.
-	ahead, trusted := node.Trusted()
+	// Log time is trusted if a majority of the members' clocks agree. ahead is
+	// how far log time is ahead of those clocks, and may be negative.
+	ahead, trusted := node.ClockOffset()
 	lv := api.LeaderView{TimeTrusted: trusted, TimeAhead: mail.DurationOf(max(ahead, 0))}
 	lv.TimeBehind = mail.DurationOf(max(-ahead, 0))
 
-	for _, x := range manager.Stuck() { // databases whose active copy is dead, and that cannot be activated elsewhere
+	for _, x := range manager.Stuck() { // the active copy is down, and no other copy can be activated
 		lv.Stuck = append(lv.Stuck, api.StuckDatabase{
 			Database:          x.Database,
 			Reason:            x.Reason + mail.Prefix(": ", x.Text),
@@ -27,7 +28,8 @@ func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
 		})
 	}
 
-	// A suspicion means that the active mailbox server of a database answers, but seems to store no mail.
+	// A database is under suspicion if its active server responds but doesn't
+	// seem to be storing mail.
 	lv.Suspicions = map[string]api.Suspicion{}
 	for database, x := range manager.Suspicions() {
 		lv.Suspicions[database] = api.Suspicion(x)
@@ -41,7 +43,7 @@ func LeaderView(node *cluster.Node, manager *resubmit.Manager) api.LeaderView {
 		if r.LastLease != 0 {
 			p.LastLease = mail.DurationOf(now - r.LastLease)
 		}
-		memberClock := r.Wall.Add(now - r.At) // advanced by the time since the heartbeat
+		memberClock := r.Wall.Add(now - r.At) // extrapolated from the last heartbeat
 		offset := memberClock.Sub(cluster.WallNow())
 		p.ClockOffset = mail.DurationOf(offset.Abs())
 		lv.Progress = append(lv.Progress, p)

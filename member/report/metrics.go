@@ -10,7 +10,8 @@ import (
 	"mailraft/store/content"
 )
 
-// WriteDeliveryMetrics writes what became of delivery attempts and of submissions.
+// WriteDeliveryMetrics writes the metrics for delivery results, DSNs and
+// withdrawn submissions.
 func WriteDeliveryMetrics(w metric.Writer, d deliver.Counts, q *queue.Queue) {
 	results := map[string]uint64{
 		"delivered": d.Delivered,
@@ -25,7 +26,7 @@ func WriteDeliveryMetrics(w metric.Writer, d deliver.Counts, q *queue.Queue) {
 
 	w.Counter("duplicates_suppressed_total", "Deliveries skipped because the mailbox already had the message.",
 		float64(d.Duplicates))
-	for encrypted, n := range map[string]uint64{"yes": d.Encrypted, "no": d.Clear} {
+	for encrypted, n := range map[string]uint64{"yes": d.Encrypted, "no": d.Plaintext} {
 		w.Counter("delivery_encrypted_total", "Recipients delivered to a server, by whether the connection was encrypted.",
 			float64(n), "encrypted", encrypted)
 	}
@@ -33,7 +34,7 @@ func WriteDeliveryMetrics(w metric.Writer, d deliver.Counts, q *queue.Queue) {
 		"Deliveries that received no reply after the end of data and may be duplicated.",
 		float64(d.Uncertain))
 	w.Counter("delivery_aborted_total", "Deliveries aborted because the member lost its lease.", float64(d.Aborted))
-	w.Counter("dsn_total", "Delivery status notifications generated for failures, delays and successes.", float64(d.Notices))
+	w.Counter("dsn_total", "Delivery status notifications generated for failures, delays and successes.", float64(d.DSNs))
 
 	all, late := q.Withdrawals()
 	w.Counter("withdrawals_total", "Submissions deferred with a 4xx reply because the outcome was not known in time.", float64(all))
@@ -42,17 +43,18 @@ func WriteDeliveryMetrics(w metric.Writer, d deliver.Counts, q *queue.Queue) {
 		float64(late))
 }
 
-// WriteContentMetrics writes how the content of messages is stored, sent to other members, and repaired.
+// WriteContentMetrics writes the metrics for content storage, replication,
+// scrubbing and repair.
 func WriteContentMetrics(w metric.Writer, s content.Stats, r replica.Stats, repairer *repair.Repairer) {
 	w.Counter("content_syncs_total", "Content segment syncs.", float64(s.Syncs))
 	w.Counter("content_records_total", "Records written to content segments.", float64(s.Records))
 	w.Counter("content_written_bytes_total", "Bytes written to content segments.", float64(s.Written))
-	w.Counter("content_damages_total", "Corrupt regions found in content segments.", float64(s.Damages))
+	w.Counter("content_damages_total", "Corrupt regions found in content segments.", float64(s.Corruptions))
 
 	w.Counter("replica_sent_bytes_total", "Bytes of message content sent to other members.", float64(r.SentBytes))
 	w.Counter("replica_received_bytes_total", "Bytes of message content received from other members.", float64(r.ReceivedBytes))
 	w.Counter("replica_left_out_total", "Uploads that continued without a failed or slow member.",
-		float64(r.LeftOut))
+		float64(r.Dropped))
 	w.Counter("replica_pulls_total", "Content blobs fetched from other members.", float64(r.Pulls))
 	for _, p := range r.Peers {
 		w.Gauge("replica_queued_bytes", "Bytes of content queued for sending, by member.",
@@ -77,7 +79,7 @@ func WriteContentMetrics(w metric.Writer, s content.Stats, r replica.Stats, repa
 	w.Counter("content_repaired_total", "Corrupt content blobs repaired from another member.", float64(f.Repaired))
 }
 
-// WriteMilterMetrics writes the decisions and the state of each mail filter.
+// WriteMilterMetrics writes each milter's verdict counts, timing and connection state.
 func WriteMilterMetrics(w metric.Writer, milters []*milter.Filter) {
 	for _, f := range milters {
 		s := f.State()
@@ -88,8 +90,8 @@ func WriteMilterMetrics(w metric.Writer, milters []*milter.Filter) {
 				float64(n), "milter", s.Name, "verdict", verdict)
 		}
 		w.Counter("milter_messages_total", "Messages checked by a milter.", float64(s.Messages), "milter", s.Name)
-		w.Counter("milter_seconds_total", "Time spent waiting for a milter.", s.Took.Seconds(), "milter", s.Name)
-		w.Gauge("milter_away", "1 if a milter is unreachable.", metric.Bool(s.Away), "milter", s.Name)
+		w.Counter("milter_seconds_total", "Time spent waiting for a milter.", s.WaitTime.Seconds(), "milter", s.Name)
+		w.Gauge("milter_away", "1 if a milter is unreachable.", metric.Bool(s.Unavailable), "milter", s.Name)
 		w.Gauge("milter_connections", "Open connections to a milter.", float64(s.Open), "milter", s.Name)
 	}
 }

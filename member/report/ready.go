@@ -17,9 +17,12 @@ import (
 	"mailraft/smtpd/milter"
 )
 
-// Checks returns the conditions under which this member accepts mail. /readyz shows them to load balancers
-// and operators. A check that fails has a reason, and a command with which the operator can continue.
-// A witness passes them while it can vote and stand in for a member.
+// Checks evaluates the readiness checks that this member must pass to accept
+// mail. They're served at /readyz for load balancers and operators. Each failed
+// check includes a reason and a suggested command to run.
+//
+// A witness doesn't accept mail, but passes as long as it can vote and act as a
+// stand-in.
 func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.Check {
 	v := q.State.View()
 	defer v.Close()
@@ -38,11 +41,11 @@ func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.
 			Reason:  fmt.Sprintf("%d of %d voters (min-voters) have joined", len(b.Voters), v.Params().MinVoters),
 			Command: "mailraft boundary token",
 		},
-		{Name: api.CheckMember, OK: self.Up, Reason: "the cluster has marked this member as down", Command: listMembers},
+		{Name: api.CheckMember, OK: self.Up, Reason: "the cluster has marked this member as down", Command: listMembersCommand},
 		{
 			Name:    api.CheckDisk,
 			OK:      free == api.DiskUnknown || free >= cfg.Disk.MinBytes,
-			Reason:  fmt.Sprintf("only %d bytes are free in %s (space-min is %s)", free, cfg.Dir, cfg.Disk.SpaceMin),
+			Reason:  fmt.Sprintf("only %d bytes are free in %s (space-min is %s)", free, cfg.Dir, cfg.Disk.MinSpace),
 			Command: mail.ShellCommand("df -h", cfg.Dir),
 		},
 		{
@@ -56,45 +59,47 @@ func Checks(cfg *config.Config, q *queue.Queue, greeter *peering.Greeter) []api.
 			Name:    api.CheckInService,
 			OK:      !q.Stopping() && !self.Draining,
 			Reason:  "it is being drained or shut down",
-			Command: listMembers,
+			Command: listMembersCommand,
 		},
-		{Name: api.CheckVoter, OK: settings.Voter(q.Self), Reason: "this member is not a voter yet", Command: listMembers},
+		{Name: api.CheckVoter, OK: settings.IsVoter(q.Self), Reason: "this member is not a voter yet", Command: listMembersCommand},
 		{
 			Name: api.CheckShadow,
 			OK:   canBeShadowed(settings, q.Self) || self.Witness,
 			Reason: fmt.Sprintf("no other member can store its messages (shadow-message-preference is %s)",
 				settings.Params.ShadowMessagePreference),
-			Command: listMembers,
+			Command: listMembersCommand,
 		},
 		{
 			Name:    api.CheckHolders,
-			OK:      self.Witness || !q.Replica.LacksRoom(),
+			OK:      self.Witness || !q.Replica.PeersOutOfSpace(),
 			Reason:  "the other members that could store its messages are down or full",
-			Command: listMembers,
+			Command: listMembersCommand,
 		},
 	}
 
 	for i, c := range checks {
-		if c.OK { // the other fields describe a failure
+		if c.OK { // clear the fields that only apply to failures
 			checks[i] = api.Check{Name: c.Name, OK: true}
 		}
 	}
 	return checks
 }
 
-const listMembers = "mailraft boundary members"
+const listMembersCommand = "mailraft boundary members"
 
-// checkQuorum checks that this member has a lease, which proves recent contact with a majority. It finds the
-// most likely reason if the member has none.
+// checkQuorum checks that this member has a valid lease, which proves recent
+// contact with a quorum. The result includes the most likely reason for a
+// failure.
 func checkQuorum(lease queue.Lease, greeter *peering.Greeter) api.Check {
 	c := api.Check{
 		Name:    api.CheckQuorum,
 		OK:      lease.Valid(),
 		Reason:  "no lease: this member cannot reach a quorum or has fallen behind",
-		Command: listMembers,
+		Command: listMembersCommand,
 	}
-	// The greeter knows whether this member waits for an operator, or has an older disk and may not vote yet.
-	if why, waits := greeter.Limits(); waits {
+	// The greeter may have a more specific reason: this member could be waiting
+	// for an operator, or be unable to vote because its disk was rolled back.
+	if why, needsOperator := greeter.Restriction(); needsOperator {
 		c.Reason, c.Command = why, "mailraft boundary reinstate --help"
 	} else if why != "" {
 		c.Reason = "it will not vote until it has caught up: " + why
@@ -102,16 +107,19 @@ func checkQuorum(lease queue.Lease, greeter *peering.Greeter) api.Check {
 	return c
 }
 
-// canBeShadowed reports whether the messages of a member can have a shadow server, or need none. They need none if
-// shadow servers are switched off, or if the operator accepts mail that has none.
+// canBeShadowed reports whether some member can be the shadow server for
+// primary's messages. It also returns true if the parameters don't require a
+// shadow server.
 func canBeShadowed(s *tables.Settings, primary mail.MemberID) bool {
 	return !s.Params.RequiresShadow() ||
 		slices.ContainsFunc(s.Members, func(m tables.Member) bool { return s.CanShadow(&m, primary) })
 }
 
-// FindRefusal returns why this member accepts no mail, or nil. A member that is ready may
-// still refuse all mail, for example because a mail filter does not answer.
-func FindRefusal(checks []api.Check, milters []api.Milter, ports *ingress.Ports, q *queue.Queue, diskDelay time.Duration) *api.Check {
+// RejectionReason returns the first reason that this member can't accept any
+// mail, or nil if it can. Besides the readiness checks, it considers problems
+// that affect a ready member, such as an unresponsive milter or a hung disk.
+// diskLatency is the current write latency.
+func RejectionReason(checks []api.Check, milters []api.Milter, ports *ingress.Ports, q *queue.Queue, diskLatency time.Duration) *api.Check {
 	for _, c := range checks {
 		if !c.OK {
 			return &api.Check{Name: c.Name, Reason: c.Reason, Resource: c.Resource}
@@ -127,24 +135,26 @@ func FindRefusal(checks []api.Check, milters []api.Milter, ports *ingress.Ports,
 	if why, _ := ports.Closed(); why != "" {
 		return &api.Check{Reason: why}
 	}
-	if diskDelay >= limit.HangTime {
+	if diskLatency >= limit.HangThreshold {
 		return &api.Check{Reason: "its disk is not responding"}
 	}
-	if reason, refusesAll := q.Refusal(); refusesAll {
+	if reason, defersAll := q.DeferralReason(); defersAll {
 		return &api.Check{Reason: reason}
 	}
 	return nil
 }
 
-// slowWrite is the time for a write from which a disk is reported as slow.
-const slowWrite = 2 * time.Second
+// slowWriteThreshold is the write latency at which a disk is reported as slow.
+const slowWriteThreshold = 2 * time.Second
 
-// FindHandicaps returns notices about a member that accepts mail only slowly or in part.
-func FindHandicaps(q *queue.Queue, diskDelay time.Duration) (notices []string) {
-	if diskDelay >= slowWrite {
-		notices = append(notices, "its disk is slow: writes are taking "+mail.FormatDuration(diskDelay.Round(time.Second)))
+// DegradationNotices returns status notices if this member's disk is slow, or
+// if it's deferring most mail but still accepting some. diskLatency is the
+// current write latency.
+func DegradationNotices(q *queue.Queue, diskLatency time.Duration) (notices []string) {
+	if diskLatency >= slowWriteThreshold {
+		notices = append(notices, "its disk is slow: writes are taking "+mail.FormatDuration(diskLatency.Round(time.Second)))
 	}
-	if reason, refusesAll := q.Refusal(); reason != "" && !refusesAll {
+	if reason, defersAll := q.DeferralReason(); reason != "" && !defersAll {
 		notices = append(notices, reason)
 	}
 	return notices

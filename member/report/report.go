@@ -1,8 +1,12 @@
-// Package report describes a running member to operators. It turns what the parts of the member know into
-// documents of the admin API, and into metrics. It only reads.
+// Package report converts a running member's internal state into admin API
+// documents and metrics. It consists of independent functions that never modify
+// the member.
 //
-// Each member sends such a report to the member that was asked for the status of the boundary. There,
-// package admin/status judges all reports together.
+// When an operator requests the cluster's status, every member builds a report
+// from these functions and sends it to the member handling the request. Package
+// admin/status then evaluates the reports together.
+//
+// Start with [Checks], which defines when a member is ready to accept mail.
 package report
 
 import (
@@ -21,15 +25,16 @@ import (
 	"path/filepath"
 )
 
-// Certificates returns from when and until when the certificates of the SMTP listeners are valid.
+// Certificates returns the validity period of each certificate used by the SMTP
+// listeners.
 func Certificates(c *ingress.Certificates) (list []api.Certificate) {
-	for _, l := range c.Lives() {
+	for _, l := range c.Validities() {
 		list = append(list, api.Certificate{File: l.File, NotBefore: mail.At(l.From), NotAfter: mail.At(l.Until)})
 	}
 	return list
 }
 
-// Pressure converts back pressure for the admin API.
+// Pressure converts back pressure readings to their admin API form.
 func Pressure(p resubmit.Pressure) api.Pressure {
 	v := api.Pressure{Level: p.Level.String()}
 	for _, r := range p.Resources {
@@ -46,7 +51,7 @@ func Pressure(p resubmit.Pressure) api.Pressure {
 	return v
 }
 
-// Milters returns the state of the milters for the admin API.
+// Milters returns each milter's current state in its admin API form.
 func Milters(milters []*milter.Filter) (views []api.Milter) {
 	for _, f := range milters {
 		s := f.State()
@@ -54,12 +59,12 @@ func Milters(milters []*milter.Filter) (views []api.Milter) {
 			Name:        s.Name,
 			Address:     s.Address,
 			WhenAway:    s.WhenAway.String(),
-			Away:        s.Away,
+			Away:        s.Unavailable,
 			Error:       s.Error,
 			Connections: s.Open,
 			Verdicts:    s.Verdicts,
 		}
-		if s.Away {
+		if s.Unavailable {
 			v.AwayFor = mail.DurationOf(time.Since(s.Since))
 		}
 		views = append(views, v)
@@ -67,7 +72,8 @@ func Milters(milters []*milter.Filter) (views []api.Milter) {
 	return views
 }
 
-// Shortages describes the shared resources that clients have used up.
+// Shortages returns a description of each connection limit that has been
+// exhausted, including a hint for the operator.
 func Shortages(server *smtpd.Server, clusterPort *port.Port, d *deliver.Deliverer) (list []string) {
 	add := func(name string, shortage limit.Shortage) {
 		if text := shortage.String(); text != "" {
@@ -82,7 +88,8 @@ func Shortages(server *smtpd.Server, clusterPort *port.Port, d *deliver.Delivere
 	return list
 }
 
-// RaftRole converts the name that package raft gives to the state of a node.
+// RaftRole converts a node state name from package raft to its admin API form.
+// Unknown states are reported as follower.
 func RaftRole(raftState string) api.RaftRole {
 	switch raftState {
 	case "Leader":
@@ -95,7 +102,8 @@ func RaftRole(raftState string) api.RaftRole {
 	return api.RaftFollower
 }
 
-// DiskTotal returns the size of a file system in bytes, or api.DiskUnknown.
+// DiskTotal returns the size in bytes of the file system containing dir, or
+// api.DiskUnknown on error.
 func DiskTotal(dir string) int64 {
 	var s unix.Statfs_t
 	if err := unix.Statfs(filepath.Clean(dir), &s); err != nil {

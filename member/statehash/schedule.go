@@ -14,34 +14,42 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// A bug, or a release that applies an entry differently, gives members different states without any error. So each
-// member puts a mark into the log when it needs a new hash. All members hash their state at every mark, and report their
-// latest hashes, which package admin/status compares. No member waits for another, however large the state is.
+// This file schedules routine state comparisons. A bug, or a release that
+// applies an entry differently, can make the members' states diverge without
+// any error.
+//
+// Whenever a member needs a fresh hash, it proposes a mark, a log entry that
+// makes every member hash its state. Members include their latest hashes in
+// their status reports, and package admin/status compares them. No member has
+// to wait for another, however large the state is.
 
 const (
 	compareInterval = 24 * time.Hour
 
-	// checkPause is the least time between two checks whether a mark is due. A random part of the same length keeps members
-	// that have started together from proposing a mark each.
-	checkPause = 20 * time.Second
+	// checkInterval is the minimum time between checks for whether a mark is
+	// due. Up to the same amount is added as jitter, so that members that
+	// started together don't each propose one.
+	checkInterval = 20 * time.Second
 
-	rowVersion = "compared-version" // own row with the version of mailraft that has proposed this member's last mark
+	versionRowKey = "compared-version" // local row holding the mailraft version that proposed this member's last mark
 )
 
-// Scheduler proposes a mark once a day, after an upgrade, and when this member has got a new state.
+// Scheduler proposes a mark once a day, after an upgrade, and whenever this
+// member has no stored hashes because its state is new.
 type Scheduler struct {
 	State   *fsm.FSM
-	Version string // of mailraft
-	// CatchUp returns when State includes everything that was committed before the call.
+	Version string // the running version of mailraft
+	// CatchUp blocks until State includes everything that was committed before
+	// the call.
 	CatchUp func(ctx context.Context) error
-	// Propose returns when this member has applied the command.
-	Propose func(ctx context.Context, k command.Kind, body any) (command.Answer, error)
+	// Propose proposes a command and waits for this member to apply it.
+	Propose func(ctx context.Context, k command.Kind, body any) (command.Result, error)
 	Logger  hclog.Logger
 }
 
-// Run proposes marks until ctx ends.
+// Run proposes marks as they become due, until ctx is done.
 func (s *Scheduler) Run(ctx context.Context) {
-	for await.Sleep(ctx, checkPause+rand.N(checkPause)) {
+	for await.Sleep(ctx, checkInterval+rand.N(checkInterval)) {
 		if err := s.markIfDue(ctx); err != nil && ctx.Err() == nil {
 			s.Logger.Debug("cannot start state comparison, will retry", "error", err)
 		}
@@ -53,7 +61,7 @@ func (s *Scheduler) markIfDue(ctx context.Context) error {
 		return nil
 	}
 
-	// Another member may have proposed a mark that this member has not applied yet.
+	// Catch up and check again, in case another member has just proposed a mark.
 	if err := s.CatchUp(ctx); err != nil || !s.isDue() {
 		return err
 	}
@@ -61,17 +69,17 @@ func (s *Scheduler) markIfDue(ctx context.Context) error {
 	if _, err := s.Propose(ctx, command.KindMark, command.Mark{}); err != nil {
 		return err
 	}
-	s.State.SetOwn(rowVersion, []byte(s.Version))
+	s.State.SetLocalRow(versionRowKey, []byte(s.Version))
 	return nil
 }
 
-// isDue reports whether this member needs a new hash, and can compute one now.
+// isDue reports whether this member needs a new hash and is ready to compute one.
 func (s *Scheduler) isDue() bool {
 	if !s.State.IsReadyToHash() {
 		return false
 	}
 
-	version, _ := s.State.Own(rowVersion)
+	version, _ := s.State.LocalRow(versionRowKey)
 	stored := s.State.StoredHashes()
 	if string(version) != s.Version || len(stored) == 0 {
 		return true
@@ -81,7 +89,7 @@ func (s *Scheduler) isDue() bool {
 	return now.Sub(stored[0].At) >= compareInterval
 }
 
-// Report returns the latest hashes of this member for its report to the other members.
+// Report returns this member's latest hashes, for inclusion in its status report.
 func Report(state *fsm.FSM) (hashes []api.MarkHash) {
 	for _, h := range state.StoredHashes() {
 		hashes = append(hashes, api.MarkHash{Mark: api.Mark{Index: h.Index, At: h.At}, Hash: hex.EncodeToString(h.Sum[:])})

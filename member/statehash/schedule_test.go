@@ -16,7 +16,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// testMember is a state machine that applies each proposal at once.
+// testMember is a state machine that applies proposals immediately.
 type testMember struct {
 	t     *testing.T
 	state *fsm.FSM
@@ -44,12 +44,13 @@ func (m *testMember) apply(k command.Kind, body any) {
 		m.t.Error(err)
 		return
 	}
-	command.Stamp(entry, mail.At(time.Now()))
+	command.SetTimestamp(entry, mail.At(time.Now()))
 	index, _ := m.state.Applied()
 	m.state.Apply(&raft.Log{Index: index + 1, Term: 1, Type: raft.LogCommand, Data: entry})
 }
 
-// countMarks runs the scheduler of a version for five minutes, and returns how many marks it has proposed.
+// countMarks runs the scheduler as the given version for five minutes and
+// returns the number of marks it proposed.
 func (m *testMember) countMarks(version string) int {
 	m.marks = 0
 	m.apply(command.KindTick, command.Tick{})
@@ -57,10 +58,10 @@ func (m *testMember) countMarks(version string) int {
 		State:   m.state,
 		Version: version,
 		CatchUp: func(context.Context) error { return nil },
-		Propose: func(_ context.Context, k command.Kind, body any) (command.Answer, error) {
+		Propose: func(_ context.Context, k command.Kind, body any) (command.Result, error) {
 			m.marks++
 			m.apply(k, body)
-			return command.Answer{}, nil
+			return command.Result{}, nil
 		},
 		Logger: hclog.NewNullLogger(),
 	}

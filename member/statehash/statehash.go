@@ -1,6 +1,10 @@
-// Package statehash detects diverged replicas. It has the members hash their replicated state, regularly and at an
-// administrator's request, to show whether the states are equal. The state changes all the time, so the hashes must be taken
-// at the same point of the log. For that, the log gets a special entry (a mark), and each member hashes its state there.
+// Package statehash detects diverged replicas by comparing hashes of the
+// members' replicated state.
+//
+// The state changes constantly, so the hashes must all be taken at the same log
+// index. A special log entry, called a mark, tells each member to hash its
+// state at that point. [Scheduler] proposes marks periodically, and [Collector]
+// gathers the hashes for a mark when an administrator requests a comparison.
 package statehash
 
 import (
@@ -17,26 +21,30 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Collector asks the members for their hashes, and answers for this member.
+// Collector fetches state hashes from the other members and serves this
+// member's hashes to them.
 type Collector struct {
 	Self   mail.MemberID
 	State  *fsm.FSM
 	Caller link.Caller
-	// WaitApplied returns when this member has applied the log up to index.
+	// WaitApplied blocks until this member has applied the log through index.
 	WaitApplied func(ctx context.Context, index uint64) error
 }
 
-// hashMethod returns the hash at the mark with a log index.
+// hashMethod is the RPC that returns a member's hex-encoded hash for the mark
+// at a given log index.
 var hashMethod = link.Method[uint64, string]{Kind: 0x20}
 
-// HandleRequests registers the handler that answers the collectors of other members.
+// HandleRequests registers the RPC handler that other members' Collectors call.
 func (c *Collector) HandleRequests(mux link.Mux) {
 	hashMethod.Handle(mux, func(ctx context.Context, _ pki.Identity, index uint64) (string, error) {
 		return c.ownHash(ctx, index)
 	})
 }
 
-// Collect returns for each member its hash at the mark with a log index, or why the hash is unknown.
+// Collect fetches every current member's hash for the mark at index,
+// concurrently. If a member's hash is unavailable, its Error field gives the
+// reason.
 func (c *Collector) Collect(ctx context.Context, index uint64) []api.MemberHash {
 	members := slices.Clone(c.State.Settings().Members)
 	members = slices.DeleteFunc(members, func(m tables.Member) bool { return m.Retired != 0 })
@@ -62,7 +70,8 @@ func (c *Collector) hashOf(ctx context.Context, m tables.Member, index uint64) (
 	return hashMethod.Call(ctx, c.Caller, m.Contact(), index)
 }
 
-// ownHash returns the hash of this member's state at a mark, as soon as this member has applied the mark.
+// ownHash waits for this member to apply the mark at index and finish hashing,
+// then returns the hex-encoded hash.
 func (c *Collector) ownHash(ctx context.Context, index uint64) (string, error) {
 	if err := c.WaitApplied(ctx, index); err != nil {
 		return "", err

@@ -15,8 +15,8 @@ import (
 
 const m1, m2, m3 = admintest.M1, admintest.M2, admintest.M3
 
-// track returns everything that "mailraft message track" shows of a message, except the events of its shadow
-// after the last outcome.
+// track returns everything that "mailraft message track" shows for a message,
+// except shadow events after the last outcome.
 func track(t *testing.T, b *admintest.Boundary, tr *Tracker, id mail.ID) string {
 	t.Helper()
 	page, err := tr.Search(t.Context(), api.Filter{IDs: []mail.ID{id}, Limit: 10})
@@ -36,7 +36,7 @@ func track(t *testing.T, b *admintest.Boundary, tr *Tracker, id mail.ID) string 
 	return string(text)
 }
 
-func TestTrackingSaysTheSameAfterTheHoldTime(t *testing.T) {
+func TestTrackingIsUnchangedAfterHoldTime(t *testing.T) {
 	b := admintest.New(t)
 	old := newTracker(t, b, m1)
 	ok := mail.Outcome{Result: mail.Delivered, Reply: mail.Reply{Code: 250, Text: "ok"}, Copy: "a", Activation: 1}
@@ -73,7 +73,7 @@ func TestTrackingSaysTheSameAfterTheHoldTime(t *testing.T) {
 	}
 	replaced := newTracker(t, b, m3, old)
 	follow(t, replaced)
-	replaced.copyGap(t.Context(), &copier{})
+	replaced.backfillGap(t.Context(), &backfillProgress{})
 	for _, id := range ids {
 		v := b.View()
 		_, exists := v.Message(id)

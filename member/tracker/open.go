@@ -11,14 +11,16 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Open returns a tracker with the records in dir. It sets c.Store. The records must never keep a member
-// from starting. If they are damaged, Open begins new ones, and the missing records are copied from other
-// members. If the disk does not let it read or write them, the new ones stay in memory until the next start.
+// Open opens the tracking store in dir and returns a Tracker for it, ignoring
+// any existing c.Store.
 //
-// A tracking record says what became of one message, for "mailraft track".
+// A problem with the records must never prevent a member from starting. If the
+// store is corrupt, Open recreates it, and the records are later backfilled
+// from other members. If the disk can't be used, Open falls back to a small
+// in-memory store, which lasts until the next restart.
 func Open(c Config, dir string) (*Tracker, error) {
 	t, err := openOnDisk(c, dir)
-	if isDamage(err) {
+	if isCorruption(err) {
 		c.Logger.Error("tracking records are corrupt, will copy them from other members", "error", err)
 		if err = os.RemoveAll(dir); err == nil {
 			t, err = openOnDisk(c, dir)
@@ -29,13 +31,14 @@ func Open(c Config, dir string) (*Tracker, error) {
 	}
 	c.Logger.Error("cannot open tracking records; new records will be kept in memory until this member restarts",
 		"error", err)
-	c.SizeMax = func(int64) int64 { return sizeMin }
+	c.MaxSize = func(int64) int64 { return minSize }
 	c.MayCopy = func() bool { return false }
 	return openStore(c, vfs.NewMem(), dir)
 }
 
-// isDamage reports whether an error is caused by wrong or missing files, and not by the disk or by permissions.
-func isDamage(err error) bool {
+// isCorruption reports whether err was caused by corrupt or missing files,
+// rather than by an I/O or permission problem.
+func isCorruption(err error) bool {
 	var errno syscall.Errno
 	return err != nil && (!errors.As(err, &errno) || errno == syscall.ENOENT)
 }
@@ -58,12 +61,17 @@ func openStore(c Config, fs vfs.FS, dir string) (t *Tracker, err error) {
 }
 
 const (
-	diskShare = 10       // the tracking records may use at most 1/diskShare of the disk
-	sizeMin   = 32 << 20 // limit in bytes if the disk is nearly full, or if the records are kept in memory
+	diskShare = 10       // records may use at most 1/diskShare of the disk
+	minSize   = 32 << 20 // size limit in bytes on a nearly full disk, or in memory
 )
 
-// LimitSize returns how many bytes the tracking records may need on a disk. spare is the free space that mail
-// does not need. If it is negative, the records shrink by this amount, so that they never cause mail to be rejected.
-func LimitSize(used, total, spare int64) int64 {
-	return min(total/diskShare, max(used+spare, sizeMin))
+// SizeLimit returns the maximum size of the tracking records, given their
+// current size (used), the size of the disk (total), and the free space that
+// isn't needed for mail (spare). All values are in bytes.
+//
+// If spare is negative, the records must shrink by that amount, though not
+// below minSize, so that tracking gives up its space before mail has to be
+// rejected.
+func SizeLimit(used, total, spare int64) int64 {
+	return min(total/diskShare, max(used+spare, minSize))
 }

@@ -14,15 +14,15 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// NewRecord returns the tracking record of a message. Records are kept much longer than messages, so a record has
-// only the fields that describe what happened, and the terms by which a search finds it. It has nothing about
-// the content, or about the members that store the content.
-// subjects is the parameter tracking-subjects. If it is false, the subject is left out too.
+// NewRecord returns the tracking record for m, without modifying m. Records are
+// kept much longer than messages, so they contain only the message's history
+// and its search terms, with no reference to the content or its holders. The
+// subject is omitted unless subjects (the tracking-subjects parameter) is true.
 func NewRecord(m *tables.Message, subjects bool) (tracking.Record, error) {
 	reduced := *m
 	reduced.Events = slices.Clone(m.Events)
 	reduced.Recipients = slices.Clone(m.Recipients)
-	reduced.Reduce()
+	reduced.Compact()
 	row, err := tables.Enc.Marshal(&reduced)
 	if err != nil {
 		return tracking.Record{}, fmt.Errorf("encode message %s: %w", m.ID, err)
@@ -34,10 +34,11 @@ func NewRecord(m *tables.Message, subjects bool) (tracking.Record, error) {
 	return kept.record(subjects)
 }
 
-// keptRow is the part of a message row that a record keeps. Its field numbers are those of
-// tables.Message, so tables.DecodeMessage reads a record. Recipients and events stay encoded, because
-// each member records each message, and decoding and encoding them again would take a third longer.
-type keptRow struct {
+// recordBody is the subset of a message row that's stored in a record. It uses
+// the same field numbers as tables.Message, so tables.DecodeMessage can read
+// it. Recipients and events are passed through as raw CBOR, because this runs
+// for every message and re-encoding them would take a third longer.
+type recordBody struct {
 	id         mail.ID
 	Content    mail.Content    `cbor:"2,keyasint"`
 	Envelope   mail.Envelope   `cbor:"3,keyasint"`
@@ -55,23 +56,26 @@ type keptRow struct {
 	Shard      tables.Shard    `cbor:"30,keyasint,omitempty"`
 }
 
-// decodeRow decodes the row of a message in the state, or the body of a record.
-func decodeRow(id mail.ID, row []byte) (*keptRow, error) {
-	kept := &keptRow{id: id}
+// decodeRow decodes either a message row from the replicated state or a stored
+// record's body.
+func decodeRow(id mail.ID, row []byte) (*recordBody, error) {
+	kept := &recordBody{id: id}
 	if err := tables.Dec.Unmarshal(row, kept); err != nil {
 		return nil, fmt.Errorf("decode message %s: %w", id, err)
 	}
 	return kept, nil
 }
 
-// outcome is the part of a recipient that a search can ask for. Its field numbers are those of tables.Recipient.
+// outcome holds the recipient fields that are indexed. It uses the same field
+// numbers as tables.Recipient.
 type outcome struct {
 	Address string                `cbor:"1,keyasint"`
 	State   tables.RecipientState `cbor:"5,keyasint"`
 }
 
-// record returns the tracking record, after it has removed the details that are not kept.
-func (k *keptRow) record(subjects bool) (tracking.Record, error) {
+// record clears the fields of k that we don't retain, and encodes the rest as a
+// tracking record.
+func (k *recordBody) record(subjects bool) (tracking.Record, error) {
 	if !subjects {
 		k.Fields.Subject = ""
 	}
@@ -89,7 +93,8 @@ func (k *keptRow) record(subjects bool) (tracking.Record, error) {
 	return tracking.Record{ID: k.id, Terms: termsOf(k, outcomes), Body: body}, nil
 }
 
-// A term is a key in the index of the records. It begins with one of these prefixes, which says what kind of value follows.
+// Terms are the keys of the search index. Each consists of one of these
+// prefixes followed by a value.
 const (
 	termSender    = "s:"
 	termRecipient = "r:"
@@ -98,19 +103,20 @@ const (
 	termMessageID = "m:"
 	termSubject   = "w:"
 	termOutcome   = "o:"
-	termOrigin    = "g:" // resubmissions: the ID of the original message
+	termOrigin    = "g:" // for resubmissions, the original message's ID
 )
 
-// termsOf returns the terms by which a search finds a message. Some may be repeated.
-func termsOf(m *keptRow, outcomes []outcome) []string {
-	terms := make([]string, 0, 16) // most messages have fewer
+// termsOf returns a message's index terms, possibly with duplicates.
+func termsOf(m *recordBody, outcomes []outcome) []string {
+	terms := make([]string, 0, 16) // enough for most messages
 	terms = appendAddress(terms, termSender, m.Envelope.ReversePath)
 	for _, address := range m.Envelope.Recipients {
 		terms = appendRecipient(terms, address)
 	}
 
 	for i, r := range outcomes {
-		// The outcomes have the addresses after aliases and groups were resolved. Those of the envelope are added already.
+		// These are the addresses after alias and group expansion. Skip any
+		// that we already added from the envelope.
 		if i >= len(m.Envelope.Recipients) || r.Address != m.Envelope.Recipients[i] {
 			terms = appendRecipient(terms, r.Address)
 		}
@@ -133,8 +139,8 @@ func termsOf(m *keptRow, outcomes []outcome) []string {
 	return terms
 }
 
-// appendAddress appends the terms for an address and its domain. The null reverse-path has the
-// term of an empty address.
+// appendAddress appends terms for an address and for its "@domain" part, using
+// kind as the prefix. The null reverse-path is indexed as an empty address.
 func appendAddress(terms []string, kind, address string) []string {
 	address = strings.ToLower(address)
 	terms = append(terms, kind+address)
@@ -144,9 +150,10 @@ func appendAddress(terms []string, kind, address string) []string {
 	return terms
 }
 
-// appendRecipient also indexes a recipient under every address it could be a
-// subaddress of. Delimiters can change after the record is written, so the
-// search decides which of these count.
+// appendRecipient is like appendAddress, but also indexes every base address
+// that the recipient could be a subaddress of. The configured delimiters can
+// change after the record is written, so it's up to the search to decide which
+// ones apply.
 func appendRecipient(terms []string, address string) []string {
 	at := strings.LastIndexByte(address, '@')
 	for _, delimiter := range directory.ValidDelimiters {

@@ -8,7 +8,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// sampleMessage returns a delivered message, with only the fields that a record keeps.
+// sampleMessage returns a delivered message with only the fields that a record keeps.
 func sampleMessage() *tables.Message {
 	at, saved := mail.Time(1_800_000_000_000), &mail.Reply{Code: 250, Enhanced: "2.0.0", Text: "saved"}
 	return &tables.Message{
@@ -19,12 +19,12 @@ func sampleMessage() *tables.Message {
 		Trace:      mail.Trace{Address: "192.0.2.7", Name: "mail.example.net", Protocol: "ESMTPS", Session: "c0ffee"},
 		Fields:     mail.Fields{MessageID: "<1@example.net>", Subject: "Lunch on Friday"},
 		Recipients: []tables.Recipient{{Address: "bob@example.org", Database: "DB1", State: tables.Delivered, Done: at + 5, Attempts: 1, Copy: "a", Reply: saved}},
-		Events: []tables.Event{{Kind: tables.EventReceive, At: at, Member: 2}, {Kind: tables.EventRedirect, At: at, Member: 2}, {Kind: tables.EventShadow, At: at, Member: 1},
+		Events: []tables.Event{{Kind: tables.EventReceive, At: at, Member: 2}, {Kind: tables.EventHARedirect, At: at, Member: 2}, {Kind: tables.EventShadow, At: at, Member: 1},
 			{Kind: tables.EventDeliver, At: at + 5, Member: 2, Recipient: "bob@example.org", Text: saved.String()}},
 	}
 }
 
-func TestARecordKeepsWhatHappenedAndNothingAboutContentOrCopies(t *testing.T) {
+func TestRecordKeepsHistoryButNotContentOrHolders(t *testing.T) {
 	m := sampleMessage()
 	m.Content.ID, m.Shadow, m.Holders = mail.ContentID{1}, 1, []mail.MemberID{1, 2}
 	m.Trace.Helo, m.Trace.By, m.Fields.Date = "laptop", "mx1.example.org", "Fri, 15 Jan 2027 08:00:00 +0000"
@@ -42,7 +42,7 @@ func TestARecordKeepsWhatHappenedAndNothingAboutContentOrCopies(t *testing.T) {
 func BenchmarkRecord(b *testing.B) {
 	m := sampleMessage()
 	id := m.ID
-	m.Reduce()
+	m.Compact()
 	row, err := tables.Enc.Marshal(m)
 	if err != nil {
 		b.Fatal(err)

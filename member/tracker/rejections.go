@@ -15,61 +15,66 @@ import (
 	"mailraft/store/tracking"
 )
 
-// "mailraft track" also finds mail that was rejected, so that an operator can tell a sender why it did not arrive.
-// Attempts are counted in one record for each hour, client and sender. These limits keep a flood of attempts
-// from displacing the records of accepted mail.
+// Rejected mail is tracked too, so that an operator can use "mailraft track" to
+// tell a sender why a message didn't arrive. Attempts are aggregated into one
+// record per hour, client and sender. The following limits keep a flood of
+// rejections from displacing the records of accepted mail.
 const (
-	rejectedClientsMax    = 10_000 // clients with records of their own in one hour; all others share one
-	rejectedSendersMax    = 20     // senders of a client with a record of their own; all others share one
-	rejectedFurtherMax    = 3000   // records in one hour for the second and later senders of all clients
-	rejectedRecipientsMax = 30     // recipients in a record; all others are counted together, without an address
-	rejectedCrowd         = 1000   // with more records than this, crowdRecipientsMax applies instead, to save memory
-	crowdRecipientsMax    = 3
+	maxRejectedClients    = 10_000 // clients per hour; any others share one record
+	maxRejectedSenders    = 20     // senders per client and hour; any others share one record
+	maxExtraRecords       = 3000   // records per hour beyond each client's first, across all clients
+	maxRejectedRecipients = 30     // recipients per record; any others are counted without an address
+	floodThreshold        = 1000   // above this many records, maxFloodRecipients applies instead, to save memory
+	maxFloodRecipients    = 3
 )
 
-// If there are too many clients or senders, the further ones share a record with these addresses.
+// Placeholder addresses for the shared records that count clients and senders
+// beyond the limits.
 const (
 	otherClients = "other clients"
 	otherSenders = "other senders"
 )
 
-// Rejection is mail that was rejected. Empty fields of the envelope are unknown.
+// Rejection describes a rejected attempt to send mail. Envelope fields are
+// empty if they aren't known.
 type Rejection struct {
 	Client   mail.Trace
 	Envelope mail.Envelope
 	Reply    string
 }
 
-// rejections has one record for each client and sender whose mail was rejected in the present hour.
+// rejections aggregates the current hour's rejected mail in memory.
 type rejections struct {
 	self mail.MemberID
 
-	writing sync.Mutex // held while records are encoded and written, so that none replaces a newer one
+	writeMu sync.Mutex // held across encoding and writing, so a stale record can't overwrite a newer one
 
-	mu      sync.Mutex // guards the fields below; SMTP sessions wait for it
-	hour    mail.Time
-	count   uint64                // records that were created, for their IDs
-	records map[origin]*rejection // also those of earlier hours that must still be written
-	senders map[string]int        // number of records in the present hour, by the address of the client
-	further int                   // records in the present hour that are not the first one of their client
+	mu           sync.Mutex // guards the fields below; hold it briefly, since SMTP sessions block on it
+	hour         mail.Time
+	count        uint64                            // records created so far, used to generate IDs
+	records      map[rejectionKey]*rejectionRecord // may include unwritten records from earlier hours
+	senders      map[string]int                    // this hour's record count, by client address
+	extraRecords int                               // this hour's records beyond each client's first
 }
 
-// origin identifies the attempts that are counted in one record.
-type origin struct {
+// rejectionKey identifies the attempts that share a record.
+type rejectionKey struct {
 	hour           mail.Time
 	client, sender string
 }
 
-// rejection is the record of an origin.
-// It has the form of a message, so that a search treats both alike: Accepted is the time of the first attempt,
-// Finished that of the last one, and Primary the member that has rejected them.
-type rejection struct {
+// rejectionRecord aggregates the attempts for one rejectionKey. It's
+// represented as a message, so that searches can treat it like any other
+// record. Accepted and Finished are the times of the first and last attempts,
+// and Primary is the member that rejected them.
+type rejectionRecord struct {
 	message tables.Message
-	changed bool // since it was written
+	dirty   bool // changed since it was last written
 }
 
-// Reject counts rejected mail in memory, so that an SMTP reply never waits for the disk. Run and Close
-// write the records.
+// Reject records a rejected attempt. It only updates memory, so SMTP replies
+// never wait for the disk. The records are written later by [Tracker.Run] or
+// [Tracker.Close], or before a search.
 func (t *Tracker) Reject(now mail.Time, x Rejection) {
 	r := &t.rejected
 	r.mu.Lock()
@@ -77,32 +82,34 @@ func (t *Tracker) Reject(now mail.Time, x Rejection) {
 	if hour := hourOf(now); hour != r.hour {
 		r.beginHour(hour)
 	}
-	record := r.recordOf(now, &x)
+	record := r.ensureRecord(now, &x)
 	record.add(now, x, len(r.records))
 }
 
 func hourOf(t mail.Time) mail.Time { return t.Truncate(time.Hour) }
 
-// beginHour forgets the records that are written, so that all clients get new ones. The caller must hold mu.
+// beginHour starts a new aggregation period. It resets the limits and drops the
+// records that have already been written. r.mu must be held.
 func (r *rejections) beginHour(hour mail.Time) {
-	maps.DeleteFunc(r.records, func(_ origin, c *rejection) bool { return !c.changed })
-	r.hour, r.senders, r.further = hour, map[string]int{}, 0
+	maps.DeleteFunc(r.records, func(_ rejectionKey, c *rejectionRecord) bool { return !c.dirty })
+	r.hour, r.senders, r.extraRecords = hour, map[string]int{}, 0
 }
 
-// recordOf returns the record in which attempts are counted. If there are too many clients or senders, it replaces
-// those of x by otherClients and otherSenders. The caller must hold mu.
-func (r *rejections) recordOf(now mail.Time, x *Rejection) *rejection {
-	if c := r.find(x); c != nil {
+// ensureRecord returns the record that should count x, creating it if
+// necessary. If a limit has been reached, it replaces x's client or sender with
+// a placeholder. r.mu must be held.
+func (r *rejections) ensureRecord(now mail.Time, x *Rejection) *rejectionRecord {
+	if c := r.lookup(x); c != nil {
 		return c
 	}
 
 	switch senders := r.senders[x.Client.Address]; {
-	case senders == 0 && len(r.senders) >= rejectedClientsMax:
+	case senders == 0 && len(r.senders) >= maxRejectedClients:
 		x.Client, x.Envelope.ReversePath = mail.Trace{Address: otherClients}, otherSenders
-	case senders >= rejectedSendersMax, senders > 0 && r.further >= rejectedFurtherMax:
+	case senders >= maxRejectedSenders, senders > 0 && r.extraRecords >= maxExtraRecords:
 		x.Envelope.ReversePath = otherSenders
 	}
-	if c := r.find(x); c != nil {
+	if c := r.lookup(x); c != nil {
 		return c
 	}
 
@@ -117,46 +124,49 @@ func (r *rejections) recordOf(now mail.Time, x *Rejection) *rejection {
 	})
 }
 
-// find returns the record of the present hour for the client and the sender of x, or nil. The caller must hold mu.
-func (r *rejections) find(x *Rejection) *rejection {
-	return r.records[origin{hour: r.hour, client: x.Client.Address, sender: x.Envelope.ReversePath}]
+// lookup returns the current hour's record for x's client and sender, or nil.
+// r.mu must be held.
+func (r *rejections) lookup(x *Rejection) *rejectionRecord {
+	return r.records[rejectionKey{hour: r.hour, client: x.Client.Address, sender: x.Envelope.ReversePath}]
 }
 
-// addRecord adds a record of the present hour. The caller must hold mu.
-func (r *rejections) addRecord(m tables.Message) *rejection {
-	c := &rejection{message: m}
-	r.records[origin{hour: r.hour, client: m.Trace.Address, sender: m.Envelope.ReversePath}] = c
+// addRecord adds m as a record for the current hour. r.mu must be held.
+func (r *rejections) addRecord(m tables.Message) *rejectionRecord {
+	c := &rejectionRecord{message: m}
+	r.records[rejectionKey{hour: r.hour, client: m.Trace.Address, sender: m.Envelope.ReversePath}] = c
 	r.senders[m.Trace.Address]++
 	if r.senders[m.Trace.Address] > 1 {
-		r.further++
+		r.extraRecords++
 	}
 	return c
 }
 
-// add adds an attempt to the record. records is the number of all records in memory.
-func (rej *rejection) add(now mail.Time, x Rejection, records int) {
-	rej.changed = true
+// add counts an attempt in the record. records is the total number of records
+// in memory, which determines the recipient limit.
+func (rej *rejectionRecord) add(now mail.Time, x Rejection, records int) {
+	rej.dirty = true
 	rej.message.Trace, rej.message.Finished = x.Client, now
-	recipients, limit := x.Envelope.Recipients, rejectedRecipientsMax
+	recipients, limit := x.Envelope.Recipients, maxRejectedRecipients
 	if len(recipients) == 0 {
 		recipients = []string{""}
 	}
-	if records > rejectedCrowd {
-		limit = crowdRecipientsMax
+	if records > floodThreshold {
+		limit = maxFloodRecipients
 	}
 	code, text, _ := strings.Cut(x.Reply, " ")
 	number, _ := strconv.Atoi(code)
 	for _, address := range recipients {
-		r := rej.findRecipient(address, limit)
+		r := rej.ensureRecipient(address, limit)
 		r.Attempts++
 		r.Done = now
-		r.Reply = &mail.Reply{Code: number, Text: tables.Short(text)}
+		r.Reply = &mail.Reply{Code: number, Text: tables.Sanitize(text)}
 	}
 }
 
-// findRecipient returns the recipient for which an attempt counts, and adds it if it is new. If the record has limit
-// recipients or more, attempts for all further ones count for the empty address.
-func (rej *rejection) findRecipient(address string, limit int) *tables.Recipient {
+// ensureRecipient returns the entry for address, adding it if necessary. Once
+// the record has limit entries, all new addresses share an entry with an empty
+// address.
+func (rej *rejectionRecord) ensureRecipient(address string, limit int) *tables.Recipient {
 	all := rej.message.Recipients
 	isSame := func(r tables.Recipient) bool { return r.Address == address }
 	if len(all) >= limit && !slices.ContainsFunc(all, isSame) {
@@ -170,43 +180,46 @@ func (rej *rejection) findRecipient(address string, limit int) *tables.Recipient
 	return &rej.message.Recipients[i]
 }
 
-// Values for the argument all of writeRejections and flush.
-const changedRecords, allRecords = false, true
+// Values for the all argument of writeRejections and flush.
+const dirtyRecords, allRecords = false, true
 
-// writeRejections writes the records that have changed. With all, it also writes the others.
+// writeRejections writes the modified rejection records to the store, or every
+// one in memory if all is set.
 func (t *Tracker) writeRejections(all bool) error {
 	r := &t.rejected
-	var records []*rejection
+	var records []*rejectionRecord
 	r.mu.Lock()
 	for _, c := range r.records {
-		if c.changed || all {
+		if c.dirty || all {
 			records = append(records, c)
 		}
 	}
 	r.mu.Unlock()
-	for some := range slices.Chunk(records, batchMax) {
-		if err := t.writeRecords(some); err != nil {
+	for batch := range slices.Chunk(records, maxBatch) {
+		if err := t.writeRecords(batch); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// writeRecords writes some records. If tracking-hold-time is 0, it forgets all records instead.
-// That parameter says how long records are kept, so 0 switches tracking off.
-func (t *Tracker) writeRecords(some []*rejection) error {
+// writeRecords writes one batch of rejection records. If the write fails,
+// they're marked dirty again so that it will be retried. If tracking is
+// disabled (tracking-hold-time is 0), it discards all rejection records from
+// memory instead.
+func (t *Tracker) writeRecords(batch []*rejectionRecord) error {
 	r := &t.rejected
-	r.writing.Lock()
-	defer r.writing.Unlock()
+	r.writeMu.Lock()
+	defer r.writeMu.Unlock()
 
 	p := t.State.Settings().Params
 	if p.TrackingHoldTime == 0 {
-		r.forget()
+		r.discardAll()
 		return nil
 	}
 
 	var records []tracking.Record
-	for _, c := range some {
+	for _, c := range batch {
 		record, err := r.encode(c, p.TrackingSubjects)
 		if err != nil {
 			return err
@@ -217,38 +230,41 @@ func (t *Tracker) writeRecords(some []*rejection) error {
 	if err := t.Store.Write(records, nil); err != nil {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		for _, c := range some {
-			c.changed = true
+		for _, c := range batch {
+			c.dirty = true
 		}
 		return err
 	}
 	return nil
 }
 
-// forget removes all records from memory, so that they are not written again after they were deleted.
-func (r *rejections) forget() {
+// discardAll drops all records from memory, so that they aren't written back
+// after being deleted from the store.
+func (r *rejections) discardAll() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	clear(r.records)
 	r.beginHour(r.hour)
 }
 
-// encode returns a record for the store. SMTP sessions wait for r.mu, so it is only held for one record at a time,
-// and never during a write.
-func (r *rejections) encode(c *rejection, subjects bool) (tracking.Record, error) {
+// encode marks c as clean and returns its stored form. It locks r.mu for just
+// this one record, because SMTP sessions would otherwise block for a whole
+// batch or a disk write.
+func (r *rejections) encode(c *rejectionRecord, subjects bool) (tracking.Record, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	c.changed = false
+	c.dirty = false
 	return NewRecord(&c.message, subjects)
 }
 
-// resumeRejections loads the records of the last hour in which this member has rejected mail. So a restart within
-// that hour continues to count in the same records.
+// resumeRejections loads the records for the latest hour that has any
+// rejections, so that a member restarted within that hour keeps adding to the
+// same records.
 func (t *Tracker) resumeRejections() error {
 	r := &t.rejected
-	r.records, r.senders = map[origin]*rejection{}, map[string]int{}
+	r.records, r.senders = map[rejectionKey]*rejectionRecord{}, map[string]int{}
 
-	var damaged error
+	var decodeErr error
 	rejected := tracking.Query{Terms: [][]string{{termOutcome + tables.Rejected.String()}}}
 	err := t.Store.Search(rejected, func(x tracking.Record) bool {
 		hour := hourOf(x.ID.Time())
@@ -259,18 +275,20 @@ func (t *Tracker) resumeRejections() error {
 			return false
 		}
 		var m *tables.Message
-		if m, damaged = tables.DecodeMessage(x.ID, x.Body); damaged != nil {
+		if m, decodeErr = tables.DecodeMessage(x.ID, x.Body); decodeErr != nil {
 			return false
 		}
 		r.addRecord(*m)
 		return true
 	})
-	return errors.Join(err, damaged)
+	return errors.Join(err, decodeErr)
 }
 
-// rejectionID returns the ID of a record about rejected mail. The ID of a message contains a log index. Here that
-// field has rejectionBit, which no real index reaches, then 24 bits of the member's ID and 24 bits of a counter. So
-// the ID differs from those of all messages, and from those of other members.
+// rejectionID returns the ID for a rejection record. Where a message ID has its
+// log index, this has rejectionBit, followed by 24 bits of the member's ID and
+// 24 bits of count. Real log indexes never reach rejectionBit, so the ID can't
+// collide with a message's, and the member bits separate it from other members'
+// records.
 func rejectionID(now mail.Time, self mail.MemberID, count uint64) mail.ID {
 	const bits, mask = 24, 1<<24 - 1
 	index := rejectionBit | (uint64(self)&mask)<<bits | count&mask

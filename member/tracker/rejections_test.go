@@ -21,12 +21,13 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 )
 
-// rejectionOf returns one rejected attempt of a client.
+// rejectionOf returns a single rejected attempt by client.
 func rejectionOf(client string, recipients ...string) Rejection {
 	return Rejection{Client: mail.Trace{Address: client}, Envelope: mail.Envelope{ReversePath: "x@example.com", Recipients: recipients}, Reply: "550 5.1.1 unknown"}
 }
 
-// rejected returns the recipients of all rejected mail of a client, and the number of its records and attempts.
+// rejected returns the recipients of a client's rejected mail, along with the
+// number of records and attempts.
 func rejected(t *testing.T, tr *Tracker, client string) (recipients []string, records, attempts int) {
 	t.Helper()
 	page, err := tr.Search(t.Context(), api.Filter{Client: client, States: []api.State{"rejected"}, Limit: 100})
@@ -61,7 +62,7 @@ func TestACrashLosesOnlyTheRejectionsOfTheLastMinute(t *testing.T) {
 			disk := vfs.NewCrashableMem()
 			tr := openTracker(t, disk, b, 1)
 			resume := make(chan struct{})
-			tr.SizeMax = func(int64) int64 {
+			tr.MaxSize = func(int64) int64 {
 				if isBusy { // blocks the loop of Run
 					<-resume
 				}
@@ -147,8 +148,9 @@ func TestRepeatedAttemptsAreCountedOnceAMinute(t *testing.T) {
 	}
 }
 
-// The SMTP reply must not wait for a disk that hangs. Other rejected mail is recorded meanwhile, and in the end, all of it.
-func TestADiskThatFailsDelaysNoReply(t *testing.T) {
+// The SMTP reply mustn't wait for a hung disk. Further rejections are still
+// recorded during the failure, and all of them are eventually stored.
+func TestFailingDiskDoesNotDelayReplies(t *testing.T) {
 	for name, fail := range map[string]func(resume chan struct{}) error{
 		"hangs": func(resume chan struct{}) error { <-resume; return nil },
 		"full":  func(chan struct{}) error { return syscall.ENOSPC },
@@ -173,7 +175,7 @@ func TestADiskThatFailsDelaysNoReply(t *testing.T) {
 					if d := time.Since(began); d > 0 {
 						t.Errorf("a reply was delayed by %s", d)
 					}
-					time.Sleep(flushEvery + time.Second) // the next reply is sent during or after a flush that fails
+					time.Sleep(flushInterval + time.Second) // the next reply is sent during or after a flush that fails
 				}
 				isBroken.Store(false)
 				close(resume)
@@ -191,14 +193,14 @@ func TestADiskThatFailsDelaysNoReply(t *testing.T) {
 	}
 }
 
-func TestAFloodOfRejectionsLeavesTheRecordsOfAcceptedMail(t *testing.T) {
+func TestRejectionFloodDoesNotEvictAcceptedMail(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
 	}
 	const clients, attemptsEach = 1000, 1000
 	b := newBoundary(t)
 	tr := b.newTracker(1)
-	tr.SizeMax = func(int64) int64 { return 4 << 20 } // less than five bytes for each attempt
+	tr.MaxSize = func(int64) int64 { return 4 << 20 } // less than five bytes for each attempt
 	id := b.accept("anna@example.org", "")
 	b.deliver(id)
 	follow(t, tr)
@@ -219,16 +221,16 @@ func TestAFloodOfRejectionsLeavesTheRecordsOfAcceptedMail(t *testing.T) {
 	if got := search(t, tr, api.Filter{Recipient: "anna@example.org"}); len(got) != 1 {
 		t.Error("the record of accepted mail is missing")
 	}
-	if _, records, attempts := rejected(t, tr, "2001:db8::5"); records > rejectedSendersMax+1 || attempts != attemptsEach {
+	if _, records, attempts := rejected(t, tr, "2001:db8::5"); records > maxRejectedSenders+1 || attempts != attemptsEach {
 		t.Errorf("a client has %d attempts in %d records, expected %d in a few", attempts, records, attemptsEach)
 	}
 }
 
-// A relay or a large provider sends the mail of many senders from one address.
+// A relay or large provider sends mail for many senders from a single IP address.
 func TestRejectedMailIsFoundByItsOwnSender(t *testing.T) {
 	b := newBoundary(t)
 	tr := b.newTracker(1)
-	for i := range rejectedSendersMax + 2 {
+	for i := range maxRejectedSenders + 2 {
 		x := rejectionOf("192.0.2.1", fmt.Sprintf("u%d@example.org", i))
 		x.Envelope.ReversePath = fmt.Sprintf("s%d@example.com", i)
 		tr.Reject(b.at.Time, x)
@@ -236,7 +238,7 @@ func TestRejectedMailIsFoundByItsOwnSender(t *testing.T) {
 	if got := search(t, tr, api.Filter{Sender: "s0@example.com"}); !slices.Equal(got, []string{"u0@example.org rejected"}) {
 		t.Errorf("the first sender has %q", got)
 	}
-	beyondLimit := fmt.Sprintf("u%d@example.org", rejectedSendersMax)
+	beyondLimit := fmt.Sprintf("u%d@example.org", maxRejectedSenders)
 	if got := search(t, tr, api.Filter{Recipient: beyondLimit}); len(got) != 1 {
 		t.Errorf("the recipient of a sender beyond the limit has %q", got)
 	}
@@ -249,12 +251,12 @@ func TestFurtherRecipientsDoNotReplaceRecordedOnes(t *testing.T) {
 	b := newBoundary(t)
 	tr := b.newTracker(1)
 	var all []string
-	for i := range rejectedRecipientsMax + 5 {
+	for i := range maxRejectedRecipients + 5 {
 		all = append(all, fmt.Sprintf("u%d@example.org", i))
 	}
 	tr.Reject(b.at.Time, rejectionOf("192.0.2.1", all...))
 	got, _, attempts := rejected(t, tr, "192.0.2.1")
-	if want := append(slices.Clip(all[:rejectedRecipientsMax]), ""); !slices.Equal(got, want) {
+	if want := append(slices.Clip(all[:maxRejectedRecipients]), ""); !slices.Equal(got, want) {
 		t.Errorf("the record has %q, expected %q", got, want)
 	}
 	if attempts != len(all) {

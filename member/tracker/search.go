@@ -13,30 +13,35 @@ import (
 	"mailraft/store/tracking"
 )
 
-// This file finds messages on one member. The index has no parts of words and no patterns, so a search may have to
-// read millions of records. It therefore returns after a short time, and says where the next page begins.
+// This file implements searching on a single member. The index can't match
+// substrings or wildcards, so a search may have to scan millions of records.
+// Each call therefore stops after a short time and returns a cursor for the
+// next page.
 
-// Page is a part of the result of a search.
+// Page is one page of search results.
 type Page struct {
-	Messages []*tables.Message // all matches from Next on, the newest first
-	Next     mail.ID           // Filter.Before for the next page; zero if there is none
+	Messages []*tables.Message // matches with IDs from Next upward, newest first
+	Next     mail.ID           // Filter.Before for the next page, or zero if this is the last
 }
 
-// Search returns a page of the messages that a query selects. The page may be empty, although there is a next one.
+// Search returns one page of this member's messages that match q. A page can be
+// empty even if more pages follow.
 //
-// It reads three sources: the newest messages of the replicated state, which have no record yet, the records of this
-// member, and messages that the state keeps for longer than their records, such as suspended ones.
-// If tracking-subjects is false, no subject is found or returned, although the state and older records have them.
+// It merges three sources: messages in the replicated state that are too new to
+// have a record, the tracking records, and messages that have outlived their
+// records, such as suspended ones. If tracking-subjects is false, subjects are
+// neither matched nor returned, even where they're still stored.
 func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 	if _, hasShard := t.Shard(); !hasShard {
-		return Page{}, nil // a witness has no records, and would read its whole state instead
+		return Page{}, nil // a witness has no records, and would end up scanning its entire state
 	}
 
 	v := t.State.View()
 	defer v.Close()
-	// Write the latest rejections first, so that they are found. If that fails, flushRegularly reports the error.
-	_ = t.writeRejections(changedRecords)
-	selection, err := view.SelectRecords(v, q)
+	// Write pending rejections so that the search can find them. If this fails,
+	// flushPeriodically will log the error.
+	_ = t.writeRejections(dirtyRecords)
+	selection, err := view.NewTrackingSelection(v, q)
 	if err != nil {
 		return Page{}, err
 	}
@@ -44,22 +49,22 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 	p := v.Params()
 	s := searcher{tracker: t, view: v, query: q, selection: selection, subjects: p.TrackingSubjects}
 	now := v.Applied().Time
-	s.start = q.Newer.Of(now)
+	s.start = q.Newer.Resolve(now)
 	if len(q.IDs) > 0 {
 		s.id = q.IDs[0]
 	}
 
 	before := mail.NewID(endOfTime, 0, 0)
 	if !q.Older.IsZero() {
-		before = mail.NewID(q.Older.Of(now), 0, 0)
+		before = mail.NewID(q.Older.Resolve(now), 0, 0)
 	}
 	if !q.Before.IsZero() {
 		before = olderID(before, q.Before)
 	}
 
-	recorded := t.reached().Created // the newest message that has a record
+	recorded := t.currentPosition().Created // newest message that has a record
 	if len(q.States) > 0 && q.ActiveOnly() {
-		s.readState(mail.ID{}, before) // all active messages are in the state
+		s.readState(mail.ID{}, before) // active messages are always in the state
 	} else {
 		s.readState(recorded, before)
 		err = s.readRecords(before)
@@ -71,35 +76,40 @@ func (t *Tracker) Search(ctx context.Context, q api.Filter) (Page, error) {
 	return s.finishPage(), errors.Join(err, ctx.Err())
 }
 
-// endOfTime is later than all messages, and still a day that the store can name.
+// endOfTime is later than any message, but still within the range of days that
+// the store can represent.
 const endOfTime mail.Time = 1 << 42
 
 func olderID(a, b mail.ID) mail.ID { return slices.MinFunc([]mail.ID{a, b}, mail.ID.Compare) }
 
-// searcher collects one page.
+// searcher holds the state for building one Page.
 type searcher struct {
 	tracker   *Tracker
 	view      *tables.View
 	query     api.Filter
 	selection *view.Selection
-	id        mail.ID   // selects a message with its resubmissions; zero selects all
-	start     mail.Time // of the period
-	subjects  bool      // the parameter tracking-subjects
+	id        mail.ID   // if nonzero, match only this message and its resubmissions
+	start     mail.Time // earliest time to match
+	subjects  bool      // the tracking-subjects parameter
 
-	found    []*tables.Message
-	complete mail.Time // from this time on, all sources were read; zero if they were read to their end
+	found        []*tables.Message
+	completeFrom mail.Time // all sources have been read back to this time; zero if none stopped early
 }
 
-// beginSource returns a function that the reader of a source calls with each ID, the newest first. The function returns
-// false when the source has filled a page or has used up its time. It does so only between two milliseconds, because
-// the records of one millisecond are not in the order of their IDs, and only after some progress.
+// beginSource starts the budget for reading one source. The caller passes each
+// ID to mayRead, newest first, and stops when it returns false, which happens
+// once the source has filled a page or run out of time.
+//
+// mayRead only stops at a millisecond boundary, because records within a
+// millisecond aren't sorted by ID. It also waits until it has seen an ID below
+// before, so that every page makes progress.
 func (s *searcher) beginSource(before mail.ID) (mayRead func(mail.ID) bool) {
-	began, foundEarlier := time.Now(), len(s.found)
+	start, foundEarlier := time.Now(), len(s.found)
 	var lastRead mail.Time
 	return func(id mail.ID) bool {
-		isDone := len(s.found)-foundEarlier > s.query.Limit || time.Since(began) >= s.tracker.sourceTime
+		isDone := len(s.found)-foundEarlier > s.query.Limit || time.Since(start) >= s.tracker.sourceBudget
 		if isDone && id.Time() < lastRead {
-			s.complete = max(s.complete, id.Time()+1)
+			s.completeFrom = max(s.completeFrom, id.Time()+1)
 			return false
 		}
 		if id.Compare(before) < 0 {
@@ -109,71 +119,80 @@ func (s *searcher) beginSource(before mail.ID) (mayRead func(mail.ID) bool) {
 	}
 }
 
-// readState adds the matches among the messages of the state whose IDs are between after and before.
+// readState collects matching messages from the replicated state, with IDs
+// strictly between after and before.
 func (s *searcher) readState(after, before mail.ID) {
 	if after.Compare(before) >= 0 {
 		return
 	}
 	mayRead := s.beginSource(before)
 	for m := range s.view.MessagesBack(after, before) {
-		isTooOld := m.ID == after || m.ID.Time() < max(s.start, s.complete)
+		isTooOld := m.ID == after || m.ID.Time() < max(s.start, s.completeFrom)
 		if isTooOld || !mayRead(m.ID) {
 			return
 		}
-		if s.selects(m) {
+		if s.matches(m) {
 			s.found = append(s.found, m)
 		}
 	}
 }
 
-// readRecords adds the matches among the records whose IDs are lower than before.
+// readRecords collects matching messages from the tracking records, with IDs
+// below before.
 func (s *searcher) readRecords(before mail.ID) error {
 	mayRead := s.beginSource(before)
-	query := tracking.Query{Terms: chooseTerms(s.query), Since: max(hourOf(s.start), s.complete), Before: mail.NewID(before.Time()+1, 0, 0)}
-	var damaged error
+	query := tracking.Query{
+		Terms:  chooseTerms(s.query),
+		Since:  max(hourOf(s.start), s.completeFrom),
+		Before: mail.NewID(before.Time()+1, 0, 0),
+	}
+	var decodeErr error
 	err := s.tracker.searchStore(s.id, query, func(r tracking.Record) bool {
 		if !mayRead(r.ID) {
 			return false
 		}
 
-		// A record has its texts as they are, so most records need not be decoded.
-		if r.ID.Compare(before) >= 0 || !s.selection.HasParts(r.Body) {
+		// Strings appear verbatim in the encoded body, so a substring check can
+		// rule out most records without decoding them.
+		if r.ID.Compare(before) >= 0 || !s.selection.ContainsTerms(r.Body) {
 			return true
 		}
 
-		m, ok := s.view.Message(r.ID) // prefer the state, because the record may be older
+		m, ok := s.view.Message(r.ID) // prefer the state, since the record may be out of date
 		if !ok {
-			if m, damaged = tables.DecodeMessage(r.ID, r.Body); damaged != nil {
+			if m, decodeErr = tables.DecodeMessage(r.ID, r.Body); decodeErr != nil {
 				return false
 			}
 		}
-		if s.selects(m) {
+		if s.matches(m) {
 			s.found = append(s.found, m)
 		}
 		return true
 	})
-	return errors.Join(err, damaged)
+	return errors.Join(err, decodeErr)
 }
 
-// selects reports whether a message matches the filter and is new enough. It removes a subject that must not be shown.
-func (s *searcher) selects(m *tables.Message) bool {
+// matches reports whether m satisfies the query, including its start time. If
+// subjects aren't tracked, it also clears m's subject.
+func (s *searcher) matches(m *tables.Message) bool {
 	if !s.subjects {
 		m.Fields.Subject = ""
 	}
 	last := m.ID.Time()
 	if isRejection(m.ID) {
-		last = m.Finished // the latest attempt of this client
+		last = m.Finished // time of the latest attempt
 	}
 	hasID := s.id.IsZero() || m.ID == s.id || m.Request != 0 && m.Origin == s.id
 	return hasID && last >= s.start && s.selection.Match(m)
 }
 
-// finishPage merges the matches of the sources.
+// finishPage merges and deduplicates the matches from all sources, and trims
+// them to one page.
 func (s *searcher) finishPage() (p Page) {
-	found := slices.DeleteFunc(s.found, func(m *tables.Message) bool { return m.ID.Time() < s.complete })
+	found := slices.DeleteFunc(s.found, func(m *tables.Message) bool { return m.ID.Time() < s.completeFrom })
 	slices.SortFunc(found, func(a, b *tables.Message) int { return b.ID.Compare(a.ID) })
 	found = slices.CompactFunc(found, func(a, b *tables.Message) bool { return a.ID == b.ID })
-	p.Next = mail.NewID(s.complete, 0, 0)
+	p.Next = mail.NewID(s.completeFrom, 0, 0)
 	if limit := s.query.Limit; len(found) > limit {
 		found, p.Next = found[:limit], found[limit-1].ID
 	}
@@ -181,21 +200,24 @@ func (s *searcher) finishPage() (p Page) {
 	return p
 }
 
-// repeatsOriginal reports whether m is a resubmission, which is a repeated delivery with an ID of its own, and the search
-// also finds the original message. To a user, both are the same mail.
+// repeatsOriginal reports whether m is a resubmission whose original message
+// also matches the search. A resubmission has its own ID, but users think of
+// the two as one message, so we normally list only the original.
 func (s *searcher) repeatsOriginal(m *tables.Message) bool {
 	if m.Request == 0 || s.query.Records || !s.id.IsZero() {
 		return false
 	}
 	original, ok := s.view.Message(m.Origin)
 	if !ok {
-		original, _ = s.tracker.find(m.Origin) // after an error, the resubmission is listed
+		original, _ = s.tracker.loadRecord(m.Origin) // on error, list the resubmission
 	}
-	return original != nil && s.selects(original)
+	return original != nil && s.matches(original)
 }
 
-// searchStore calls yield with the records that may meet a query, the newest first. If an ID is given, these are its
-// resubmissions, and then its own record. yield must check the terms and the time.
+// searchStore calls yield for each record that might match q, newest first. If
+// id is nonzero, it ignores q.Terms and yields that message's resubmissions,
+// followed by its own record. There can be false positives, so yield must check
+// both the terms and the time.
 func (t *Tracker) searchStore(id mail.ID, q tracking.Query, yield func(tracking.Record) bool) error {
 	if id.IsZero() {
 		return t.Store.Search(q, yield)
@@ -203,7 +225,7 @@ func (t *Tracker) searchStore(id mail.ID, q tracking.Query, yield func(tracking.
 	q.Terms = [][]string{{termOrigin + id.String()}}
 	wantsMore := true
 	err := t.Store.Search(q, func(r tracking.Record) bool {
-		wantsMore = r.ID == id || yield(r) // another term of the record can have the same hash
+		wantsMore = r.ID == id || yield(r) // a hash collision can return id's own record, which we yield below
 		return wantsMore
 	})
 	if err != nil || !wantsMore {
@@ -216,8 +238,9 @@ func (t *Tracker) searchStore(id mail.ID, q tracking.Query, yield func(tracking.
 	return err
 }
 
-// find returns the recorded message with an ID, or nil if there is none.
-func (t *Tracker) find(id mail.ID) (*tables.Message, error) {
+// loadRecord returns the message stored in the record with the given ID, or nil
+// if there is no such record.
+func (t *Tracker) loadRecord(id mail.ID) (*tables.Message, error) {
 	b, err := t.Store.Get(id)
 	if err != nil || b == nil {
 		return nil, err
@@ -225,7 +248,8 @@ func (t *Tracker) find(id mail.ID) (*tables.Message, error) {
 	return tables.DecodeMessage(id, b)
 }
 
-// Oldest returns the time from which on there are records, or zero if there are none.
+// Oldest returns the time that this member's records go back to, or zero if
+// there are none. Read errors are logged rather than returned.
 func (t *Tracker) Oldest() mail.Time {
 	at, err := t.Store.Oldest()
 	if err != nil {

@@ -17,22 +17,29 @@ import (
 	"mailraft/internal/mail"
 )
 
-// searchMethod searches the tracking records of a member. HandleSearch answers it.
+// searchMethod requests one page of search results from another member. It's
+// served by HandleSearch.
 var searchMethod = link.Method[api.Filter, api.Tracked]{Kind: 0x29}
 
-// Limits of a search. It reads the records in pages, because a reply of another member has a limited size.
+// Search limits. Results are fetched in pages because responses between members
+// are limited in size.
 const (
-	searchTime     = 10 * time.Second       // after this time, a search begins no further page
-	sourceTime     = 500 * time.Millisecond // how long a member reads each of its sources for one page
-	searchTimeout  = 3 * time.Second        // how long a search waits for a page of another member
-	searchesMax    = 2                      // that a member runs at once for its clients, so that searches cannot delay mail
-	pageRecordsMax = 500
-	foundBytesMax  = 32 << 20 // of JSON; the result is in memory, and a client with the role reader can choose any limit
+	maxSearchDuration = 10 * time.Second       // a search doesn't start any more pages after this long
+	sourceBudget      = 500 * time.Millisecond // time a member spends reading each source for one page
+	pageTimeout       = 3 * time.Second        // wait for another member's page
+	maxSearches       = 2                      // concurrent SearchAll calls, limited so that they can't slow down mail
+	maxPageRecords    = 500
+	maxResultBytes    = 32 << 20 // JSON size of a result, which is held in memory; even read-only clients can set any q.Limit
 )
 
-// SearchAll searches the records of all members, because a member has only those of its shard and of the mail that it
-// has rejected, and a new member may still copy records. It returns the newest matches without holes, except for the
-// records of the members in Unreachable. It sets More if q.Limit, foundBytesMax or searchTime has ended the search.
+// SearchAll searches the whole cluster and returns the newest matches for q. No
+// single member has every record: each has only those for its shard and its own
+// rejections, and may still be backfilling.
+//
+// The result has no gaps, apart from the records of members listed in
+// Unreachable. More is set if the search stopped early because of q.Limit,
+// maxResultBytes or maxSearchDuration. If maxSearches calls are already
+// running, SearchAll blocks until one finishes or ctx is canceled.
 func (t *Tracker) SearchAll(ctx context.Context, q api.Filter) (found api.Tracked, err error) {
 	select {
 	case t.searches <- struct{}{}:
@@ -41,8 +48,8 @@ func (t *Tracker) SearchAll(ctx context.Context, q api.Filter) (found api.Tracke
 		return found, ctx.Err()
 	}
 
-	peers, limit, began := maps.Clone(t.Peers()), q.Limit, time.Now()
-	q.Limit = min(limit, pageRecordsMax)
+	peers, limit, start := maps.Clone(t.Peers()), q.Limit, time.Now()
+	q.Limit = min(limit, maxPageRecords)
 	for size := 0; ; q.Before = found.Next {
 		page := t.searchPage(ctx, peers, q)
 		found.Items = append(found.Items, page.Items...)
@@ -56,8 +63,8 @@ func (t *Tracker) SearchAll(ctx context.Context, q api.Filter) (found api.Tracke
 		size += len(encoded)
 
 		isComplete := found.Next.IsZero()
-		isFull := len(found.Items) >= limit || size >= foundBytesMax
-		found.TimedOut = !isComplete && !isFull && time.Since(began) >= t.searchTime
+		isFull := len(found.Items) >= limit || size >= maxResultBytes
+		found.TimedOut = !isComplete && !isFull && time.Since(start) >= t.maxSearchDuration
 		if isComplete || isFull || found.TimedOut {
 			break
 		}
@@ -71,16 +78,17 @@ func (t *Tracker) SearchAll(ctx context.Context, q api.Filter) (found api.Tracke
 	return found, nil
 }
 
-// searchPage asks this member and its peers once, and merges their replies. It deletes the members that fail from
-// peers, so that a search waits for them only once.
+// searchPage fetches one page from this member and each peer, and merges the
+// results. It deletes members that fail from peers, so that later pages don't
+// wait for them again.
 func (t *Tracker) searchPage(ctx context.Context, peers map[mail.MemberID]string, q api.Filter) (found api.Tracked) {
 	var err error
-	var searching sync.WaitGroup
-	searching.Go(func() { found, err = t.SearchHere(ctx, q) })
-	callCtx, cancel := context.WithTimeout(ctx, searchTimeout)
+	var wg sync.WaitGroup
+	wg.Go(func() { found, err = t.SearchLocal(ctx, q) })
+	callCtx, cancel := context.WithTimeout(ctx, pageTimeout)
 	defer cancel()
-	replies, failures := searchMethod.CallAll(callCtx, t.Caller, peers, q)
-	searching.Wait()
+	responses, failures := searchMethod.CallAll(callCtx, t.Caller, peers, q)
+	wg.Wait()
 	if err != nil {
 		t.Logger.Warn("cannot search local tracking records", "error", err)
 		found.Unreachable = []string{t.Name}
@@ -95,22 +103,22 @@ func (t *Tracker) searchPage(ctx context.Context, peers map[mail.MemberID]string
 		delete(peers, id)
 	}
 
-	for _, reply := range replies {
-		found.Items = append(found.Items, reply.Items...)
-		found.Next = slices.MaxFunc([]mail.ID{found.Next, reply.Next}, mail.ID.Compare)
-		if reply.Since != 0 && (found.Since == 0 || reply.Since < found.Since) {
-			found.Since = reply.Since
+	for _, resp := range responses {
+		found.Items = append(found.Items, resp.Items...)
+		found.Next = slices.MaxFunc([]mail.ID{found.Next, resp.Next}, mail.ID.Compare)
+		if resp.Since != 0 && (found.Since == 0 || resp.Since < found.Since) {
+			found.Since = resp.Since
 		}
 	}
 
-	// The page ends where the first member has stopped. Older results are left for the next page, because the list
-	// would have holes there.
+	// End the page where the slowest member stopped. Older results could have
+	// gaps, so leave them for the next page.
 	found.Items = slices.DeleteFunc(mergeTracked(found.Items), func(m api.Message) bool { return m.ID.Compare(found.Next) < 0 })
 	return found
 }
 
-// mergeTracked sorts messages, the newest first. If members have different records of a message, it
-// keeps one that has finished.
+// mergeTracked sorts messages newest first and removes duplicates. If members
+// have different records for a message, it keeps the one that finished last.
 func mergeTracked(all []api.Message) []api.Message {
 	slices.SortStableFunc(all, func(a, b api.Message) int {
 		return cmp.Or(b.ID.Compare(a.ID), cmp.Compare(b.Finished, a.Finished))
@@ -118,19 +126,20 @@ func mergeTracked(all []api.Message) []api.Message {
 	return slices.CompactFunc(all, func(a, b api.Message) bool { return a.ID == b.ID })
 }
 
-// trackedBytesMax limits the size of a reply to another member.
-const trackedBytesMax = 900 << 10
+// maxResponseBytes limits the JSON size of a search response to another member.
+const maxResponseBytes = 900 << 10
 
-// HandleSearch answers a search of another member, with as many messages as fit into a reply. If one message alone
-// is too large, the link refuses the reply, and the other member reports this one as unreachable.
+// HandleSearch serves another member's search request, shortening the page
+// until it fits in a response. If even a single message is too large, the link
+// rejects the response, and the requester reports this member as unreachable.
 func (t *Tracker) HandleSearch(ctx context.Context, _ pki.Identity, q api.Filter) (api.Tracked, error) {
-	found, err := t.SearchHere(ctx, q)
+	found, err := t.SearchLocal(ctx, q)
 	if err != nil {
 		return found, err
 	}
 	for {
 		b, err := json.Marshal(found)
-		if err != nil || len(b) <= trackedBytesMax || len(found.Items) <= 1 {
+		if err != nil || len(b) <= maxResponseBytes || len(found.Items) <= 1 {
 			return found, err
 		}
 		half := len(found.Items) / 2
@@ -138,8 +147,8 @@ func (t *Tracker) HandleSearch(ctx context.Context, _ pki.Identity, q api.Filter
 	}
 }
 
-// SearchHere returns one page of the records of this member, as documents of the API.
-func (t *Tracker) SearchHere(ctx context.Context, q api.Filter) (found api.Tracked, err error) {
+// SearchLocal is like [Tracker.Search], but returns the page in its admin API form.
+func (t *Tracker) SearchLocal(ctx context.Context, q api.Filter) (found api.Tracked, err error) {
 	page, err := t.Search(ctx, q)
 	if err != nil {
 		return found, fmt.Errorf("search tracking records: %w", err)

@@ -16,8 +16,9 @@ import (
 	"mailraft/internal/mail"
 )
 
-// answerSearches makes answer the only other member that tr can search. As on a real link, a reply has at most 1 MiB.
-func answerSearches(tr *Tracker, answer func(context.Context, pki.Identity, api.Filter) (api.Tracked, error)) {
+// stubPeerSearch gives tr a single peer, whose searches are handled by answer.
+// Responses are limited to 1 MiB, as on a real link.
+func stubPeerSearch(tr *Tracker, answer func(context.Context, pki.Identity, api.Filter) (api.Tracked, error)) {
 	mux := link.Mux{}
 	searchMethod.Handle(mux, answer)
 	tr.Peers = func() map[mail.MemberID]string { return map[mail.MemberID]string{2: "m2"} }
@@ -30,8 +31,8 @@ func answerSearches(tr *Tracker, answer func(context.Context, pki.Identity, api.
 	})
 }
 
-// acceptAtOnce accepts messages with the same time, and returns their IDs.
-func (b *boundary) acceptAtOnce(count int, recipient string) (ids []mail.ID) {
+// acceptBatch accepts count messages with the same timestamp and returns their IDs.
+func (b *boundary) acceptBatch(count int, recipient string) (ids []mail.ID) {
 	b.apply(func(t *tables.Tx) {
 		for i := range count {
 			e := t.Create(mail.Content{ID: mail.ContentID{byte(b.at.Index), byte(i), byte(i >> 8)}, Size: 100})
@@ -57,22 +58,22 @@ func searchAll(t *testing.T, tr *Tracker, limit int) (found api.Tracked, ids []m
 	return found, ids
 }
 
-func TestASearchFindsAllUpToItsLimitIfNoMemberHasAllRecords(t *testing.T) {
+func TestSearchMergesPartialRecordsUpToLimit(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
 	}
 
 	here, there := newBoundary(t), newBoundary(t)
 	tr, other := here.newTracker(1), there.newTracker(2)
-	answerSearches(tr, other.HandleSearch)
+	stubPeerSearch(tr, other.HandleSearch)
 	long := strings.Repeat("a", 2000) + "@example.org" // so that a page does not fit into a reply
-	all := there.acceptAtOnce(300, long)
+	all := there.acceptBatch(300, long)
 	here.at = there.at
-	all = append(all, here.acceptAtOnce(600, "anna@example.org")...)
+	all = append(all, here.acceptBatch(600, "anna@example.org")...)
 	follow(t, tr)
 	follow(t, other)
 	there.at = here.at
-	all = append(all, there.acceptAtOnce(300, long)...) // not recorded yet
+	all = append(all, there.acceptBatch(300, long)...) // not recorded yet
 	slices.Reverse(all)
 	for _, limit := range []int{1, 700, len(all), math.MaxInt} {
 		found, ids := searchAll(t, tr, limit)
@@ -85,12 +86,12 @@ func TestASearchFindsAllUpToItsLimitIfNoMemberHasAllRecords(t *testing.T) {
 	}
 }
 
-func TestASearchNamesAMemberThatFailsAfterItsFirstPage(t *testing.T) {
+func TestSearchReportsMemberThatFailsAfterFirstPage(t *testing.T) {
 	b := newBoundary(t)
 	tr, other := b.newTracker(1), b.newTracker(2)
-	all := b.acceptAtOnce(2*pageRecordsMax+1, "anna@example.org")
+	all := b.acceptBatch(2*maxPageRecords+1, "anna@example.org")
 	calls := 0
-	answerSearches(tr, func(ctx context.Context, peer pki.Identity, q api.Filter) (api.Tracked, error) {
+	stubPeerSearch(tr, func(ctx context.Context, peer pki.Identity, q api.Filter) (api.Tracked, error) {
 		if calls++; calls > 1 {
 			return api.Tracked{}, errors.New("stopped")
 		}
@@ -108,20 +109,20 @@ func TestASearchNamesAMemberThatFailsAfterItsFirstPage(t *testing.T) {
 	}
 }
 
-func TestASearchSaysThatThereIsMoreIfItsResultGetsTooLarge(t *testing.T) {
+func TestSearchTruncatesOversizedResult(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
 	}
 
 	tr := newBoundary(t).newTracker(1)
 	left := 100
-	answerSearches(tr, func(context.Context, pki.Identity, api.Filter) (api.Tracked, error) {
+	stubPeerSearch(tr, func(context.Context, pki.Identity, api.Filter) (api.Tracked, error) {
 		left--
-		large := api.Message{ID: mail.NewID(1, uint64(left), 0), Sender: strings.Repeat("a", trackedBytesMax)}
+		large := api.Message{ID: mail.NewID(1, uint64(left), 0), Sender: strings.Repeat("a", maxResponseBytes)}
 		return api.Tracked{Items: []api.Message{large}, Next: large.ID}, nil
 	})
 	found, ids := searchAll(t, tr, math.MaxInt)
-	if most := foundBytesMax/trackedBytesMax + 1; len(ids) > most {
+	if most := maxResultBytes/maxResponseBytes + 1; len(ids) > most {
 		t.Errorf("found %d large messages, expected at most %d", len(ids), most)
 	}
 	if !found.More {
@@ -132,18 +133,18 @@ func TestASearchSaysThatThereIsMoreIfItsResultGetsTooLarge(t *testing.T) {
 func TestRejectedMailIsFoundBeforeOlderMessagesWithoutARecord(t *testing.T) {
 	b := newBoundary(t)
 	tr := b.newTracker(1)
-	b.acceptAtOnce(3, "anna@example.org")
+	b.acceptBatch(3, "anna@example.org")
 	tr.Reject(b.at.Time+1, rejectionOf("192.0.2.9", "bob@example.org"))
 	if _, ids := searchAll(t, tr, 1); len(ids) != 1 || !isRejection(ids[0]) {
 		t.Errorf("found %v, expected the rejected mail", ids)
 	}
 }
 
-func TestPagesLeaveOutNothingOfOneMillisecond(t *testing.T) {
+func TestPaginationKeepsRecordsWithSameTimestamp(t *testing.T) {
 	b := newBoundary(t)
 	tr := b.newTracker(1)
 	b.at.Index = 1<<24 - 10 // the store sorts by the low bits of an index, so these messages come before the rejected mail
-	want := len(b.acceptAtOnce(3, "anna@example.org")) + 2
+	want := len(b.acceptBatch(3, "anna@example.org")) + 2
 	follow(t, tr)
 	tr.Reject(b.at.Time, rejectionOf("192.0.2.8", "bob@example.org"))
 	tr.Reject(b.at.Time, rejectionOf("192.0.2.9", "bob@example.org"))
@@ -164,7 +165,7 @@ func TestPagesLeaveOutNothingOfOneMillisecond(t *testing.T) {
 
 func TestASearchWaitsWhileTooManyAreRunning(t *testing.T) {
 	tr := newBoundary(t).newTracker(1)
-	for range searchesMax {
+	for range maxSearches {
 		tr.searches <- struct{}{}
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
@@ -174,7 +175,7 @@ func TestASearchWaitsWhileTooManyAreRunning(t *testing.T) {
 	}
 	<-tr.searches
 	searchAll(t, tr, 1)
-	if running := len(tr.searches); running != searchesMax-1 {
+	if running := len(tr.searches); running != maxSearches-1 {
 		t.Errorf("%d searches count as running after one has ended", running)
 	}
 }

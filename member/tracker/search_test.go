@@ -67,7 +67,7 @@ func TestWordsAreFoundInAddressesAndSubjects(t *testing.T) {
 	check("expired")
 }
 
-func TestWordsAreNotFoundInSubjectsThatMustNotBeTracked(t *testing.T) {
+func TestWordsAreNotFoundInUntrackedSubjects(t *testing.T) {
 	b := newBoundary(t)
 	tr := b.newTracker(1)
 	b.accept("anna@example.org", "secret")
@@ -89,7 +89,7 @@ func (b *boundary) resubmit(original mail.ID, recipient string) mail.ID {
 	return id
 }
 
-func TestAMessageThatWasSentAgainIsListedOnce(t *testing.T) {
+func TestResubmittedMessageIsListedOnce(t *testing.T) {
 	b := newBoundary(t)
 	tr := b.newTracker(1)
 	original := b.accept("anna@example.org", "")
@@ -123,7 +123,7 @@ func TestASearchMergesTheRecordsOfAllShards(t *testing.T) {
 	b := newBoundary(t)
 	tr, other := b.newTracker(1), b.newTracker(2)
 	other.Shard = func() (tables.Shard, bool) { return otherShard, true }
-	answerSearches(tr, other.HandleSearch)
+	stubPeerSearch(tr, other.HandleSearch)
 	foreign, own := b.accept("anna@example.org", ""), b.accept("anna@example.org", "")
 	b.apply(func(tx *tables.Tx) {
 		e := tx.Open(foreign)
@@ -158,17 +158,17 @@ func TestAQueuedMessageIsFoundAfterItsRecordHasExpired(t *testing.T) {
 	}
 }
 
-func TestASearchThatRunsOutOfTimeSaysSoAndCanBeContinued(t *testing.T) {
+func TestSearchReportsTimeoutAndCanResume(t *testing.T) {
 	here, there := newBoundary(t), newBoundary(t)
 	tr, other := here.newTracker(1), there.newTracker(2)
-	answerSearches(tr, other.HandleSearch)
-	tr.sourceTime, tr.searchTime, other.sourceTime = 0, 0, 0
+	stubPeerSearch(tr, other.HandleSearch)
+	tr.sourceBudget, tr.maxSearchDuration, other.sourceBudget = 0, 0, 0
 	const messages = 12
 	var want []mail.ID
 	for i := range messages { // the members take turns, and the newest messages have no record yet
 		b := []*boundary{here, there}[i%2]
 		if i%3 == 0 {
-			want = append(want, b.acceptAtOnce(2, "anna@example.org")...)
+			want = append(want, b.acceptBatch(2, "anna@example.org")...)
 		} else {
 			b.accept("bob@example.org", "")
 		}
@@ -204,12 +204,13 @@ func TestASearchThatRunsOutOfTimeSaysSoAndCanBeContinued(t *testing.T) {
 	}
 }
 
-// BenchmarkSearchWithoutMatch measures how many records a search for a part of a word reads in a second.
+// BenchmarkSearchWithoutMatch measures how many records per second a substring
+// search reads.
 func BenchmarkSearchWithoutMatch(b *testing.B) {
 	const records = 100_000
 	state := newBoundary(b)
 	tr := state.newTracker(1)
-	tr.sourceTime = sourceTime
+	tr.sourceBudget = sourceBudget
 	for i := range records {
 		m := sampleMessage()
 		m.ID, m.Fields.Subject = mail.NewID(state.at.Time.Add(-time.Duration(i)*time.Second), uint64(i), 0), fmt.Sprint("Invoice ", i)

@@ -11,7 +11,7 @@ const otherShard = tables.FirstShard + 1
 
 func hasRecord(t *testing.T, tr *Tracker, id mail.ID) bool {
 	t.Helper()
-	m, err := tr.find(id)
+	m, err := tr.loadRecord(id)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,7 +44,7 @@ func TestMemberRecordsItsShardOnceItKnowsIt(t *testing.T) {
 	}
 }
 
-func TestRecordsAreCopiedOnlyWithinTheShard(t *testing.T) {
+func TestRecordsAreBackfilledOnlyWithinShard(t *testing.T) {
 	b := newBoundary(t)
 	b.apply(func(tx *tables.Tx) { tx.PutMember(tables.Member{ID: 1, Name: "m1"}) })
 	old := b.newTracker(1)
@@ -56,7 +56,7 @@ func TestRecordsAreCopiedOnlyWithinTheShard(t *testing.T) {
 		tr := b.newTracker(2, old)
 		tr.Shard = func() (tables.Shard, bool) { return shard, true }
 		follow(t, tr)
-		tr.copyGap(t.Context(), new(copier))
+		tr.backfillGap(t.Context(), new(backfillProgress))
 		if got := hasRecord(t, tr, id); got != want {
 			t.Errorf("a member of shard %d has copied the record: %t", shard.Number(), got)
 		}

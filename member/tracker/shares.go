@@ -7,48 +7,55 @@ import (
 	"mailraft/internal/mail"
 )
 
-// If the records are too large, the oldest ones are deleted. So a stranger could erase the history of all other mail,
-// for example with messages that have a thousand long recipients. Therefore each network of strangers has a daily
-// share of the space. Its further messages of that day are only in the log, and in the state until they expire.
+// When the store is full, the oldest records are deleted. An untrusted client
+// could exploit that to erase the history of all other mail, for example by
+// sending messages with a thousand long recipient addresses each. To prevent
+// this, each untrusted network has a daily quota. Messages over the quota don't
+// get a record, so they can only be found in the log output and, until they
+// expire, in the replicated state.
 
-// dailyShares is the number of daily shares in the space of the records, which are usually kept for as many days.
+// dailyShares divides the store's size limit to give one network's daily quota.
+// It matches the number of days that records are usually kept.
 const dailyShares = 30
 
-// shares counts the records of strangers on one day. It is only in memory, so a restart gives each network a new share.
-type shares struct {
+// dailyQuotas tracks the record space used by each untrusted network on one
+// day. It isn't persisted, so a restart resets all quotas.
+type dailyQuotas struct {
 	day  mail.Time
-	size int64 // of each share, in bytes
-	used map[mail.Client]share
+	size int64 // quota per network, in bytes
+	used map[mail.Client]quotaUsage
 }
 
-// share is what one network has used of its share.
-type share struct {
+// quotaUsage is one network's usage for the day.
+type quotaUsage struct {
 	bytes int64
-	last  mail.Time // when the last message with a record was accepted
+	last  mail.Time // acceptance time of the last message that got a record
 }
 
-// mayRecord reports whether a message gets a record. isFirst is false if an earlier call was about the same message, so
-// that a message that has a record also gets its outcomes. The caller must hold following.
+// mayRecord applies the daily quota, and reports whether a message's record
+// should be written. isFirst is true for a new message, which is charged to the
+// quota, and false for an update. Updates to existing records are allowed even
+// over quota, so that they show the final outcome. t.followMu must be held.
 func (t *Tracker) mayRecord(id mail.ID, client mail.Client, bytes int, isFirst bool) bool {
-	if client.Kind != mail.StrangerClient {
+	if client.Kind != mail.UntrustedClient {
 		return true
 	}
 
-	if day := id.Time().Truncate(params.Day); day > t.shares.day {
-		const anySize = math.MaxInt64 / 2 // for the limit that applies while the disk has room
-		t.shares = shares{day: day, size: t.SizeMax(anySize) / dailyShares, used: map[mail.Client]share{}}
+	if day := id.Time().Truncate(params.Day); day > t.quotas.day {
+		const anySize = math.MaxInt64 / 2 // get the limit that applies when the disk isn't short of space
+		t.quotas = dailyQuotas{day: day, size: t.MaxSize(anySize) / dailyShares, used: map[mail.Client]quotaUsage{}}
 	}
 
-	used := t.shares.used[client]
-	if used.bytes > t.shares.size {
+	used := t.quotas.used[client]
+	if used.bytes > t.quotas.size {
 		return !isFirst && id.Time() <= used.last
 	}
 
 	if isFirst {
-		used = share{bytes: used.bytes + int64(bytes), last: id.Time()}
-		t.shares.used[client] = used
+		used = quotaUsage{bytes: used.bytes + int64(bytes), last: id.Time()}
+		t.quotas.used[client] = used
 	}
-	if used.bytes > t.shares.size {
+	if used.bytes > t.quotas.size {
 		t.Logger.Warn("network has exceeded its daily quota of tracking records", "network", client.Name)
 	}
 	return true

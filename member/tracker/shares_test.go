@@ -11,16 +11,16 @@ import (
 	"mailraft/internal/mail"
 )
 
-func TestANetworkOfStrangersHasADailyShareOfTheRecords(t *testing.T) {
+func TestUntrustedNetworkHasDailyRecordQuota(t *testing.T) {
 	b := newBoundary(t)
 	tr := b.newTracker(1)
-	tr.SizeMax = func(int64) int64 { return dailyShares * 100_000 }
+	tr.MaxSize = func(int64) int64 { return dailyShares * 100_000 }
 	spellings := slices.Repeat([]string{strings.Repeat("x", 200) + "@example.test"}, 1000)
 	accept := func(network, recipient string) mail.ID {
 		id := b.accept(recipient, "hello")
 		b.apply(func(t *tables.Tx) {
 			e := t.Open(id)
-			e.Trace.Client = mail.Client{Kind: mail.StrangerClient, Name: network}
+			e.Trace.Client = mail.Client{Kind: mail.UntrustedClient, Name: network}
 			e.Envelope.Recipients = spellings
 			t.Save(e)
 		})

@@ -6,10 +6,14 @@ import (
 	"mailraft/admin/api"
 )
 
-// chooseTerms returns keys of the index (record.go), so that a search need not read all records. Each message that the
-// filter selects has at least one term of each list. view.Selection decides which of those messages match.
+// chooseTerms translates a filter into index terms (see record.go), so that a
+// search doesn't have to scan every record. Any message that matches f has at
+// least one term from each returned list. The converse doesn't hold, so
+// candidates must still be checked with view.Selection.
 func chooseTerms(f api.Filter) (lists [][]string) {
-	// addName asks for a name of one of the kinds, or else for one of the other terms. The index cannot find a pattern.
+	// addName adds a list that matches name under any of the prefixes in kinds,
+	// or any of the extra terms. It skips wildcard patterns, which the index
+	// can't look up.
 	addName := func(name string, kinds []string, terms ...string) {
 		if name == "" || strings.Contains(name, "*") {
 			return
@@ -34,12 +38,13 @@ func chooseTerms(f api.Filter) (lists [][]string) {
 		lists = append(lists, []string{termSubject + word})
 	}
 	for word := range strings.FieldsSeq(f.Words) {
-		if api.IsAddress(word) { // a Message-ID looks the same
+		if api.IsAddress(word) { // could also be a Message-ID
 			addName(word, either, termMessageID+"<"+strings.Trim(word, "<>")+">")
 		}
 	}
 
-	// The index can narrow a search by states only if all of them are outcomes.
+	// Only recipient outcomes are indexed, so we can't use the index if the
+	// filter includes any other state.
 	var outcomes []string
 	for _, state := range f.States {
 		if !state.IsOutcome() {

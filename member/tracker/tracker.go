@@ -1,12 +1,21 @@
-// Package tracker records on this member's disk what became of each message. It keeps the
-// records for tracking-hold-time, long after the boundary has deleted the messages.
+// Package tracker implements message tracking, as used by "mailraft track". It
+// keeps a searchable record of what happened to each message on the member's
+// local disk. Records are retained for tracking-hold-time, long after the
+// cluster has deleted the messages themselves.
 //
-// The records follow the replicated state, so accepting and delivering mail never waits for them. The state keeps delivered
-// messages for the hold time, which is long enough to record their outcomes. If this member was down for so long that messages
-// have expired meanwhile, it copies their records from other members. Rejected mail is not in the replicated state, so only the
-// member that rejected it has a record. A member records only the messages of its own shard, and a witness records nothing.
+// A [Tracker] builds its records by polling the replicated state, so accepting
+// and delivering mail never wait for it. Delivered messages stay in the state
+// for the Safety Net hold time, which is normally ample time to record their
+// outcomes. A member that was down for longer backfills the missing records
+// from its peers.
 //
-// The package never stops the process. Without its store, only the records are missing.
+// Each member records only its own shard's messages, and witnesses record
+// nothing. Rejected mail never enters the replicated state, so it's only
+// recorded by the member that rejected it. Tracking is best effort: a store
+// failure loses records, but never stops the process.
+//
+// Start with [Tracker.Follow] for recording, and [Tracker.SearchAll] for
+// queries. DESIGN.md covers recovery and disk usage.
 package tracker
 
 import (
@@ -26,168 +35,181 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// State is the replicated state, which the records follow.
+// State provides read access to the replicated state.
 type State interface {
 	View() *tables.View
 	Settings() *tables.Settings
 }
 
-// Config has what a Tracker needs.
+// Config holds a Tracker's dependencies.
 type Config struct {
 	Self   mail.MemberID
-	Name   string      // of this member
+	Name   string      // this member's name
 	Caller link.Caller // sends requests to other members
 	Store  *tracking.Store
 	State  State
-	// SizeMax returns the size limit of the records in bytes. used is their present size.
-	SizeMax func(used int64) int64
-	// Shard returns the shard of this member. It returns false on a witness, and until a new member knows its shard.
+	// MaxSize returns the store's size limit, given its current size. Both are
+	// in bytes.
+	MaxSize func(used int64) int64
+	// Shard returns this member's shard. It returns false on a witness, or on a
+	// new member that doesn't know its shard yet.
 	Shard func() (tables.Shard, bool)
-	// Peers returns the addresses of the other members that have records.
+	// Peers returns the addresses of the other members that keep records.
 	Peers func() map[mail.MemberID]string
-	// MayCopy reports whether this member has fetched all mail that it lacks, which is more urgent.
+	// MayCopy reports whether records may be backfilled now. It should return
+	// false while the member is still fetching missing mail, which takes
+	// priority.
 	MayCopy func() bool
 	Logger  hclog.Logger
 }
 
-// Tracker writes the records of one member, and finds them.
+// Tracker writes and searches one member's tracking records. It's safe for
+// concurrent use.
 type Tracker struct {
 	Config
 	rejected rejections
 
-	sourceTime, searchTime time.Duration // limits of a search; tests change them
-	searches               chan struct{} // has a value for each running SearchAll
+	sourceBudget, maxSearchDuration time.Duration // search time limits, overridden in tests
+	searches                        chan struct{} // semaphore for SearchAll
 
-	following sync.Mutex       // held by Follow
-	aged      map[mail.ID]bool // guarded by following; see findAged; nil: unknown
-	shares    shares           // guarded by following
+	followMu sync.Mutex       // held by Follow
+	aged     map[mail.ID]bool // see writer.addAged; nil if unknown; guarded by followMu
+	quotas   dailyQuotas      // guarded by followMu
 
 	mu         sync.Mutex
-	at         position  // guarded by mu
-	storedSeen mail.Time // guarded by mu; at.Seen when the position was last stored
+	pos        position  // guarded by mu
+	storedSeen mail.Time // pos.Seen when pos was last stored; guarded by mu
 }
 
-// position says how far the records have followed the state. It is stored with the records, so that after
-// a crash, the records and the position are those of the same earlier moment.
+// position is a checkpoint of how much of the replicated state has been
+// recorded. It's written together with the records, so the two are still
+// consistent after a crash.
 type position struct {
-	Created mail.ID   `cbor:"1,keyasint,omitzero"`  // every message up to this one has a record
-	Seen    mail.Time `cbor:"2,keyasint,omitempty"` // time of the state whose outcomes the records have
+	Created mail.ID   `cbor:"1,keyasint,omitzero"`  // all messages up to this ID have been recorded
+	Seen    mail.Time `cbor:"2,keyasint,omitempty"` // outcomes have been recorded up to this state machine time
 	Missing gap       `cbor:"3,keyasint,omitzero"`
-	// Active is a time before which no message was accepted that was still active at Seen. It is zero if unknown.
+	// Active is a lower bound on the acceptance time of all messages that were
+	// still active at Seen, or zero if unknown.
 	Active mail.Time `cbor:"4,keyasint,omitempty"`
 }
 
-// gap is a part of the history for which this member may lack records.
+// gap is a period for which this member may be missing records.
 type gap struct {
 	Since  mail.Time `cbor:"1,keyasint,omitempty"`
-	Before mail.ID   `cbor:"2,keyasint,omitzero"` // zero: there is no gap
+	Before mail.ID   `cbor:"2,keyasint,omitzero"` // zero if there is no gap
 }
 
-// New returns a tracker that continues where the last process has stopped.
+// New returns a Tracker that resumes from the position saved in c.Store. Use
+// [Open] to open the store as well.
 func New(c Config) (*Tracker, error) {
-	t := &Tracker{Config: c, rejected: rejections{self: c.Self}, sourceTime: sourceTime, searchTime: searchTime}
-	t.searches = make(chan struct{}, searchesMax)
+	t := &Tracker{Config: c, rejected: rejections{self: c.Self}, sourceBudget: sourceBudget, maxSearchDuration: maxSearchDuration}
+	t.searches = make(chan struct{}, maxSearches)
 	b, err := c.Store.Position()
 	if err = errors.Join(err, t.resumeRejections()); err != nil || b == nil {
 		return t, err
 	}
-	if err := tables.Dec.Unmarshal(b, &t.at); err != nil {
+	if err := tables.Dec.Unmarshal(b, &t.pos); err != nil {
 		return nil, fmt.Errorf("decode tracking position: %w", err)
 	}
 	return t, nil
 }
 
 const (
-	followEvery = time.Second
-	flushEvery  = 40 * time.Second // with the time for a flush, a crash loses at most the rejected mail of a minute
-	trimEvery   = 10 * time.Second // often, so that space is freed before a full disk causes mail to be rejected
-	copyEvery   = 2 * time.Second
+	followInterval   = time.Second
+	flushInterval    = 40 * time.Second // allowing for the flush itself, a crash loses at most a minute of rejections
+	trimInterval     = 10 * time.Second // short, to free space before a full disk causes mail to be rejected
+	backfillInterval = 2 * time.Second
 
-	idleStoreEvery = 10 * time.Minute // for the position, while there are no new records
-	errorPause     = time.Minute
-	gapMin         = time.Minute // in a shorter time, no member misses anything
+	idleStoreInterval = 10 * time.Minute // how often the position is stored if there are no new records
+	errorBackoff      = time.Minute
+	minGap            = time.Minute // a shorter absence is never treated as a gap
 )
 
-// Run records messages until ctx ends.
+// Run records messages, backfills gaps and deletes old records until ctx is
+// canceled. Errors are logged and retried.
 func (t *Tracker) Run(ctx context.Context) {
 	var background sync.WaitGroup
-	background.Go(func() { t.copyMissing(ctx) })
-	background.Go(func() { t.flushRegularly(ctx) })
+	background.Go(func() { t.runBackfill(ctx) })
+	background.Go(func() { t.flushPeriodically(ctx) })
 	defer background.Wait()
 
-	follow, trim := time.Tick(followEvery), time.Tick(trimEvery)
+	follow, trim := time.Tick(followInterval), time.Tick(trimInterval)
 	for ctx.Err() == nil {
 		var err error
 		select {
 		case <-ctx.Done():
 		case <-follow:
-			if err = t.replaceDamaged(); err == nil {
+			if err = t.resetIfCorrupt(); err == nil {
 				err = t.Follow(ctx)
 			}
 		case <-trim:
 			err = t.trim()
 		}
 		if err != nil && ctx.Err() == nil {
-			t.Logger.Warn("cannot update tracking records, will retry", "error", err, "in", errorPause)
-			await.Sleep(ctx, errorPause)
+			t.Logger.Warn("cannot update tracking records, will retry", "error", err, "in", errorBackoff)
+			await.Sleep(ctx, errorBackoff)
 		}
 	}
 }
 
-// flushRegularly limits what a crash loses, until ctx ends. It is not part of the loop in Run, because Follow can take
-// minutes after a downtime, and because that loop pauses after an error.
-func (t *Tracker) flushRegularly(ctx context.Context) {
-	for await.Sleep(ctx, flushEvery) {
-		if err := t.flush(changedRecords); err != nil {
-			t.Logger.Warn("cannot write tracking records to disk, will retry", "error", err, "in", flushEvery)
+// flushPeriodically flushes the records until ctx is canceled, to limit how
+// much a crash can lose. It's separate from Run's main loop because Follow can
+// take minutes after an outage, and because that loop backs off after an error.
+func (t *Tracker) flushPeriodically(ctx context.Context) {
+	for await.Sleep(ctx, flushInterval) {
+		if err := t.flush(dirtyRecords); err != nil {
+			t.Logger.Warn("cannot write tracking records to disk, will retry", "error", err, "in", flushInterval)
 		}
 	}
 }
 
-// Close writes all records to disk, and closes the store. Call it after the last Reject, and before the
-// state is closed.
+// Close writes any pending records and closes the store. Call it after the last
+// call to [Tracker.Reject], and before closing the replicated state.
 func (t *Tracker) Close() error {
-	return errors.Join(t.writeRejections(changedRecords), t.Store.Close())
+	return errors.Join(t.writeRejections(dirtyRecords), t.Store.Close())
 }
 
-// flush writes all records to disk. With all, this includes the records of rejected mail that have not changed.
+// flush writes pending records to disk. If all is set, it also rewrites the
+// unmodified rejection records that are in memory.
 func (t *Tracker) flush(all bool) error {
 	return errors.Join(t.writeRejections(all), t.Store.Flush())
 }
 
-// replaceDamaged begins new records if damage was found. Follow then reads the whole state again, and the records
-// of older messages are copied from other members, as for a new member. Only mail that this member rejected before
-// the present hour is not recorded any more.
-func (t *Tracker) replaceDamaged() error {
-	if !t.Store.Damaged() {
+// resetIfCorrupt empties the store if it has detected corruption. The member
+// then recovers as if it were new: Follow rereads the whole state, and older
+// records are backfilled from other members. Only its own rejection records
+// from before the current hour are lost.
+func (t *Tracker) resetIfCorrupt() error {
+	if !t.Store.Corrupted() {
 		return nil
 	}
-	if err := t.renew(); err != nil {
+	if err := t.resetStore(); err != nil {
 		return err
 	}
 	t.Logger.Error("tracking records were corrupt and have been reset, will copy them from other members")
 	return t.flush(allRecords)
 }
 
-// renew deletes all records, and begins at the start of the state.
-func (t *Tracker) renew() error {
+// resetStore deletes all records and rewinds the position to the start of the state.
+func (t *Tracker) resetStore() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if err := t.Store.Renew(); err != nil {
+	if err := t.Store.Reset(); err != nil {
 		return err
 	}
-	t.at = position{}
+	t.pos = position{}
 	return nil
 }
 
-// trim deletes expired records, and the oldest ones if the store is too large.
+// trim deletes expired records, as well as the oldest remaining ones if the
+// store is over its size limit.
 func (t *Tracker) trim() error {
 	v := t.State.View()
 	now, keep := v.Applied().Time, v.Params().TrackingHoldTime
 	step := v.Settings().Boundary.Step
 	v.Close()
-	if keep == 0 { // tracking is switched off, so today's records are deleted too
-		t.rejected.forget()
+	if keep == 0 { // tracking is disabled, so delete today's records too
+		t.rejected.discardAll()
 		return errors.Join(t.resetPosition(), t.Store.Trim(now.Add(params.Day), 0))
 	}
 	used, err := t.Store.Size()
@@ -197,45 +219,50 @@ func (t *Tracker) trim() error {
 	if step.Pauses(now) {
 		now = step.From
 	}
-	return t.Store.Trim(now.Add(-keep), t.SizeMax(used))
+	return t.Store.Trim(now.Add(-keep), t.MaxSize(used))
 }
 
-// resetPosition lets Follow begin at the start of the state, so that the mail in the queue and the Safety Net gets
-// records again when tracking is switched on.
+// resetPosition rewinds the position to the start of the state. When tracking
+// is re-enabled, Follow will then record the mail that's still in the queue and
+// the Safety Net.
 func (t *Tracker) resetPosition() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.at == (position{}) {
+	if t.pos == (position{}) {
 		return nil
 	}
 	return t.store(nil, position{})
 }
 
-// findGap notices that messages may have expired since the state was read last: this member is new, or
-// it was down or without contact for long. It must be called for each state that is read, because a
-// member first gets the newest state some time after its start.
-func (t *Tracker) findGap(now mail.Time, p params.Params) {
+// detectGap opens or extends the gap if messages may have expired since we last
+// read the state, because this member is new or was down or partitioned for a
+// long time. It must be called for every view, not just the first, because a
+// member only catches up some time after starting.
+func (t *Tracker) detectGap(now mail.Time, p params.Params) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// The state keeps a delivered message for SafetyNetHoldTime. Within half of that time, none can have been missed.
-	if t.at.Seen != 0 && now.Sub(t.at.Seen) < max(p.SafetyNetHoldTime/2, gapMin) {
+	// Delivered messages stay in the state for SafetyNetHoldTime, so we can't
+	// have missed any within half that time.
+	if t.pos.Seen != 0 && now.Sub(t.pos.Seen) < max(p.SafetyNetHoldTime/2, minGap) {
 		return
 	}
-	since := t.at.Seen.Add(-p.MessageExpirationTimeout) // a message can finish that long after it was accepted
-	if t.at.Active != 0 {
-		since = min(since, t.at.Active) // suspended mail does not expire
+	since := t.pos.Seen.Add(-p.MessageExpirationTimeout) // a message can finish this long after being accepted
+	if t.pos.Active != 0 {
+		since = min(since, t.pos.Active) // suspended mail doesn't expire, so it can be older still
 	}
-	if g := t.at.Missing; !g.Before.IsZero() {
+	if g := t.pos.Missing; !g.Before.IsZero() {
 		since = min(since, g.Since)
 	}
-	t.at.Missing = gap{Since: max(since, 0), Before: mail.NewID(now, 0, 0)}
+	t.pos.Missing = gap{Since: max(since, 0), Before: mail.NewID(now, 0, 0)}
 }
 
-// Follow records the messages that were accepted, and those that have finished, since the last
-// call.
+// Follow records the messages that have been accepted or reached an outcome
+// since the last call. It does nothing if tracking is disabled or this member
+// has no shard. It limits its own CPU use, so catching up after an outage can
+// take minutes. [Tracker.Run] calls it every second.
 func (t *Tracker) Follow(ctx context.Context) error {
-	t.following.Lock()
-	defer t.following.Unlock()
+	t.followMu.Lock()
+	defer t.followMu.Unlock()
 	v := t.State.View()
 	defer v.Close()
 
@@ -245,44 +272,46 @@ func (t *Tracker) Follow(ctx context.Context) error {
 		return nil
 	}
 	now := v.Applied().Time
-	if now < t.reached().Seen {
-		return nil // the state is applied again, for example after damage, and must not replace newer records
+	if now < t.currentPosition().Seen {
+		return nil // the log is being replayed, perhaps after corruption; don't overwrite newer records
 	}
 
-	t.findGap(now, p)
-	at := t.reached()
+	t.detectGap(now, p)
+	pos := t.currentPosition()
 
-	// Messages that have a record get a new one if they have finished. addPinned and addAged find those that
-	// FinishedBetween misses, because they are kept longer than usual. addCreated adds the new messages.
-	w := writer{tracker: t, view: v, ctx: ctx, shard: shard, subjects: p.TrackingSubjects, began: time.Now()}
-	for id := range v.FinishedBetween(at.Seen, now) {
-		if id.Compare(at.Created) > 0 {
-			continue // addCreated adds it
+	// Update the existing records first, then add the new messages.
+	// FinishedBetween misses messages that are kept beyond their hold time, so
+	// addPinned and addAged cover those.
+	w := writer{tracker: t, view: v, ctx: ctx, shard: shard, subjects: p.TrackingSubjects, batchStart: time.Now()}
+	for id := range v.FinishedBetween(pos.Seen, now) {
+		if id.Compare(pos.Created) > 0 {
+			continue // left for addCreated
 		}
-		w.addOnce(id, at) // also if other recipients are pending, so that it is found by this result
+		w.addOnce(id, pos) // even if other recipients are pending, so that this outcome is searchable
 	}
 	if v.Any(tables.Tab(tables.TabPinned)) || v.Any(tables.Tab(tables.TabRetained)) {
-		w.addPinned(at, now)
-		w.addAged(at, now.Add(-p.SafetyNetHoldTime))
+		w.addPinned(pos, now)
+		w.addAged(pos, now.Add(-p.SafetyNetHoldTime))
 	} else {
 		t.aged = nil
 	}
 
-	at = w.addCreated(at)
-	if hourOf(now) != hourOf(at.Seen) { // once an hour is enough, because an old value only makes a gap larger
-		at.Active = findOldestActive(v, now)
+	pos = w.addCreated(pos)
+	if hourOf(now) != hourOf(pos.Seen) { // hourly is enough, since a stale value only widens a gap
+		pos.Active = findOldestActive(v, now)
 	}
 
-	at.Seen = now
-	w.write(at)
+	pos.Seen = now
+	w.write(pos)
 	return w.err
 }
 
-// findOldestActive returns when the oldest active message was accepted, or now if there is none.
+// findOldestActive returns the acceptance time of the cluster's oldest active
+// message, or now if there are none.
 func findOldestActive(v *tables.View, now mail.Time) mail.Time {
 	oldest := now
 	for member := range v.Members() {
-		for id := range v.Ids(tables.Tab(tables.TabOwner).Mem(member.ID)) {
+		for id := range v.IDs(tables.Tab(tables.TabOwner).Member(member.ID)) {
 			oldest = min(oldest, id.Time())
 			break
 		}
@@ -290,29 +319,31 @@ func findOldestActive(v *tables.View, now mail.Time) mail.Time {
 	return oldest
 }
 
-// yieldProcessor waits four times as long as the work since began has taken. So recording uses at most
-// a fifth of one processor, because mail is more urgent.
-func yieldProcessor(ctx context.Context, began time.Time) error {
-	await.Sleep(ctx, 4*time.Since(began))
+// throttle sleeps for four times as long as the work since start took. This
+// limits recording to a fifth of one CPU, leaving the rest for mail. It returns
+// ctx.Err().
+func throttle(ctx context.Context, start time.Time) error {
+	await.Sleep(ctx, 4*time.Since(start))
 	return ctx.Err()
 }
 
-// reached returns the present position.
-func (t *Tracker) reached() position {
+// currentPosition returns a copy of t.pos.
+func (t *Tracker) currentPosition() position {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.at
+	return t.pos
 }
 
-// store writes records and a position. The caller must hold t.mu.
-func (t *Tracker) store(records []tracking.Record, at position) error {
-	b, err := tables.Enc.Marshal(at)
+// store writes records together with a new position, and updates t.pos on
+// success. t.mu must be held.
+func (t *Tracker) store(records []tracking.Record, pos position) error {
+	b, err := tables.Enc.Marshal(pos)
 	if err != nil {
 		return fmt.Errorf("encode tracking position: %w", err)
 	}
 	if err := t.Store.Write(records, b); err != nil {
 		return err
 	}
-	t.at, t.storedSeen = at, at.Seen
+	t.pos, t.storedSeen = pos, pos.Seen
 	return nil
 }

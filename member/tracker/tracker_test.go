@@ -22,7 +22,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// boundary is a replicated state to which tests add messages.
+// boundary is a replicated state that tests can add messages to.
 type boundary struct {
 	t  testing.TB
 	db *state.DB
@@ -45,10 +45,10 @@ func (b *boundary) View() *tables.View {
 	return &tables.View{Tables: tables.Tables{Reader: v, Fatal: func(err error) { b.t.Error(err) }}, V: v}
 }
 
-// viewer is a replicated state that does not cache its settings.
+// viewer is a replicated state that doesn't cache its settings.
 type viewer interface{ View() *tables.View }
 
-// viewedState implements State for a viewer.
+// viewedState adapts a viewer to State.
 type viewedState struct{ viewer }
 
 func (s viewedState) Settings() *tables.Settings {
@@ -57,7 +57,7 @@ func (s viewedState) Settings() *tables.Settings {
 	return v.Settings()
 }
 
-// apply changes the state one second later.
+// apply advances the clock by a second and applies change.
 func (b *boundary) apply(change func(*tables.Tx)) {
 	b.at.Index++
 	b.at.Time = b.at.Time.Add(time.Second)
@@ -94,7 +94,8 @@ func (b *boundary) expire(id mail.ID) {
 	b.apply(func(t *tables.Tx) { t.Drop(t.Open(id)) })
 }
 
-// newTracker returns a tracker with a new store. It copies records from the others.
+// newTracker returns a tracker with an empty store, which can backfill records
+// from others.
 func (b *boundary) newTracker(self mail.MemberID, others ...*Tracker) *Tracker {
 	b.t.Helper()
 	return newTracker(b.t, b, self, others...)
@@ -105,7 +106,7 @@ func newTracker(t testing.TB, state viewer, self mail.MemberID, others ...*Track
 	return openTracker(t, vfs.NewMem(), state, self, others...)
 }
 
-// openTracker returns a tracker with the store of a disk.
+// openTracker returns a tracker whose store is on disk.
 func openTracker(t testing.TB, disk vfs.FS, state viewer, self mail.MemberID, others ...*Tracker) *Tracker {
 	t.Helper()
 	store, err := tracking.Open(disk, "tracking", hclog.NewNullLogger())
@@ -113,7 +114,7 @@ func openTracker(t testing.TB, disk vfs.FS, state viewer, self mail.MemberID, ot
 		t.Fatal(err)
 	}
 	tracker, err := New(Config{Self: self, Store: store, State: viewedState{state}, MayCopy: func() bool { return true }, Logger: hclog.NewNullLogger(),
-		SizeMax: func(int64) int64 { return 1 << 30 },
+		MaxSize: func(int64) int64 { return 1 << 30 },
 		Shard:   func() (tables.Shard, bool) { return tables.FirstShard, true },
 		Peers: func() map[mail.MemberID]string {
 			peers := map[mail.MemberID]string{}
@@ -129,7 +130,7 @@ func openTracker(t testing.TB, disk vfs.FS, state viewer, self mail.MemberID, ot
 	if err != nil {
 		t.Fatal(err)
 	}
-	tracker.sourceTime, tracker.searchTime = time.Hour, time.Hour // a busy machine must not end a search
+	tracker.sourceBudget, tracker.maxSearchDuration = time.Hour, time.Hour // a busy machine must not end a search
 	t.Cleanup(func() { _ = tracker.Close() })
 	return tracker
 }
@@ -161,7 +162,7 @@ func TestAMessageIsFoundBeforeAndAfterItHasExpired(t *testing.T) {
 	id := b.accept("anna@example.org", "Grüße from Rome")
 	b.accept("bob@example.org", "lunch")
 	queries := map[string]api.Filter{
-		"ID": {IDs: []mail.ID{id}}, "filters without an index": {Words: "rom", States: []api.State{api.StateAll}, SizeMax: 1 << 30},
+		"ID": {IDs: []mail.ID{id}}, "filters without an index": {Words: "rom", States: []api.State{api.StateAll}, MaxSize: 1 << 30},
 		"Message-ID": {MessageID: "2@example.net"}, "recipient": {Recipient: "Anna@example.org"}, "address": {Address: "<anna@example.org>"},
 		"word": {Subject: "grüße"}, "words in another order": {Subject: "ROME from"}, "several conditions": {Sender: "@example.net", Client: "192.0.2.7", User: "Ann", Subject: "rome"},
 	}
@@ -188,7 +189,7 @@ func TestAMessageIsFoundBeforeAndAfterItHasExpired(t *testing.T) {
 	if got := search(t, tr, patterns); !slices.Equal(got, []string{"bob@example.org pending"}) {
 		t.Errorf("patterns and several states: %q", got)
 	}
-	if got := search(t, tr, api.Filter{SizeMin: 1 << 30}); got != nil {
+	if got := search(t, tr, api.Filter{MinSize: 1 << 30}); got != nil {
 		t.Errorf("found %q with a size that they do not have", got)
 	}
 	if got := search(t, tr, api.Filter{Recipient: "an*"}); !slices.Equal(got, []string{"anna@example.org delivered"}) {
@@ -223,7 +224,7 @@ func TestADeliveredRecipientIsFoundWhileOthersArePending(t *testing.T) {
 	}
 }
 
-func TestAnAliasIsFoundAlthoughItHasNoRecipientOfItsOwn(t *testing.T) {
+func TestAliasIsFoundWithoutItsOwnRecipient(t *testing.T) {
 	b := newBoundary(t)
 	tr := b.newTracker(1)
 	id := b.accept("anna@example.org", "")
@@ -268,7 +269,7 @@ func TestAnIDFindsAnExpiredMessageAfterItsResubmissions(t *testing.T) {
 	}
 }
 
-// countingState counts how often single rows are read.
+// countingState counts single-row reads.
 type countingState struct {
 	*boundary
 	reads int
@@ -372,7 +373,7 @@ func TestARelayedRecipientIsRecordedAlthoughARequestKeepsTheMessage(t *testing.T
 	}
 }
 
-func TestANewMemberCopiesRecords(t *testing.T) {
+func TestNewMemberBackfillsRecords(t *testing.T) {
 	b := newBoundary(t)
 	old := b.newTracker(1)
 	expired, held := b.accept("anna@example.org", "old"), b.accept("bob@example.org", "new")
@@ -388,7 +389,7 @@ func TestANewMemberCopiesRecords(t *testing.T) {
 	if got := search(t, fresh, api.Filter{}); !slices.Equal(got, []string{"bob@example.org delivered"}) {
 		t.Errorf("before copying, it found %q", got)
 	}
-	fresh.copyGap(t.Context(), &copier{})
+	fresh.backfillGap(t.Context(), &backfillProgress{})
 	if got := search(t, fresh, api.Filter{}); !slices.Equal(got, []string{"bob@example.org delivered", "anna@example.org delivered"}) {
 		t.Errorf("after copying, it found %q", got)
 	}
@@ -397,7 +398,7 @@ func TestANewMemberCopiesRecords(t *testing.T) {
 	}
 }
 
-func TestANewMemberCopiesRecordsThatAnotherOneHasDeletedForSpace(t *testing.T) {
+func TestNewMemberBackfillsRecordsThatOnePeerTrimmed(t *testing.T) {
 	b := newBoundary(t)
 	small, large := b.newTracker(1), b.newTracker(2)
 	late := b.accept("late@example.org", "")
@@ -407,7 +408,7 @@ func TestANewMemberCopiesRecordsThatAnotherOneHasDeletedForSpace(t *testing.T) {
 		b.deliver(id)
 		for _, tr := range []*Tracker{small, large} {
 			follow(t, tr)
-			tr.copyGap(t.Context(), &copier{})
+			tr.backfillGap(t.Context(), &backfillProgress{})
 		}
 		b.expire(id)
 	}
@@ -427,24 +428,24 @@ func TestANewMemberCopiesRecordsThatAnotherOneHasDeletedForSpace(t *testing.T) {
 		}
 		return ask(ctx, addr, request)
 	})
-	var c copier
-	fresh.copyGap(t.Context(), &c)
+	var c backfillProgress
+	fresh.backfillGap(t.Context(), &c)
 	if got := search(t, fresh, api.Filter{}); !slices.Equal(got, []string{"bob@example.org delivered", "late@example.org delivered"}) {
 		t.Errorf("from the member with the small disk, it has copied %q", got)
 	}
 	isLargeDown = false
-	fresh.copyGap(t.Context(), &c)
+	fresh.backfillGap(t.Context(), &c)
 	if got := search(t, fresh, api.Filter{}); !slices.Equal(got, []string{"bob@example.org delivered", "anna@example.org delivered", "late@example.org delivered"}) {
 		t.Errorf("from both members, it has copied %q", got)
 	}
-	if missing := fresh.at.Missing; missing != (gap{}) {
+	if missing := fresh.pos.Missing; missing != (gap{}) {
 		t.Errorf("it still asks for %+v", missing)
 	}
 }
 
-// A new member begins with an empty state. A member that was down gets the changes since then only after
-// its start.
-func TestAMemberNoticesMissingRecordsWhenItGetsANewerState(t *testing.T) {
+// A new member starts with an empty state, and one that was down only receives
+// the changes it missed after it has started.
+func TestMemberDetectsMissingRecordsAfterCatchingUp(t *testing.T) {
 	b := newBoundary(t)
 	old := b.newTracker(1)
 	lagging := b.newTracker(2, old)
@@ -456,15 +457,16 @@ func TestAMemberNoticesMissingRecordsWhenItGetsANewerState(t *testing.T) {
 		follow(t, old)
 		b.expire(id)
 		follow(t, lagging)
-		lagging.copyGap(t.Context(), &copier{})
+		lagging.backfillGap(t.Context(), &backfillProgress{})
 		if got, want := search(t, lagging, api.Filter{}), search(t, old, api.Filter{}); !slices.Equal(got, want) {
 			t.Errorf("after %s, it has the records %q, expected %q", away, got, want)
 		}
 	}
 }
 
-// Suspended mail does not expire, so a member that is down can miss the outcome of a very old message.
-func TestAMemberCopiesTheOutcomeOfMailThatWasSuspendedForLong(t *testing.T) {
+// Suspended mail doesn't expire, so a member that's down can miss the outcome
+// of a very old message.
+func TestMemberBackfillsOutcomeOfLongSuspendedMail(t *testing.T) {
 	b := newBoundary(t)
 	b.apply(func(t *tables.Tx) { t.PutMember(tables.Member{ID: 1, Name: "m1"}) })
 	running := b.newTracker(1)
@@ -474,14 +476,14 @@ func TestAMemberCopiesTheOutcomeOfMailThatWasSuspendedForLong(t *testing.T) {
 		b.at.Time = b.at.Time.Add(12 * time.Hour)
 		b.apply(func(*tables.Tx) {})
 		follow(t, returning)
-		returning.copyGap(t.Context(), &copier{})
+		returning.backfillGap(t.Context(), &backfillProgress{})
 	}
 	b.deliver(id)
 	follow(t, running)
 	b.at.Time = b.at.Time.Add(72 * time.Hour)
 	b.expire(id)
 	follow(t, returning)
-	returning.copyGap(t.Context(), &copier{})
+	returning.backfillGap(t.Context(), &backfillProgress{})
 	if got := search(t, returning, api.Filter{}); !slices.Equal(got, []string{"anna@example.org delivered"}) {
 		t.Errorf("after its return, it found %q", got)
 	}
@@ -522,8 +524,9 @@ func TestQueuedMailIsFoundAfterTrackingWasSwitchedOff(t *testing.T) {
 	}
 }
 
-// Messages in the queue and the Safety Net have their subject in the state, and older records have theirs, too.
-func TestNoSearchShowsSubjectsThatMustNotBeTracked(t *testing.T) {
+// Subjects remain in older records, and in the state for messages that are
+// queued or in the Safety Net.
+func TestSearchHidesUntrackedSubjects(t *testing.T) {
 	b := newBoundary(t)
 	tr := b.newTracker(1)
 	expired := b.accept("anna@example.org", "secret")
@@ -552,8 +555,8 @@ func TestNoSearchShowsSubjectsThatMustNotBeTracked(t *testing.T) {
 	}
 }
 
-// A notice about a successful delivery is sent after the last outcome.
-func TestARecordHasTheNoticeAboutItsMessage(t *testing.T) {
+// A success DSN is sent after the message's last outcome.
+func TestRecordIncludesDSN(t *testing.T) {
 	b := newBoundary(t)
 	tr := b.newTracker(1)
 	id := b.accept("anna@example.org", "")
@@ -565,7 +568,7 @@ func TestARecordHasTheNoticeAboutItsMessage(t *testing.T) {
 		e.Origin = id
 		tx.Save(e)
 		e = tx.Open(id)
-		e.Note(tables.Event{Kind: tables.EventDSN, At: tx.Now(), Text: notice.String()})
+		e.RecordEvent(tables.Event{Kind: tables.EventDSN, At: tx.Now(), Text: notice.String()})
 		tx.Save(e)
 	})
 	follow(t, tr)
@@ -577,7 +580,7 @@ func TestARecordHasTheNoticeAboutItsMessage(t *testing.T) {
 	}
 }
 
-func TestDamagedRecordsAreReplacedByThoseOfOtherMembers(t *testing.T) {
+func TestCorruptRecordsAreRestoredFromPeers(t *testing.T) {
 	b := newBoundary(t)
 	intact := b.newTracker(1)
 	damaged := b.newTracker(2, intact)
@@ -590,23 +593,23 @@ func TestDamagedRecordsAreReplacedByThoseOfOtherMembers(t *testing.T) {
 	damaged.Reject(b.at.Time.Add(time.Second), rejectionOf("198.51.100.1"))
 	follow(t, damaged)
 
-	damaged.Store = damageStore(t, damaged.Store)
+	damaged.Store = corruptStore(t, damaged.Store)
 	if _, err := damaged.Search(t.Context(), api.Filter{Limit: 10}); err == nil {
 		t.Fatal("a search does not notice the damage")
 	}
-	if err := damaged.replaceDamaged(); err != nil {
+	if err := damaged.resetIfCorrupt(); err != nil {
 		t.Fatal(err)
 	}
 	follow(t, damaged)
-	damaged.copyGap(t.Context(), &copier{})
+	damaged.backfillGap(t.Context(), &backfillProgress{})
 	want := []string{" rejected", "bob@example.org pending", "anna@example.org delivered"}
 	if got := search(t, damaged, api.Filter{}); !slices.Equal(got, want) {
 		t.Errorf("after the repair, it found %q, expected %q", got, want)
 	}
 }
 
-// damageStore returns a store with damaged records, instead of an intact one.
-func damageStore(t *testing.T, intact *tracking.Store) *tracking.Store {
+// corruptStore returns a store with corrupt records to use in place of intact.
+func corruptStore(t *testing.T, intact *tracking.Store) *tracking.Store {
 	t.Helper()
 	dir := t.TempDir()
 	store, err := tracking.Open(vfs.Default, dir, hclog.NewNullLogger())
@@ -664,14 +667,14 @@ func mustEncode(t *testing.T, v any) []byte {
 	return b
 }
 
-// copyCaller is a link.Caller that only answers requests for records.
+// copyCaller is a link.Caller that only handles backfill requests.
 type copyCaller func(ctx context.Context, addr string, request []byte) ([]byte, error)
 
 func (c copyCaller) Call(ctx context.Context, addr string, _ byte, body []byte) ([]byte, error) {
 	return c(ctx, addr, body)
 }
 
-// Each write would cost several syncs at the next flush.
+// Every write would cost several fsyncs at the next flush.
 func TestIdleTrackerRarelyWrites(t *testing.T) {
 	b := newBoundary(t)
 	tr := b.newTracker(1)

@@ -10,69 +10,71 @@ import (
 	"mailraft/store/tracking"
 )
 
-// writer brings the tracking records up to date with one view of the replicated state, for Tracker.Follow. Its
-// add methods find the messages that are new or have a new outcome, and it writes their records in batches.
+// writer brings the tracking records up to date with one view of the replicated
+// state, on behalf of Tracker.Follow. Its add methods find messages that are
+// new or have new outcomes, and it writes their records in batches.
 //
-// The state has an index of the messages that finished in a period. A message leaves that index if it is pinned,
-// that is, kept beyond its hold time because a resubmit request needs it. addPinned and addAged cover these cases.
-//
-// The hold time is how long the state keeps a delivered message (in the Safety Net), so that a resubmit request can
-// deliver it again. A position says how far the records have come: Created is the newest message that has a record,
-// and Seen is the time of the state at the last call of Follow.
+// Follow finds most outcomes through the state's index of recently finished
+// messages. However, a message drops out of that index once it's pinned,
+// meaning that it's kept beyond the Safety Net hold time because a resubmit
+// request needs it. addPinned and addAged handle those messages.
 type writer struct {
-	tracker  *Tracker
-	view     *tables.View
-	ctx      context.Context
-	shard    tables.Shard // messages of other shards get no record
-	subjects bool         // the parameter tracking-subjects
-	began    time.Time    // of the present batch
-	batch    []tracking.Record
-	added    map[mail.ID]bool // the messages that addOnce has added lately
-	err      error            // the first one; after it, nothing is written
+	tracker    *Tracker
+	view       *tables.View
+	ctx        context.Context
+	shard      tables.Shard // messages in other shards are skipped
+	subjects   bool         // the tracking-subjects parameter
+	batchStart time.Time    // when the current batch was started
+	batch      []tracking.Record
+	added      map[mail.ID]bool // messages recently handled by addOnce
+	err        error            // first error; once it's set, nothing more is written
 }
 
 const (
-	batchMax = 200    // records
-	addedMax = 10_000 // messages that addOnce remembers
+	maxBatch = 200    // records per write
+	maxAdded = 10_000 // size at which writer.added is cleared
 )
 
-// addCreated adds the messages that were created after at.Created, and returns the new position.
-func (w *writer) addCreated(at position) position {
+// addCreated adds the messages created after pos.Created and returns the
+// updated position.
+func (w *writer) addCreated(pos position) position {
 	messages := tables.Tab(tables.TabMessage)
-	for key, row := range w.view.Scan(messages.Id(at.Created), messages.End()) {
-		if tables.LastID(key) == at.Created {
+	for key, row := range w.view.Scan(messages.ID(pos.Created), messages.End()) {
+		if tables.LastID(key) == pos.Created {
 			continue
 		}
-		at.Created = tables.LastID(key)
-		m := w.add(at.Created, row, at, true)
+		pos.Created = tables.LastID(key)
+		m := w.add(pos.Created, row, pos, true)
 		if w.err != nil {
 			break
 		}
-		if isNotice := m.Request == 0 && !m.Origin.IsZero(); isNotice {
-			w.addOnce(m.Origin, at) // the original message has a new event, which can be after its last outcome
+		if isDSN := m.Request == 0 && !m.Origin.IsZero(); isDSN {
+			w.addOnce(m.Origin, pos) // the DSN added an event to the original, possibly after its final outcome
 		}
 	}
-	return at
+	return pos
 }
 
-// addOnce adds a message if it exists, and skips it if this writer has added it lately. The indexes have a message
-// once for each recipient, so a message to a large group would otherwise be recorded a thousand times.
-func (w *writer) addOnce(id mail.ID, at position) {
+// addOnce updates a message's record, unless the message no longer exists or
+// this writer added it recently. The indexes list a message once per recipient,
+// so mail to a large group could otherwise be recorded a thousand times.
+func (w *writer) addOnce(id mail.ID, pos position) {
 	if w.added[id] {
 		return
 	}
-	if w.added == nil || len(w.added) == addedMax {
+	if w.added == nil || len(w.added) == maxAdded {
 		w.added = map[mail.ID]bool{}
 	}
 	w.added[id] = true
-	if row, ok := w.view.Get(tables.Tab(tables.TabMessage).Id(id)); ok {
-		w.add(id, row, at, false)
+	if row, ok := w.view.Get(tables.Tab(tables.TabMessage).ID(id)); ok {
+		w.add(id, row, pos, false)
 	}
 }
 
-// add adds the record of a message to the batch, and writes the batch together with the position at if it is full.
-// It returns the decoded row. The caller must check w.err before it uses the row.
-func (w *writer) add(id mail.ID, row []byte, at position, isFirst bool) (kept *keptRow) {
+// add appends a message's record to the batch, unless it belongs to another
+// shard or is over quota. If that fills the batch, add writes it along with
+// pos. It returns the decoded row, which is only valid if w.err is nil.
+func (w *writer) add(id mail.ID, row []byte, pos position, isFirst bool) (kept *recordBody) {
 	if w.err != nil {
 		return nil
 	}
@@ -89,57 +91,59 @@ func (w *writer) add(id mail.ID, row []byte, at position, isFirst bool) (kept *k
 	}
 
 	w.batch = append(w.batch, r)
-	if len(w.batch) >= batchMax {
-		w.write(at)
-		w.err = cmp.Or(w.err, yieldProcessor(w.ctx, w.began))
-		w.began = time.Now()
+	if len(w.batch) >= maxBatch {
+		w.write(pos)
+		w.err = cmp.Or(w.err, throttle(w.ctx, w.batchStart))
+		w.batchStart = time.Now()
 	}
 	return kept
 }
 
-// addPinned adds the messages that were delivered since the last call. FinishedBetween does not return those of them
-// that are kept for a resubmit request after their hold time.
-func (w *writer) addPinned(at position, now mail.Time) {
+// addPinned adds the messages delivered to a mailbox database since pos.Seen.
+// It reads the Safety Net index, which, unlike FinishedBetween, includes pinned
+// messages.
+func (w *writer) addPinned(pos position, now mail.Time) {
 	v := w.view
 	for d := range v.Databases() {
-		for x := range v.SafetyNet(d.Name, at.Seen, now+1) {
-			if x.ID.Compare(at.Created) <= 0 { // otherwise addCreated adds it
-				w.addOnce(x.ID, at)
+		for x := range v.SafetyNet(d.Name, pos.Seen, now+1) {
+			if x.ID.Compare(pos.Created) <= 0 { // newer ones are left for addCreated
+				w.addOnce(x.ID, pos)
 			}
 		}
 	}
 }
 
-// addAged adds the messages that are kept for a resubmit request after their hold time, and whose last recipient was
-// relayed or has failed since the last call. No index has the times of such outcomes.
+// addAged adds pinned messages whose last recipient was relayed or failed since
+// the previous call. These outcomes aren't indexed by time.
 //
-// So addAged remembers the "aged" messages: those that are older than the hold time and still undelivered. A message
-// that was aged at the last call and is no longer has finished in between. Without such a list, it checks all pinned
-// ones.
-func (w *writer) addAged(at position, expired mail.Time) {
+// Instead, we keep the set of aged messages, which are still active despite
+// being older than the hold time. Any message that has left the set since the
+// previous call must have finished. If there is no previous set, we check every
+// pinned message.
+func (w *writer) addAged(pos position, expired mail.Time) {
 	t, v := w.tracker, w.view
 	aged := findAged(v, expired)
 	for id := range t.aged {
 		if !aged[id] {
-			w.addOnce(id, at)
+			w.addOnce(id, pos)
 		}
 	}
-	if t.aged == nil { // this member may have been down when the message finished
-		for id := range v.Ids(tables.Tab(tables.TabPinned)) {
-			if m, ok := v.Message(id); ok && m.Finished >= at.Seen {
-				w.addOnce(id, at)
+	if t.aged == nil { // messages may have finished while this member was down
+		for id := range v.IDs(tables.Tab(tables.TabPinned)) {
+			if m, ok := v.Message(id); ok && m.Finished >= pos.Seen {
+				w.addOnce(id, pos)
 			}
 		}
 	}
 	t.aged = aged
 }
 
-// findAged returns the active messages that were accepted before the given time. There are few, because older messages
-// are usually delivered or returned.
+// findAged returns the active messages accepted before the given time. The set
+// is usually small, since most old messages have been delivered or bounced.
 func findAged(v *tables.View, before mail.Time) map[mail.ID]bool {
 	aged := map[mail.ID]bool{}
 	for member := range v.Members() {
-		for id := range v.Ids(tables.Tab(tables.TabOwner).Mem(member.ID)) {
+		for id := range v.IDs(tables.Tab(tables.TabOwner).Member(member.ID)) {
 			if id.Time() >= before {
 				break
 			}
@@ -149,24 +153,25 @@ func findAged(v *tables.View, before mail.Time) map[mail.ID]bool {
 	return aged
 }
 
-// write writes the batch, and the position that is reached with it.
-func (w *writer) write(at position) {
+// write stores the current batch together with pos.
+func (w *writer) write(pos position) {
 	if w.err != nil {
 		return
 	}
 	t := w.tracker
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// The gap of missing records is not the writer's business, and may have been filled since at was read.
-	at.Missing = t.at.Missing
-	// If only time has passed, the position is rarely stored, so that an idle member has nothing to flush.
-	unmoved := t.at
-	unmoved.Seen = at.Seen
-	onlyTimePassed := len(w.batch) == 0 && at == unmoved
-	if onlyTimePassed && at.Seen.Sub(t.storedSeen) < idleStoreEvery {
-		t.at = at
+	// The backfill may have closed the gap since pos was read, so don't overwrite it.
+	pos.Missing = t.pos.Missing
+	// If only the time has changed, skip most writes so that an idle member has
+	// nothing to flush.
+	unchanged := t.pos
+	unchanged.Seen = pos.Seen
+	onlyTimePassed := len(w.batch) == 0 && pos == unchanged
+	if onlyTimePassed && pos.Seen.Sub(t.storedSeen) < idleStoreInterval {
+		t.pos = pos
 		return
 	}
-	w.err = t.store(w.batch, at)
+	w.err = t.store(w.batch, pos)
 	w.batch = w.batch[:0]
 }

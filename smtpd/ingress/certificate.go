@@ -14,75 +14,80 @@ import (
 	"mailraft/internal/files"
 )
 
-// Certificates are the TLS certificates of the SMTP listeners. Their files are checked before
-// each handshake, so a renewed certificate is used without a restart. If the new files are
-// invalid, the old certificate stays in use. Listeners with the same files share a certificate.
+// Certificates holds the TLS certificates for the SMTP listeners. Listeners
+// that use the same files share an entry. The files are checked before every
+// handshake, so a renewal takes effect without a restart. If the new files are
+// invalid, the previous certificate remains in use.
+//
+// Set Log before use. The methods are safe for concurrent use.
 type Certificates struct {
 	Log  hclog.Logger
 	mu   sync.Mutex
 	list []*certificate
 }
 
-// open returns a certificate, and an error if its files cannot be used now. They are read
-// again when they have changed.
+// open returns the entry for the given files, creating it if necessary. If the
+// files are currently unusable, it returns the entry along with the error, and
+// the entry will start working once they're fixed.
 //
-// If asksForCert is true, clients are asked for their certificates. These are not
-// verified in the handshake, because a client with an unknown certificate may still send
-// mail.
-func (cs *Certificates) open(certFile, keyFile string, asksForCert bool) (*certificate, error) {
+// If requestClientCert is set, the handshake requests a client certificate but
+// doesn't verify it, since a client with an unknown certificate may still send
+// mail. See relayClients for the verification.
+func (cs *Certificates) open(certFile, keyFile string, requestClientCert bool) (*certificate, error) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
 	for _, c := range cs.list {
 		sameFiles := c.certFile == certFile && c.keyFile == keyFile
-		if sameFiles && c.asksForCert == asksForCert {
+		if sameFiles && c.requestClientCert == requestClientCert {
 			_, err := c.refresh()
 			return c, err
 		}
 	}
-	c := &certificate{certFile: certFile, keyFile: keyFile, asksForCert: asksForCert, log: cs.Log}
+	c := &certificate{certFile: certFile, keyFile: keyFile, requestClientCert: requestClientCert, log: cs.Log}
 	c.files.Reload(c.load, certFile, keyFile)
 	cs.list = append(cs.list, c)
 	return c, c.files.Err
 }
 
-// certificate is a certificate and its key. They are read again when a file has changed.
+// certificate is a TLS configuration that is reloaded whenever its certificate
+// or key file changes.
 type certificate struct {
-	certFile    string
-	keyFile     string
-	asksForCert bool // clients are asked for their certificates
-	log         hclog.Logger
+	certFile          string
+	keyFile           string
+	requestClientCert bool
+	log               hclog.Logger
 
 	mu        sync.Mutex
 	files     files.Watch
-	tlsConfig *tls.Config // nil until a certificate was read
-	from      time.Time   // start and end of the validity
-	until     time.Time
+	tlsConfig *tls.Config // nil until the first successful load
+	notBefore time.Time   // validity period of the certificate that expires first
+	notAfter  time.Time
 }
 
-// currentConfig returns the TLS configuration for the next handshake, or nil if no
-// certificate could be read since the start.
+// currentConfig returns the TLS configuration for the next handshake, or nil if
+// the files have never loaded successfully.
 func (c *certificate) currentConfig() *tls.Config {
 	config, _ := c.refresh()
 	return config
 }
 
-// refresh reads the files if they have changed, or could not be read the last time. If that
-// fails, it logs the error once, and the old certificate stays in use. It returns the error
-// until the files are correct.
+// refresh reloads the files if they have changed or were previously unreadable,
+// and returns the last good configuration. After a failed reload, it keeps
+// returning the error until the files are fixed, but doesn't log it again.
 func (c *certificate) refresh() (*tls.Config, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	isNews := c.files.Reload(c.load, c.certFile, c.keyFile)
+	shouldLog := c.files.Reload(c.load, c.certFile, c.keyFile)
 	switch {
-	case isNews && c.files.Err == nil:
-		c.log.Info("SMTP certificate reloaded", "file", c.certFile, "expires", c.until)
-	case isNews && c.tlsConfig != nil:
-		c.log.Error("cannot read the new SMTP certificate, still using the old one", "error", c.files.Err, "expires", c.until)
+	case shouldLog && c.files.Err == nil:
+		c.log.Info("SMTP certificate reloaded", "file", c.certFile, "expires", c.notAfter)
+	case shouldLog && c.tlsConfig != nil:
+		c.log.Error("cannot read the new SMTP certificate, still using the old one", "error", c.files.Err, "expires", c.notAfter)
 	}
 	return c.tlsConfig, c.files.Err
 }
 
-// load reads the files. If they are invalid, it keeps the old tlsConfig.
+// load builds c.tlsConfig from the files. It leaves c unchanged on error.
 func (c *certificate) load() error {
 	certificate, certErr := os.ReadFile(c.certFile)
 	key, keyErr := os.ReadFile(c.keyFile)
@@ -92,45 +97,48 @@ func (c *certificate) load() error {
 	}
 	c.tlsConfig = &tls.Config{
 		Certificates:   pairs,
-		GetCertificate: pairs.choose, // for clients that ask for a name
+		GetCertificate: pairs.choose, // only called for clients that send SNI
 		MinVersion:     tls.VersionTLS12,
-		// Go sends the ticket before the client has finished its handshake. Microsoft 365
-		// then closes the connection, and its mail never arrives (golang/go#70232).
+		// Go sends the session ticket before the client has finished the
+		// handshake. Microsoft 365 reacts by closing the connection, so its
+		// mail would never arrive (golang/go#70232).
 		SessionTicketsDisabled: true,
 	}
-	if c.asksForCert {
+	if c.requestClientCert {
 		c.tlsConfig.ClientAuth = tls.RequestClientCert
 	}
 	expiresFirst := slices.MinFunc(pairs, func(a, b tls.Certificate) int { return a.Leaf.NotAfter.Compare(b.Leaf.NotAfter) })
-	c.from, c.until = expiresFirst.Leaf.NotBefore, expiresFirst.Leaf.NotAfter
+	c.notBefore, c.notAfter = expiresFirst.Leaf.NotBefore, expiresFirst.Leaf.NotAfter
 	return nil
 }
 
-// Life is the time for which a certificate is valid.
-type Life struct {
+// Validity is the validity period of a certificate file. If the file has
+// several key pairs, it describes the one that expires first.
+type Validity struct {
 	File        string
 	From, Until time.Time
 }
 
-// Lives returns the validity of each certificate in use, for warnings before it expires. A
-// file is listed once, even if only a part of its listeners ask for client certificates.
-func (cs *Certificates) Lives() []Life {
+// Validities returns the validity period of each loaded certificate, for expiry
+// warnings. Each file is listed once.
+func (cs *Certificates) Validities() []Validity {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	var list []Life
+	var list []Validity
 	for _, c := range cs.list {
 		from, until := c.validity()
-		isListed := slices.ContainsFunc(list, func(l Life) bool { return l.File == c.certFile })
+		isListed := slices.ContainsFunc(list, func(l Validity) bool { return l.File == c.certFile })
 		if !until.IsZero() && !isListed {
-			list = append(list, Life{File: c.certFile, From: from, Until: until})
+			list = append(list, Validity{File: c.certFile, From: from, Until: until})
 		}
 	}
 	return list
 }
 
-// validity returns zero times if no certificate could be read yet.
+// validity returns the validity period, or zero times if no certificate has
+// been loaded.
 func (c *certificate) validity() (from, until time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.from, c.until
+	return c.notBefore, c.notAfter
 }

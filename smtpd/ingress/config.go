@@ -1,26 +1,30 @@
-// Package ingress configures and opens the SMTP ports. It reads the table "smtp" of a configuration file,
-// the certificates of the listeners, and the users that can authenticate. It also exports the metrics
-// of the SMTP server.
+// Package ingress turns the [smtp] table of the configuration file into open
+// SMTP ports. It validates the settings, loads the certificates and users they
+// refer to, and hands each port to package smtpd, which serves the connections.
 //
-// Package smtpd serves the connections.
+// Start with Config, which contains the Listener, Limits, Milter and Auth
+// tables. Once Config.Complete has validated it, Ports opens the listeners and
+// reports any that aren't working. Certificates reloads TLS certificates when
+// they're renewed, and WriteMetrics exports the SMTP server's metrics.
 package ingress
 
-// Config is the table "smtp" of a configuration file.
+// Config is the [smtp] table of the configuration file. Call Complete before
+// any other method.
 type Config struct {
-	// Listen is the address of a listener with the role mx, which needs no table of its
-	// own. The default is 127.0.0.1:2525 if Listeners is empty.
+	// Listen is shorthand for a listener with the mx role and default settings.
+	// If Listeners is empty, it defaults to 127.0.0.1:2525.
 	Listen        string     `toml:"listen"`
-	RelayNetworks []string   `toml:"relay-networks"` // of the listener that Listen opens
+	RelayNetworks []string   `toml:"relay-networks"` // applies only to Listen
 	Listeners     []Listener `toml:"listener"`
 	Milters       []Milter   `toml:"milter"`
-	DefaultDomain string     `toml:"default-domain"` // domain of addresses without one, such as <postmaster>
-	SMTPUTF8      *bool      `toml:"smtputf8"`       // whether SMTPUTF8 is offered; default true
-	TLSCert       string     `toml:"tls-cert"`       // certificate for listeners without their own
+	DefaultDomain string     `toml:"default-domain"` // appended to unqualified addresses, such as <postmaster>
+	SMTPUTF8      *bool      `toml:"smtputf8"`       // whether to offer SMTPUTF8 (RFC 6531); default true
+	TLSCert       string     `toml:"tls-cert"`       // default certificate for all listeners
 	TLSKey        string     `toml:"tls-key"`
-	Auth          Auth       `toml:"auth"` // users, if a listener offers AUTH
+	Auth          Auth       `toml:"auth"` // required if any listener offers AUTH
 	Limits        Limits     `toml:"limits"`
-	listeners     []Listener // set by Complete: all listeners, with their defaults
+	listeners     []Listener // Listen and Listeners with defaults applied; set by Complete
 }
 
-// ASCII reports whether SMTPUTF8 is switched off.
-func (c *Config) ASCII() bool { return c.SMTPUTF8 != nil && !*c.SMTPUTF8 }
+// ASCIIOnly reports whether SMTPUTF8 is disabled.
+func (c *Config) ASCIIOnly() bool { return c.SMTPUTF8 != nil && !*c.SMTPUTF8 }

@@ -9,9 +9,9 @@ import (
 	"github.com/BurntSushi/toml"
 )
 
-// ReadFile reads a TOML configuration file into c, and calls Complete, which sets defaults
-// and checks all values. An unknown key is an error, so that a misspelled setting is not
-// silently ignored. The error names the line or the key, so that the administrator can find it.
+// ReadFile decodes the TOML file at path into c, then calls c.Complete to apply
+// defaults and validate it. Unknown keys are rejected so that typos don't go
+// unnoticed. Errors identify the offending line or key.
 func ReadFile(path string, c interface{ Complete() error }) error {
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -20,7 +20,8 @@ func ReadFile(path string, c interface{ Complete() error }) error {
 	return Parse(path, string(text), c)
 }
 
-// Parse reads the text of a configuration file into c, and calls Complete. path is for errors.
+// Parse is like ReadFile, but takes the file's contents. path is only used in
+// error messages.
 func Parse(path, text string, c interface{ Complete() error }) error {
 	meta, err := toml.Decode(text, c)
 	var syntax toml.ParseError
@@ -39,10 +40,11 @@ func Parse(path, text string, c interface{ Complete() error }) error {
 	return nil
 }
 
-// FindKeyLine returns the line number of a key or a table, such as "smtp.listen" or "smtp", or
-// 0 if it cannot be found. It scans the text, because the TOML library does not tell where a key is.
+// FindKeyLine returns the 1-based line number of a key or table, such as
+// "smtp.listen" or "smtp", or 0 if it isn't found. It scans the text itself
+// because the TOML library doesn't expose key positions.
 func FindKeyLine(text, key string) int {
-	table := "" // name of the present table with a final dot; empty before the first table
+	table := "" // current table name plus a dot; empty at the top level
 	for i, line := range strings.Split(text, "\n") {
 		line = strings.TrimSpace(line)
 		if t, ok := strings.CutPrefix(line, "["); ok {

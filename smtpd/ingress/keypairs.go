@@ -9,20 +9,24 @@ import (
 	"strings"
 )
 
-// keyPairs are the certificates of one listener, each with its chain and its key. A listener may have an ECDSA and an RSA
-// certificate. RSA is the second choice, so that only old senders get it, because its signature costs thirty times as much.
+// keyPairs holds a listener's certificate chains and their keys, in order of
+// preference. A listener can have both an ECDSA and an RSA certificate. An RSA
+// signature is thirty times as expensive, so we only use RSA for older clients
+// that need it.
 type keyPairs []tls.Certificate
 
-// parsePairs returns a pair for each key. A chain begins with the certificate of a key, and ends before the next such one.
+// parsePairs returns one pair for each private key. Each chain starts at the
+// certificate that matches a key and runs up to the next such certificate. It's
+// an error for a key to have no certificate.
 func parsePairs(certificatesPEM, keysPEM []byte) (keyPairs, error) {
-	keys := findBlocks(keysPEM, "PRIVATE KEY")
+	keys := pemBlocks(keysPEM, "PRIVATE KEY")
 	if len(keys) < 2 {
 		pair, err := tls.X509KeyPair(certificatesPEM, keysPEM)
 		return keyPairs{pair}, err
 	}
 
 	var chains keyPairs
-	for _, block := range findBlocks(certificatesPEM, "CERTIFICATE") {
+	for _, block := range pemBlocks(certificatesPEM, "CERTIFICATE") {
 		unusedKeys := len(keys)
 		keys = slices.DeleteFunc(keys, func(key *pem.Block) bool {
 			pair, err := tls.X509KeyPair(pem.EncodeToMemory(block), pem.EncodeToMemory(key))
@@ -32,7 +36,7 @@ func parsePairs(certificatesPEM, keysPEM []byte) (keyPairs, error) {
 			return err == nil
 		})
 
-		// A certificate that matches no key belongs to the chain before it.
+		// A certificate that doesn't match a key is part of the preceding chain.
 		if len(keys) == unusedKeys && len(chains) > 0 {
 			last := &chains[len(chains)-1]
 			last.Certificate = append(last.Certificate, block.Bytes)
@@ -43,15 +47,15 @@ func parsePairs(certificatesPEM, keysPEM []byte) (keyPairs, error) {
 		return nil, fmt.Errorf("only %d of %d keys have a certificate; add the missing one to tls-cert", len(chains), len(chains)+len(keys))
 	}
 
-	// RSA is the second choice, so another kind of key comes first.
+	// Prefer a non-RSA key, which is cheaper to sign with.
 	if i := slices.IndexFunc(chains, func(c tls.Certificate) bool { return c.Leaf.PublicKeyAlgorithm != x509.RSA }); i > 0 {
 		chains[0], chains[i] = chains[i], chains[0]
 	}
 	return chains, nil
 }
 
-// findBlocks returns the PEM blocks whose type ends with kind.
-func findBlocks(text []byte, kind string) (blocks []*pem.Block) {
+// pemBlocks returns the PEM blocks in text whose type ends with kind.
+func pemBlocks(text []byte, kind string) (blocks []*pem.Block) {
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		if strings.HasSuffix(block.Type, kind) {
 			blocks = append(blocks, block)
@@ -60,8 +64,10 @@ func findBlocks(text []byte, kind string) (blocks []*pem.Block) {
 	return blocks
 }
 
-// choose returns the first pair that a client can use. Unlike the choice of crypto/tls, it ignores the name that the
-// client asks for, because many senders ask for a name that the certificate lacks, and do not verify it.
+// choose returns the first pair that the client supports, falling back to the
+// last one. Unlike the default selection in crypto/tls, it ignores SNI, because
+// many senders request a name that isn't in the certificate and never verify
+// it.
 func (p keyPairs) choose(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	anyName := *hello
 	anyName.ServerName = ""

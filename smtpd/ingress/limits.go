@@ -11,89 +11,90 @@ import (
 	"mailraft/smtpd"
 )
 
-// Limits is the table "smtp.limits", with which an administrator protects the server against
-// clients that flood or stall it. This file checks the values and converts them for package
-// smtpd, which applies them.
+// Limits is the [smtp.limits] table, which protects the server from clients
+// that flood it or stall. Package smtpd enforces the limits.
 //
-// For numbers, 0 means the default and -1 means no limit. Rates have a form such as
-// "600/1m", or are "none".
+// For numeric settings, 0 selects the default and -1 disables the limit.
+// MaxSessions, MaxRecipients, MaxHops and MaxOwnHops can't be disabled. Rates
+// are written like "600/1m", or "none" for no limit.
 type Limits struct {
-	SessionsMax   int `toml:"sessions-max"`   // open connections; default 4096
-	CommandsMax   int `toml:"commands-max"`   // commands that do not advance a message; default 100
-	ErrorsMax     int `toml:"errors-max"`     // rejected commands since the last accepted message; default 50
-	RecipientsMax int `toml:"recipients-max"` // recipients of a message; default and maximum 1000
-	HopsMax       int `toml:"hops-max"`       // Received fields; default 50
-	OwnHopsMax    int `toml:"own-hops-max"`   // Received fields that servers of our own cluster wrote; default 5
+	MaxSessions   int `toml:"sessions-max"`   // concurrent connections; default 4096
+	MaxCommands   int `toml:"commands-max"`   // commands that don't make progress on a message; default 100
+	MaxErrors     int `toml:"errors-max"`     // rejected commands since the last accepted message; default 50
+	MaxRecipients int `toml:"recipients-max"` // recipients per message; default and maximum 1000
+	MaxHops       int `toml:"hops-max"`       // Received fields, for loop detection; default 50
+	MaxOwnHops    int `toml:"own-hops-max"`   // Received fields added by cluster members; default 5
 
-	// Limits for one client, which is an IPv4 address or an IPv6 /64 network.
+	// The next five limits apply per client (an IPv4 address or an IPv6 /64).
 
-	SessionsPerClient  int    `toml:"sessions-per-client"`  // open connections; default 100
+	SessionsPerClient  int    `toml:"sessions-per-client"`  // concurrent connections; default 100
 	MessagesPerSession int    `toml:"messages-per-session"` // default 1000
 	ConnectionRate     string `toml:"connection-rate"`      // default 600/1m
 	MessageRate        string `toml:"message-rate"`         // default 3000/1m
 	RecipientRate      string `toml:"recipient-rate"`       // default 30000/1m
 
-	UnknownRecipientRate string `toml:"unknown-recipient-rate"` // for an IPv4 /24 or IPv6 /64 network; default 100/1m
+	UnknownRecipientRate string `toml:"unknown-recipient-rate"` // per IPv4 /24 or IPv6 /64; default 100/1m
 
-	ExemptNetworks []string `toml:"exempt-networks"` // the limits for one client and greet-delay do not apply to them
+	ExemptNetworks []string `toml:"exempt-networks"` // exempt from GreetDelay and the per-client limits
 
-	GreetDelay   string `toml:"greet-delay"`   // default 0s
-	EarlyTalkers string `toml:"early-talkers"` // refuse or allow; default refuse
+	GreetDelay   string `toml:"greet-delay"`   // wait before sending the greeting; default 0s
+	EarlyTalkers string `toml:"early-talkers"` // "refuse" (default) or "allow" clients that talk out of turn
 
-	CommandTime     string `toml:"command-time"`     // until the next command; default 5m
-	BlockTime       string `toml:"block-time"`       // until the next data of a message; default 3m
-	TransactionTime string `toml:"transaction-time"` // from MAIL to the end of the message; default 1h
-	HandshakeTime   string `toml:"handshake-time"`   // for a TLS handshake; default 30s
-	ProxyTime       string `toml:"proxy-time"`       // for a PROXY header; default 5s
-	RateMin         int64  `toml:"rate-min"`         // lowest average speed of a message, in bytes per second; default 100
+	CommandTime     string `toml:"command-time"`     // timeout for the next command; default 5m
+	BlockTime       string `toml:"block-time"`       // timeout for the next block of message data; default 3m
+	TransactionTime string `toml:"transaction-time"` // timeout from MAIL to the end of the message; default 1h
+	HandshakeTime   string `toml:"handshake-time"`   // TLS handshake timeout; default 30s
+	ProxyTime       string `toml:"proxy-time"`       // PROXY header timeout; default 5s
+	MinRate         int64  `toml:"rate-min"`         // minimum average transfer rate, in bytes per second; default 100
 
 	limits smtpd.Limits // set by complete
 }
 
-// Bounds returns the limits for package smtpd. Config.Complete must be called before.
-func (l *Limits) Bounds() smtpd.Limits { return l.limits }
+// Parsed returns the limits in the form that package smtpd uses. It's only
+// valid after Config.Complete.
+func (l *Limits) Parsed() smtpd.Limits { return l.limits }
 
-// recipientsMost is the largest number of recipients that the cluster supports for a message.
-const recipientsMost = 1000
+// maxRecipients is the most recipients per message that the cluster supports.
+const maxRecipients = 1000
 
-// complete checks the limits and sets the defaults. It also rewrites rates and times in their
-// normal form, so that the settings of two members can be compared. The error begins with the
-// invalid key.
+// complete applies defaults and validates the limits. It also normalizes rates
+// and durations so that members can compare their settings as text. Errors
+// start with the offending key.
 func (l *Limits) complete() error {
-	l.SessionsMax = cmp.Or(l.SessionsMax, 4096)
-	l.CommandsMax = cmp.Or(l.CommandsMax, 100)
-	l.ErrorsMax = cmp.Or(l.ErrorsMax, 50)
-	l.RecipientsMax = cmp.Or(l.RecipientsMax, recipientsMost)
-	l.HopsMax = cmp.Or(l.HopsMax, 50)
-	l.OwnHopsMax = cmp.Or(l.OwnHopsMax, 5)
+	l.MaxSessions = cmp.Or(l.MaxSessions, 4096)
+	l.MaxCommands = cmp.Or(l.MaxCommands, 100)
+	l.MaxErrors = cmp.Or(l.MaxErrors, 50)
+	l.MaxRecipients = cmp.Or(l.MaxRecipients, maxRecipients)
+	l.MaxHops = cmp.Or(l.MaxHops, 50)
+	l.MaxOwnHops = cmp.Or(l.MaxOwnHops, 5)
 	l.SessionsPerClient = cmp.Or(l.SessionsPerClient, 100)
 	l.MessagesPerSession = cmp.Or(l.MessagesPerSession, 1000)
-	l.RateMin = cmp.Or(l.RateMin, 100)
+	l.MinRate = cmp.Or(l.MinRate, 100)
 
 	out := smtpd.Limits{
-		Sessions:          l.SessionsMax,
-		Commands:          l.CommandsMax,
-		Errors:            l.ErrorsMax,
-		Recipients:        l.RecipientsMax,
-		Hops:              l.HopsMax,
-		OwnHops:           l.OwnHopsMax,
-		SessionsPerClient: l.SessionsPerClient,
-		Messages:          l.MessagesPerSession,
-		RateMin:           l.RateMin,
+		MaxSessions:        l.MaxSessions,
+		MaxCommands:        l.MaxCommands,
+		MaxErrors:          l.MaxErrors,
+		MaxRecipients:      l.MaxRecipients,
+		MaxHops:            l.MaxHops,
+		MaxOwnHops:         l.MaxOwnHops,
+		SessionsPerClient:  l.SessionsPerClient,
+		MessagesPerSession: l.MessagesPerSession,
+		MinRate:            l.MinRate,
 	}
 	switch {
-	case out.Sessions < 1 || out.Hops < 1 || out.OwnHops < 1:
+	case out.MaxSessions < 1 || out.MaxHops < 1 || out.MaxOwnHops < 1:
 		return fmt.Errorf("sessions-max, hops-max, own-hops-max: %d, %d, %d: must be greater than 0",
-			out.Sessions, out.Hops, out.OwnHops)
-	case out.Recipients < 1 || out.Recipients > recipientsMost:
-		return fmt.Errorf("recipients-max: %d: must be between 1 and %d", out.Recipients, recipientsMost)
+			out.MaxSessions, out.MaxHops, out.MaxOwnHops)
+	case out.MaxRecipients < 1 || out.MaxRecipients > maxRecipients:
+		return fmt.Errorf("recipients-max: %d: must be between 1 and %d", out.MaxRecipients, maxRecipients)
 	}
 
 	l.EarlyTalkers = cmp.Or(l.EarlyTalkers, "refuse")
 	if l.EarlyTalkers != "refuse" && l.EarlyTalkers != "allow" {
 		return fmt.Errorf("early-talkers: %q: must be refuse or allow", l.EarlyTalkers)
 	}
-	out.EarlyTalkers = l.EarlyTalkers == "allow"
+	out.AllowEarlyTalkers = l.EarlyTalkers == "allow"
 
 	var err error
 	if out.Exempt, err = parseNetworks(l.ExemptNetworks, ""); err != nil {
@@ -116,7 +117,7 @@ func (l *Limits) completeRates(out *smtpd.Limits) error {
 		{"connection-rate", "600/1m", &l.ConnectionRate, &out.ConnectionRate},
 		{"message-rate", "3000/1m", &l.MessageRate, &out.MessageRate},
 		{"recipient-rate", "30000/1m", &l.RecipientRate, &out.RecipientRate},
-		{"unknown-recipient-rate", "100/1m", &l.UnknownRecipientRate, &out.UnknownRate},
+		{"unknown-recipient-rate", "100/1m", &l.UnknownRecipientRate, &out.UnknownRecipientRate},
 	} {
 		*setting.text = cmp.Or(*setting.text, setting.fallback)
 		r, err := limit.ParseRate(*setting.text)
@@ -130,12 +131,12 @@ func (l *Limits) completeRates(out *smtpd.Limits) error {
 }
 
 func (l *Limits) completeTimes(out *smtpd.Limits) error {
-	t := &out.Times
+	t := &out.Timeouts
 	for _, setting := range []struct {
-		key, fallback string
-		text          *string
-		value         *time.Duration
-		least, most   time.Duration
+		key, fallback    string
+		text             *string
+		value            *time.Duration
+		minimum, maximum time.Duration
 	}{
 		{"greet-delay", "0s", &l.GreetDelay, &out.GreetDelay, 0, time.Minute},
 		{"command-time", "5m", &l.CommandTime, &t.Command, time.Second, time.Hour},
@@ -149,9 +150,9 @@ func (l *Limits) completeTimes(out *smtpd.Limits) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", setting.key, err)
 		}
-		if d < setting.least || d > setting.most {
+		if d < setting.minimum || d > setting.maximum {
 			return fmt.Errorf("%s: %s: must be between %s and %s", setting.key, *setting.text,
-				mail.FormatDuration(setting.least), mail.FormatDuration(setting.most))
+				mail.FormatDuration(setting.minimum), mail.FormatDuration(setting.maximum))
 		}
 
 		*setting.text = mail.FormatDuration(d)
@@ -160,23 +161,24 @@ func (l *Limits) completeTimes(out *smtpd.Limits) error {
 	return nil
 }
 
-// parseNetworks parses a list of networks. If danger is not empty, a network that contains all addresses is refused,
-// and danger tells why.
-func parseNetworks(texts []string, danger string) (list []netip.Prefix, err error) {
+// parseNetworks parses a list of addresses and networks. If risk is non-empty,
+// a network that matches every address (/0) is rejected, and risk is appended
+// to the error to explain why.
+func parseNetworks(texts []string, risk string) (list []netip.Prefix, err error) {
 	for _, text := range texts {
 		p, err := parseNetwork(text)
 		if err != nil {
 			return nil, err
 		}
-		if p.Bits() == 0 && danger != "" {
-			return nil, fmt.Errorf("%q matches all addresses, %s", text, danger)
+		if p.Bits() == 0 && risk != "" {
+			return nil, fmt.Errorf("%q matches all addresses, %s", text, risk)
 		}
 		list = append(list, p)
 	}
 	return list, nil
 }
 
-// parseNetwork parses an address or a network.
+// parseNetwork parses an IP address or a network in CIDR notation.
 func parseNetwork(text string) (netip.Prefix, error) {
 	p, err := netip.ParsePrefix(text)
 	if a, addrErr := netip.ParseAddr(text); addrErr == nil {

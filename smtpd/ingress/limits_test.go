@@ -15,9 +15,9 @@ func TestLimits(t *testing.T) {
 	if err := l.complete(); err != nil {
 		t.Fatal(err)
 	}
-	if d := l.limits; d.Sessions != 4096 || d.SessionsPerClient != 100 || d.Messages != 1000 || d.Recipients != 1000 ||
+	if d := l.limits; d.MaxSessions != 4096 || d.SessionsPerClient != 100 || d.MessagesPerSession != 1000 || d.MaxRecipients != 1000 ||
 		d.MessageRate != (limit.Rate{Count: 3000, Per: time.Minute}) ||
-		d.GreetDelay != 0 || d.EarlyTalkers || d.Times.Message != time.Hour || d.RateMin != 100 || d.Exempt != nil {
+		d.GreetDelay != 0 || d.AllowEarlyTalkers || d.Timeouts.Message != time.Hour || d.MinRate != 100 || d.Exempt != nil {
 		t.Errorf("defaults: %+v", d)
 	}
 	l = Limits{SessionsPerClient: -1, MessageRate: "none", ConnectionRate: "5/s",
@@ -25,14 +25,14 @@ func TestLimits(t *testing.T) {
 	if err := l.complete(); err != nil {
 		t.Fatal(err)
 	}
-	if d := l.limits; d.SessionsPerClient != -1 || !d.MessageRate.IsZero() || d.ConnectionRate.Count != 5 || !d.EarlyTalkers || d.GreetDelay != 2*time.Second ||
+	if d := l.limits; d.SessionsPerClient != -1 || !d.MessageRate.IsZero() || d.ConnectionRate.Count != 5 || !d.AllowEarlyTalkers || d.GreetDelay != 2*time.Second ||
 		!slices.Equal(d.Exempt, []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32"), netip.MustParsePrefix("2001:db8::/32")}) {
 		t.Errorf("set: %+v", d)
 	}
 	for want, l := range map[string]Limits{
-		"sessions-max, hops-max, own-hops-max: -1, 50, 5": {SessionsMax: -1},
-		"recipients-max: 1001":                            {RecipientsMax: 1001},
-		"recipients-max: -1":                              {RecipientsMax: -1},
+		"sessions-max, hops-max, own-hops-max: -1, 50, 5": {MaxSessions: -1},
+		"recipients-max: 1001":                            {MaxRecipients: 1001},
+		"recipients-max: -1":                              {MaxRecipients: -1},
 		"early-talkers":                                   {EarlyTalkers: "maybe"},
 		"exempt-networks: \"localhost\"":                  {ExemptNetworks: []string{"localhost"}},
 		"did you mean 10.1.0.0/16?":                       {ExemptNetworks: []string{"10.1.2.3/16"}},

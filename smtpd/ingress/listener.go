@@ -14,42 +14,47 @@ import (
 	"mailraft/smtpd"
 )
 
-// Listener is a table "smtp.listener": one SMTP port, and the rights of its clients. This file
-// sets its defaults, and rejects combinations that would be unsafe, such as an open relay or
-// passwords in clear text. So a mistake shows at the start, and not when it is exploited.
+// Listener is an [[smtp.listener]] table. It describes one SMTP port and what
+// its clients are allowed to do. Config.Complete rejects unsafe combinations,
+// such as an open relay or cleartext passwords, so that mistakes are caught at
+// startup.
 type Listener struct {
 	Listen string `toml:"listen"`
 	Role   string `toml:"role"` // mx, submission or internal
-	// TLS is off, may, required or implicit. The default is required for submission, and
-	// otherwise may if there is a certificate.
+	// TLS is "off", "may", "required" or "implicit". Submission listeners
+	// default to "required". Others default to "may" if they have a
+	// certificate, and "off" if not.
 	TLS     string `toml:"tls"`
-	TLSCert string `toml:"tls-cert"` // default from [smtp]
+	TLSCert string `toml:"tls-cert"` // defaults to Config.TLSCert
 	TLSKey  string `toml:"tls-key"`
 
-	// RelayNetworks are addresses or networks whose clients may send to domains that are
-	// not ours.
+	// RelayNetworks lists the addresses and networks that may relay, that is,
+	// send mail to external domains.
 	RelayNetworks []string `toml:"relay-networks"`
 
-	// RelayClients may also send to domains that are not ours. They are identified by a
-	// name in a certificate that ClientCA has issued, or by the fingerprint of their
-	// certificate (sha256: and 64 hexadecimal digits), which needs no CA.
+	// ClientCA and RelayClients allow relaying based on a TLS client
+	// certificate. Each entry in RelayClients is either a name in a certificate
+	// issued by the CA in the ClientCA file, or a certificate fingerprint
+	// ("sha256:" and 64 hex digits). Fingerprints don't need a CA.
 	ClientCA     string   `toml:"client-ca"`
 	RelayClients []string `toml:"relay-clients"`
-	// ProxyFrom are addresses or networks of front ends and load balancers. Their connections
-	// must begin with a PROXY header. Other connections must not have one.
+	// ProxyFrom lists the addresses and networks of frontends and load
+	// balancers. Their connections must start with a PROXY header, and no one
+	// else may send one.
 	ProxyFrom []string `toml:"proxy-from"`
 
-	// Milters are the names of the mail filters for this listener, in their order. By
-	// default, these are all filters in the order of the file. An empty list means none.
+	// Milters names the mail filters to run, in order. If it's nil, all filters
+	// run in configuration order. An empty list disables filtering.
 	Milters []string `toml:"milters"`
 
-	// Auth is off, may or required. The default is required for submission, and otherwise off.
+	// Auth is "off", "may" or "required". It defaults to "required" for
+	// submission listeners and "off" for the rest.
 	Auth string `toml:"auth"`
-	// SenderLoginCheck restricts users to their own sender addresses. The default is true for
-	// submission.
+	// SenderLoginCheck restricts authenticated users to their own sender
+	// addresses. It defaults to true for submission listeners only.
 	SenderLoginCheck *bool `toml:"sender-login-check"`
 
-	// The parsed values, set by complete.
+	// Parsed settings, set by complete.
 	role      smtpd.Role
 	tls       smtpd.TLSPolicy
 	auth      smtpd.AuthPolicy
@@ -57,8 +62,9 @@ type Listener struct {
 	proxyFrom []netip.Prefix
 }
 
-// MX returns the address of the first listener with the role mx, or of the first listener
-// if there is none. The cluster shows it as the SMTP address of this server.
+// MX returns the address that the cluster reports as this server's SMTP
+// address. That's the first listener with the mx role or, failing that, the
+// first listener.
 func (c *Config) MX() string {
 	for _, l := range c.listeners {
 		if l.role == smtpd.MX {
@@ -68,7 +74,7 @@ func (c *Config) MX() string {
 	return c.listeners[0].Listen
 }
 
-// Addresses returns the addresses of all listeners.
+// Addresses returns the configured address of every listener.
 func (c *Config) Addresses() (list []string) {
 	for _, l := range c.listeners {
 		list = append(list, l.Listen)
@@ -76,8 +82,8 @@ func (c *Config) Addresses() (list []string) {
 	return list
 }
 
-// Complete checks the configuration and sets the defaults. The error begins with the
-// invalid key.
+// Complete applies defaults and validates the configuration. Errors start with
+// the offending key, relative to [smtp]. It doesn't read any files; see Check.
 func (c *Config) Complete() error {
 	if len(c.Listeners) == 0 {
 		c.Listen = cmp.Or(c.Listen, "127.0.0.1:2525")
@@ -120,7 +126,7 @@ func (l *Listener) complete(c *Config) error {
 		return errors.New("tls-cert and tls-key: must be set together")
 	}
 
-	// The role and the certificate decide the default for TLS.
+	// The default TLS policy depends on the role and on whether there's a certificate.
 	l.TLSCert, l.TLSKey = cmp.Or(l.TLSCert, c.TLSCert), cmp.Or(l.TLSKey, c.TLSKey)
 	policy := smtpd.TLSOff
 	switch {
@@ -150,7 +156,8 @@ func (l *Listener) complete(c *Config) error {
 	return l.completeRelay()
 }
 
-// completeAuth checks the settings for AUTH and sets their defaults.
+// completeAuth applies defaults to the AUTH settings and validates them. The
+// role and TLS policy must already be parsed.
 func (l *Listener) completeAuth(c *Config) error {
 	policy := smtpd.AuthOff
 	if l.role == smtpd.Submission {
@@ -172,13 +179,14 @@ func (l *Listener) completeAuth(c *Config) error {
 	return nil
 }
 
-// completeRelay checks the settings for clients that may relay without a password.
+// completeRelay validates the settings that trust a client without a password:
+// relay networks, client certificates and proxy addresses.
 func (l *Listener) completeRelay() (err error) {
 	if l.relay, err = parseNetworks(l.RelayNetworks, "which would create an open relay"); err != nil {
 		return fmt.Errorf("relay-networks: %w", err)
 	}
 
-	hasNames := false // a client is listed by name, and not by fingerprint
+	hasNames := false // whether any client is listed by name rather than fingerprint
 	for _, client := range l.RelayClients {
 		fingerprint, isFingerprint := strings.CutPrefix(client, fingerprintPrefix)
 		if !isFingerprint {

@@ -99,8 +99,8 @@ func TestListenerConfig(t *testing.T) {
 	}
 }
 
-// summary returns the address, the role and the policies of a listener. It leaves out
-// AUTH and the sender check if they are off.
+// summary returns a listener's address, role and policies, omitting AUTH and
+// the sender check if they're disabled.
 func (l Listener) summary() string {
 	s := strings.Join([]string{l.Listen, l.role.String(), l.tls.String()}, " ")
 	if l.auth != smtpd.AuthOff {
@@ -144,8 +144,8 @@ func write(t *testing.T, name string, b []byte) {
 	}
 }
 
-// A changed certificate is read again. If it is invalid, the old one stays in use, and
-// the error is logged once.
+// A certificate is reloaded when it changes. If the new one is invalid, the old
+// one remains in use and the error is logged once.
 func TestCertificateIsReloaded(t *testing.T) {
 	dir, until := t.TempDir(), time.Now().Add(time.Hour).Truncate(time.Second)
 	var log bytes.Buffer
@@ -170,7 +170,7 @@ func TestCertificateIsReloaded(t *testing.T) {
 	wantSerial(1)
 	writeCertificate(t, dir, 2, until.Add(time.Hour))
 	wantSerial(2)
-	if l := s.Lives(); len(l) != 1 || l[0].File != cert || !l[0].Until.Equal(until.Add(time.Hour)) {
+	if l := s.Validities(); len(l) != 1 || l[0].File != cert || !l[0].Until.Equal(until.Add(time.Hour)) {
 		t.Errorf("got %+v, want one certificate that expires at %v", l, until.Add(time.Hour))
 	}
 	write(t, cert, []byte("nonsense"))
@@ -190,8 +190,8 @@ func TestCertificateIsReloaded(t *testing.T) {
 	}
 }
 
-// The process has no free file descriptor for a moment. The files themselves do not change.
-func TestFilesAreReadAgainAfterPassingError(t *testing.T) {
+// The process briefly runs out of file descriptors. The files themselves don't change.
+func TestFilesAreReloadedAfterTransientError(t *testing.T) {
 	dir := t.TempDir()
 	certFile, keyFile := writeCertificate(t, dir, 1, time.Now().Add(time.Hour))
 	ca := filepath.Join(dir, "ca.pem")
@@ -226,7 +226,7 @@ type countingCache int
 func (c *countingCache) Get(string) (*tls.ClientSessionState, bool) { return nil, false }
 func (c *countingCache) Put(string, *tls.ClientSessionState)        { *c++ }
 
-// Microsoft 365 closes the connection when a session ticket arrives before it has
+// Microsoft 365 closes the connection if a session ticket arrives before it has
 // finished the handshake.
 func TestNoSessionTickets(t *testing.T) {
 	certFile, keyFile := writeCertificate(t, t.TempDir(), 1, time.Now().Add(time.Hour))
@@ -262,7 +262,8 @@ func TestNoSessionTickets(t *testing.T) {
 	}
 }
 
-// A file with new permissions counts as changed, because it may have become readable.
+// A permission change counts as a file change, because the file may have become
+// readable.
 func TestPermissionsChangeFileState(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "key.pem")
 	if err := os.WriteFile(path, []byte("x"), 0o600); err != nil {
@@ -281,7 +282,7 @@ func TestPermissionsChangeFileState(t *testing.T) {
 	}
 }
 
-// statFile returns the state of a file, or nil if it cannot be found.
+// statFile returns a file's metadata, or nil if os.Stat fails.
 func statFile(name string) os.FileInfo {
 	info, _ := os.Stat(name)
 	return info

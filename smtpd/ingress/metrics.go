@@ -8,8 +8,8 @@ import (
 	"mailraft/smtpd"
 )
 
-// WriteMetrics exports the counters of an SMTP server to Prometheus, and the time until the
-// certificates of its listeners expire.
+// WriteMetrics writes the SMTP server's Prometheus metrics to w, including the
+// time until each certificate expires.
 func WriteMetrics(w metric.Writer, server *smtpd.Server, certificates *Certificates) {
 	s := server.Counts()
 	w.Gauge("smtp_connections", "Open SMTP connections.", float64(s.Open))
@@ -20,7 +20,7 @@ func WriteMetrics(w metric.Writer, server *smtpd.Server, certificates *Certifica
 	w.Counter("smtp_discarded_messages_total", "Messages acknowledged with 250 but discarded by a milter.",
 		float64(s.Discarded))
 
-	for r, n := range s.Rejects {
+	for r, n := range s.Rejections {
 		w.Counter("smtp_rejects_total", "SMTP error replies, by stage and code.",
 			float64(n), "stage", r.Stage, "code", strconv.Itoa(r.Code))
 	}
@@ -30,7 +30,7 @@ func WriteMetrics(w metric.Writer, server *smtpd.Server, certificates *Certifica
 			float64(s.Auth[result]), "result", result)
 	}
 
-	for _, cert := range certificates.Lives() {
+	for _, cert := range certificates.Validities() {
 		w.Gauge("smtp_certificate_expiry_seconds", "Time until the SMTP certificate expires, by file.",
 			time.Until(cert.Until).Seconds(), "file", cert.File)
 	}

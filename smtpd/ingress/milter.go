@@ -14,23 +14,24 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Milter is a table "smtp.milter": an external mail filter, such as a spam scanner, that checks
-// messages before they are accepted. This file checks these tables, and decides which filters
-// apply to which listener. Package milter talks to the filters, and has the defaults.
+// Milter is an [[smtp.milter]] table. It describes an external mail filter,
+// such as a spam scanner, that checks messages before they're accepted. See
+// milter.Config for the defaults.
 type Milter struct {
 	Name           string `toml:"name"`
 	Address        string `toml:"address"` // inet:HOST:PORT or unix:/PATH
 	ConnectTimeout string `toml:"connect-timeout"`
 	CommandTimeout string `toml:"command-timeout"`
 	ContentTimeout string `toml:"content-timeout"`
-	WhenAway       string `toml:"when-away"` // if the filter fails: tempfail, accept or quarantine
-	SizeMax        string `toml:"size-max"`  // larger messages skip this filter; default no limit
-	ConnectionsMax int    `toml:"connections-max"`
+	WhenAway       string `toml:"when-away"` // failure policy: tempfail (default), accept or quarantine
+	MaxSize        string `toml:"size-max"`  // larger messages skip this filter; unlimited by default
+	MaxConnections int    `toml:"connections-max"`
 
-	cfg milter.Config // the parsed values, set by complete
+	cfg milter.Config // parsed settings, set by complete
 }
 
-// completeMilters checks the filters, and selects those of each listener.
+// completeMilters validates the filters and each listener's references to them.
+// A listener that doesn't specify any gets all of them.
 func (c *Config) completeMilters() error {
 	var names []string
 	for i := range c.Milters {
@@ -62,7 +63,7 @@ func (m *Milter) complete() error {
 	if m.Name == "" || strings.ContainsAny(m.Name, " \t\r\n\"") {
 		return errors.New("name: must be a single word")
 	}
-	m.cfg = milter.Config{Name: m.Name, Address: m.Address, OpenMax: m.ConnectionsMax}
+	m.cfg = milter.Config{Name: m.Name, Address: m.Address, MaxOpen: m.MaxConnections}
 	if err := m.cfg.WhenAway.UnmarshalText([]byte(cmp.Or(m.WhenAway, "tempfail"))); err != nil {
 		return fmt.Errorf("when-away: %w", err)
 	}
@@ -71,9 +72,9 @@ func (m *Milter) complete() error {
 		key, text string
 		value     *time.Duration
 	}{
-		{"connect-timeout", m.ConnectTimeout, &m.cfg.Connect},
-		{"command-timeout", m.CommandTimeout, &m.cfg.Command},
-		{"content-timeout", m.ContentTimeout, &m.cfg.Content},
+		{"connect-timeout", m.ConnectTimeout, &m.cfg.ConnectTimeout},
+		{"command-timeout", m.CommandTimeout, &m.cfg.CommandTimeout},
+		{"content-timeout", m.ContentTimeout, &m.cfg.ContentTimeout},
 	} {
 		if timeout.text == "" {
 			continue
@@ -82,31 +83,32 @@ func (m *Milter) complete() error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", timeout.key, err)
 		}
-		if d < 100*time.Millisecond || d > 10*time.Minute { // clients give up after ten minutes
+		if d < 100*time.Millisecond || d > 10*time.Minute { // SMTP clients time out after ten minutes
 			return fmt.Errorf("%s: must be between 100ms and 10m", timeout.key)
 		}
 		*timeout.value = d
 	}
 
-	if m.ConnectionsMax < 0 {
-		return fmt.Errorf("connections-max: %d: must not be negative", m.ConnectionsMax)
+	if m.MaxConnections < 0 {
+		return fmt.Errorf("connections-max: %d: must not be negative", m.MaxConnections)
 	}
-	if m.SizeMax != "" {
-		n, err := mail.ParseSize(m.SizeMax)
+	if m.MaxSize != "" {
+		n, err := mail.ParseSize(m.MaxSize)
 		if err != nil {
 			return fmt.Errorf("size-max: %w", err)
 		}
-		m.cfg.SizeMax = n
+		m.cfg.MaxSize = n
 	}
 
-	_, err := milter.New(m.cfg) // only to check the address; it does not connect
+	_, err := milter.New(m.cfg) // validates the address without connecting
 	if err != nil {
 		return fmt.Errorf("address: %w", err)
 	}
 	return nil
 }
 
-// Filters returns all filters in the order of the file.
+// Filters creates a milter.Filter for each configured filter, in configuration
+// order. It doesn't connect to them.
 func (c *Config) Filters(log hclog.Logger) (list []*milter.Filter, err error) {
 	for _, m := range c.Milters {
 		cfg := m.cfg
@@ -120,7 +122,7 @@ func (c *Config) Filters(log hclog.Logger) (list []*milter.Filter, err error) {
 	return list, nil
 }
 
-// selectFilters returns the filters of the listener in their order.
+// selectFilters returns the filters named in l.Milters, in that order.
 func (l *Listener) selectFilters(all []*milter.Filter) (list []*milter.Filter) {
 	for _, name := range l.Milters {
 		for _, f := range all {

@@ -42,7 +42,7 @@ func TestMilterConfig(t *testing.T) {
 	}
 }
 
-// filterNames returns the filters of the first listener with their policies.
+// filterNames returns the names and policies of the first listener's filters.
 func filterNames(t *testing.T, cfg Config) string {
 	t.Helper()
 	all, err := cfg.Filters(hclog.NewNullLogger())

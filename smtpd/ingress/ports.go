@@ -12,29 +12,33 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Ports opens the SMTP ports of a server, and reports those that do not work. A port opens only
-// with the protection that its configuration requires, such as a certificate. A missing file or
-// an address in use does not stop the server: the port stays closed, and Check tries again.
+// Ports opens a server's SMTP ports and reports any that aren't working. A port
+// is never opened without the protection its configuration requires, such as a
+// certificate. Problems like a missing file or an address in use aren't fatal:
+// the port stays closed and the next Check tries again.
+//
+// Set the exported fields and call Add first. After that, the other methods are
+// safe for concurrent use.
 type Ports struct {
 	Certificates *Certificates
 	Users        smtpd.Users
 	Filters      []*milter.Filter
-	Serve        func(net.Listener, smtpd.Listener) // serves an open port in the background
+	Serve        func(net.Listener, smtpd.Listener) // starts serving a newly opened port; must not block
 
 	mu   sync.Mutex
 	list []*port
 }
 
-// port is a configured listener with its present state.
+// port is a configured listener and its runtime state.
 type port struct {
 	*Listener
-	clients *relayClients // nil if certificates allow no client to relay
-	open    net.Listener  // nil while the port is closed
-	fault   string        // the error of the port or its files
+	clients *relayClients // nil unless RelayClients is set
+	socket  net.Listener  // nil while the port is closed
+	problem string        // found by the last Check; empty if none
 }
 
-// Use adds the listeners of a configuration. Check opens them.
-func (p *Ports) Use(c *Config) {
+// Add registers the listeners in c. They aren't opened until Check is called.
+func (p *Ports) Add(c *Config) {
 	for i := range c.listeners {
 		l := &port{Listener: &c.listeners[i]}
 		if len(l.RelayClients) > 0 {
@@ -44,58 +48,62 @@ func (p *Ports) Use(c *Config) {
 	}
 }
 
-// Check opens the closed ports, and checks the files of all ports. It returns a description
-// of each fault, for administrators. The owner calls it regularly.
-func (p *Ports) Check() (faults []string) {
+// Check tries to open any closed ports and rechecks every port's files. It
+// returns a message for the administrator about each problem. Call it
+// periodically.
+func (p *Ports) Check() (problems []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, l := range p.list {
-		l.fault = p.checkPort(l)
-		if l.fault != "" {
-			faults = append(faults, l.fault)
+		l.problem = p.checkPort(l)
+		if l.problem != "" {
+			problems = append(problems, l.problem)
 		}
 	}
-	return faults
+	return problems
 }
 
-// checkPort opens a port if it is closed. It returns the port's fault, or "" if there is none.
-// A port that is already open continues to use the files that it has read before.
+// checkPort tries to open l if it's closed, and returns a description of its
+// problem, or "" if there is none. If an open port's files become unusable, it
+// keeps running with the versions it loaded earlier.
 func (p *Ports) checkPort(l *port) string {
-	rules, err := p.prepare(l)
+	cfg, err := p.prepare(l)
 	mayOpen := err == nil || l.worksWithoutTLS()
-	if l.open == nil && mayOpen {
-		open, listenErr := net.Listen("tcp", l.Listen)
+	if l.socket == nil && mayOpen {
+		socket, listenErr := net.Listen("tcp", l.Listen)
 		if listenErr != nil {
 			return fmt.Sprintf("SMTP listener %s is closed: %v", l.Listen, listenErr)
 		}
-		l.open = open
-		p.Serve(open, rules)
+		l.socket = socket
+		p.Serve(socket, cfg)
 	}
 
 	switch {
 	case err == nil:
 		return ""
-	case l.open == nil:
+	case l.socket == nil:
 		return fmt.Sprintf("SMTP listener %s is closed: %v", l.Listen, err)
 	case !l.worksWithoutTLS():
 		return fmt.Sprintf("SMTP listener %s will not open after a restart: %v", l.Listen, err)
-	case rules.Certificate() == nil:
+	case cfg.Certificate() == nil:
 		return fmt.Sprintf("SMTP listener %s is not offering TLS: %v", l.Listen, err)
 	}
 	return fmt.Sprintf("SMTP listener %s will not offer TLS after a restart: %v", l.Listen, err)
 }
 
-// worksWithoutTLS reports whether the listener may open without its certificate, which is then
-// the only file that it uses. Clients that log in or relay with a certificate need TLS. Without
-// it they would get permanent errors.
+// worksWithoutTLS reports whether the listener can be opened even if its
+// certificate is unusable. TLS must be optional, and the listener can't offer
+// AUTH or accept relay certificates, because those clients would get permanent
+// errors without TLS. When it returns true, the certificate is the only file
+// the listener depends on.
 func (l *Listener) worksWithoutTLS() bool {
 	return l.tls == smtpd.TLSMay && l.auth == smtpd.AuthOff && len(l.RelayClients) == 0
 }
 
-// prepare returns the configuration of a port for package smtpd. It returns an error if a file
-// of the port cannot be used now.
+// prepare builds the smtpd.Listener for a port. If one of the port's files is
+// unusable, it returns the complete Listener along with the error.
 func (p *Ports) prepare(l *port) (smtpd.Listener, error) {
-	rules := smtpd.Listener{
+	cfg := smtpd.Listener{
 		Role:          l.role,
 		TLS:           l.tls,
 		RelayNetworks: l.relay,
@@ -105,13 +113,13 @@ func (p *Ports) prepare(l *port) (smtpd.Listener, error) {
 		Milters:       l.selectFilters(p.Filters),
 	}
 	if l.tls == smtpd.TLSOff {
-		return rules, nil
+		return cfg, nil
 	}
 
 	cert, err := p.Certificates.open(l.TLSCert, l.TLSKey, l.clients != nil)
-	rules.Certificate = cert.currentConfig
+	cfg.Certificate = cert.currentConfig
 	if l.clients != nil {
-		rules.RelayClient = l.clients.identify
+		cfg.RelayClient = l.clients.identify
 		if err == nil {
 			_, err = l.clients.refresh()
 		}
@@ -120,43 +128,45 @@ func (p *Ports) prepare(l *port) (smtpd.Listener, error) {
 	if err == nil && l.auth != smtpd.AuthOff {
 		err = checkUsers(p.Users)
 	}
-	return rules, err
+	return cfg, err
 }
 
-// Closed returns why a port is closed, or "" if all are open. It also returns the number of
-// closed ports.
-func (p *Ports) Closed() (why string, n int) {
+// Closed returns the number of closed ports, and the reason that the last of
+// them couldn't be opened. The reason is empty if all ports are open.
+func (p *Ports) Closed() (reason string, n int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, l := range p.list {
-		if l.open == nil {
-			why = l.fault
+		if l.socket == nil {
+			reason = l.problem
 			n++
 		}
 	}
-	return why, n
+	return reason, n
 }
 
-// Addrs returns the addresses of the ports in the order of the configuration.
+// Addrs returns each port's address, in configuration order. It's the bound
+// address for an open port, and the configured address otherwise.
 func (p *Ports) Addrs() (list []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, l := range p.list {
 		addr := l.Listen
-		if l.open != nil {
-			addr = l.open.Addr().String()
+		if l.socket != nil {
+			addr = l.socket.Addr().String()
 		}
 		list = append(list, addr)
 	}
 	return list
 }
 
-// Check reads all files that the configuration names: certificates, the CA of clients,
-// and users. It returns an error if one is missing or invalid.
+// Check verifies that the certificates, client CAs and users file that c refers
+// to are present and valid, and that the Dovecot socket path is plausible. It
+// doesn't open any ports.
 func (c *Config) Check() error {
 	log := hclog.NewNullLogger()
 	p := &Ports{Certificates: &Certificates{Log: log}, Users: c.OpenUsers(log)}
-	p.Use(c)
+	p.Add(c)
 	for _, l := range p.list {
 		if _, err := p.prepare(l); err != nil {
 			return fmt.Errorf("smtp listener %s: %w", l.Listen, err)

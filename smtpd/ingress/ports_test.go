@@ -14,8 +14,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// openPorts returns the ports of a configuration with one listener, and the first result of
-// Check. served receives the listener when it opens.
+// openPorts returns the Ports for a single-listener configuration, along with
+// the result of the first Check. The listener is sent on served when it opens.
 func openPorts(t *testing.T, config string) (p *Ports, fault string, served chan smtpd.Listener) {
 	t.Helper()
 	cfg, err := load(config)
@@ -28,14 +28,14 @@ func openPorts(t *testing.T, config string) (p *Ports, fault string, served chan
 		t.Cleanup(func() { l.Close() })
 		served <- d
 	}}
-	p.Use(&cfg)
+	p.Add(&cfg)
 	return p, strings.Join(p.Check(), "; "), served
 }
 
-// A listener stays closed while one of its files is faulty, unless it only lacks an optional
-// certificate. It opens when the file is correct. If a file becomes faulty later, the listener
-// stays open, and the fault is reported.
-func TestListenerWithFaultyFile(t *testing.T) {
+// A listener stays closed until all its files are valid, unless the only
+// problem is an optional certificate. If a file becomes invalid later, the
+// listener stays open and the problem is reported.
+func TestListenerWithInvalidFile(t *testing.T) {
 	const relay = "\nrelay-clients = [\"app.example\"]\nclient-ca = \"DIR/ca.pem\""
 	for _, tt := range []struct {
 		name, listener string

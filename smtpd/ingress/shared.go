@@ -9,16 +9,18 @@ import (
 	"mailraft/smtpd/users"
 )
 
-// Shared returns the settings that should be equal on all members: the limits, the users, and who may relay. Each member has its
-// own configuration file, and a client may reach any member. So the members compare these settings, and warn if they differ.
+// Shared returns the settings that should match on every member: limits, users
+// and relay permissions. Each member has its own configuration file, but a
+// client can connect to any of them, so members compare these settings and warn
+// about differences.
 //
-// The values are normalized, and contain no secrets. lists has the settings with several values,
-// sorted because their order has no meaning. u is the result of OpenUsers.
+// The results are normalized and contain no secrets. Multi-valued settings are
+// returned in lists, sorted and deduplicated. u is the result of OpenUsers.
 func (c *Config) Shared(u smtpd.Users) (values map[string]string, lists map[string][]string) {
 	values = map[string]string{"smtp.auth": "off"}
 	lists = map[string][]string{}
 
-	limits := reflect.ValueOf(&c.Limits).Elem() // by reflection, so that a new limit is not forgotten
+	limits := reflect.ValueOf(&c.Limits).Elem() // reflection picks up new limits automatically
 	for f, v := range limits.Fields() {
 		key := "smtp.limits." + f.Tag.Get("toml")
 		switch {

@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Settings with the same meaning are equal, however they are written.
+// Equivalent settings compare equal, however they're written.
 func TestSharedSettings(t *testing.T) {
 	shared := func(c Config, names ...string) (map[string]string, map[string][]string) {
 		t.Helper()
@@ -29,7 +29,7 @@ func TestSharedSettings(t *testing.T) {
 		return []Listener{{Listen: "127.0.0.1:25", Role: "internal", RelayNetworks: networks}}
 	}
 	values, lists := shared(Config{Listeners: relay("192.0.2.1", "10.1.0.0/16"), Limits: Limits{ConnectionRate: "600/m", CommandTime: "300s"}}, "anna", "bob")
-	values2, lists2 := shared(Config{Listeners: relay("10.1.0.0/16", "192.0.2.1/32"), Limits: Limits{SessionsMax: 4096}}, "bob", "anna")
+	values2, lists2 := shared(Config{Listeners: relay("10.1.0.0/16", "192.0.2.1/32"), Limits: Limits{MaxSessions: 4096}}, "bob", "anna")
 	if !reflect.DeepEqual(values, values2) || !reflect.DeepEqual(lists, lists2) {
 		t.Errorf("these are equal:\n%v %v\n%v %v", values, lists, values2, lists2)
 	}

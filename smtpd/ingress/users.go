@@ -20,18 +20,19 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// This file loads the credentials with which a client proves that it may relay, which means
-// that it may send to domains that are not ours. There are two kinds: passwords (Auth), and TLS
-// client certificates (relayClients).
+// This file handles the two kinds of credentials that allow a client to relay
+// mail to external domains: passwords (Auth) and TLS client certificates
+// (relayClients).
 
-// Auth is the table "smtp.auth". Users are in a file, or known to Dovecot.
+// Auth is the [smtp.auth] table, which selects the password backend. At most
+// one field may be set.
 type Auth struct {
-	Users   string `toml:"users"`   // file of "mailraft user"
+	Users   string `toml:"users"`   // path of the users file, managed with "mailraft user"
 	Dovecot string `toml:"dovecot"` // Unix socket of Dovecot's auth service
 }
 
-// OpenUsers returns the checker of passwords, or nil if the configuration names no users. The
-// file of users is read when it is needed.
+// OpenUsers returns the configured password backend, or nil if there isn't one.
+// A users file isn't read until it's needed.
 func (c *Config) OpenUsers(log hclog.Logger) smtpd.Users {
 	switch {
 	case c.Auth.Users != "":
@@ -42,7 +43,7 @@ func (c *Config) OpenUsers(log hclog.Logger) smtpd.Users {
 	return nil
 }
 
-// checkUsers returns an error if the file of users cannot be used now.
+// checkUsers returns an error if u is a users file that is unreadable or invalid.
 func checkUsers(u smtpd.Users) error {
 	if f, ok := u.(*users.File); ok {
 		if err := f.Check(); err != nil {
@@ -52,8 +53,9 @@ func checkUsers(u smtpd.Users) error {
 	return nil
 }
 
-// checkSocket returns an error if no login can ever reach Dovecot at the configured address. The socket may be missing,
-// because a stopped Dovecot must not prevent a reload.
+// checkSocket returns an error if a.Dovecot is a relative path or refers to
+// something other than a socket. A missing socket is fine, because we must be
+// able to reload the configuration while Dovecot is stopped.
 func (a Auth) checkSocket() error {
 	info, err := os.Stat(a.Dovecot)
 	isOtherFile := err == nil && info.Mode().Type() != os.ModeSocket
@@ -63,23 +65,24 @@ func (a Auth) checkSocket() error {
 	return nil
 }
 
-// relayClients are the clients that may relay because of their certificates. A client is listed
-// by the fingerprint of its certificate, or by a name for which the CA must vouch.
+// relayClients is the list of clients that may relay based on their TLS
+// certificate. A client matches either by fingerprint, or by a name in a
+// certificate issued by the client CA.
 type relayClients struct {
 	names        []string
-	fingerprints []string // SHA-256 in hexadecimal, lower case
-	ca           string   // file; may be empty if there are no names
+	fingerprints []string // SHA-256, in lowercase hex
+	ca           string   // path of the CA file; may be empty if there are no names
 	log          hclog.Logger
 
 	mu   sync.Mutex
-	file files.Watch    // of the CA
-	pool *x509.CertPool // the last valid CA
+	file files.Watch    // watches ca
+	pool *x509.CertPool // from the last successful load
 }
 
 const fingerprintPrefix = "sha256:"
 
 func newRelayClients(ca string, list []string, log hclog.Logger) *relayClients {
-	c := &relayClients{ca: ca, log: log, pool: x509.NewCertPool()} // without a pool, the CAs of the system would count
+	c := &relayClients{ca: ca, log: log, pool: x509.NewCertPool()} // a nil pool would trust the system roots
 	for _, text := range list {
 		if f, ok := strings.CutPrefix(text, fingerprintPrefix); ok {
 			c.fingerprints = append(c.fingerprints, strings.ToLower(f))
@@ -93,8 +96,9 @@ func newRelayClients(ca string, list []string, log hclog.Logger) *relayClients {
 	return c
 }
 
-// identify returns the listed name or fingerprint of a client. It returns false if the
-// client is not listed.
+// identify reports whether the client's certificate allows it to relay, and
+// returns the name or fingerprint that matched. An expired certificate never
+// matches, even by fingerprint.
 func (c *relayClients) identify(state tls.ConnectionState) (string, bool) {
 	if len(state.PeerCertificates) == 0 {
 		return "", false
@@ -119,14 +123,14 @@ func (c *relayClients) identify(state tls.ConnectionState) (string, bool) {
 	return "", false
 }
 
-// isIssuedByCA reports whether the first certificate of the chain is a valid client
-// certificate of the CA.
+// isIssuedByCA reports whether chain[0] is valid for client authentication and
+// chains to the client CA.
 func (c *relayClients) isIssuedByCA(chain []*x509.Certificate, now time.Time) bool {
 	intermediates := x509.NewCertPool()
 	for _, cert := range chain[1:] {
 		intermediates.AddCert(cert)
 	}
-	roots, _ := c.refresh() // after an error, the old CA is used
+	roots, _ := c.refresh() // on error, this is the last good pool
 	_, err := chain[0].Verify(x509.VerifyOptions{
 		Roots:         roots,
 		Intermediates: intermediates,
@@ -140,16 +144,16 @@ func (c *relayClients) isIssuedByCA(chain []*x509.Certificate, now time.Time) bo
 	return err == nil
 }
 
-// refresh returns the CA. If its file has changed, or could not be read the last time, it is
-// read first. If that fails, the old CA stays in use, and refresh returns the error until the
-// file is correct.
+// refresh reloads the CA file if it has changed or was previously unreadable,
+// and returns the last good pool. After a failed reload, it keeps returning the
+// error until the file is fixed.
 func (c *relayClients) refresh() (*x509.CertPool, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.ca == "" {
 		return c.pool, nil
 	}
-	if isNews := c.file.Reload(c.loadCA, c.ca); isNews && c.file.Err != nil {
+	if shouldLog := c.file.Reload(c.loadCA, c.ca); shouldLog && c.file.Err != nil {
 		c.log.Error("cannot read the new client CA, still using the old one", "error", c.file.Err)
 	}
 	return c.pool, c.file.Err

@@ -113,7 +113,7 @@ func TestRelayClients(t *testing.T) {
 	}
 }
 
-func TestCheckRefusesAnAddressOfDovecotThatCannotWork(t *testing.T) {
+func TestCheckRejectsInvalidDovecotAddress(t *testing.T) {
 	dir := t.TempDir()
 	for address, isValid := range map[string]bool{
 		dir + "/not-started": true, dir: false, "127.0.0.1:12345": false, "inet:mbx1:12345": false, "private/auth": false,

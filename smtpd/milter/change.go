@@ -10,30 +10,33 @@ import (
 	"mailraft/smtpd/wire"
 )
 
-// At the end of a message, a mail filter can ask for changes: other recipients, another sender,
-// edits of the header, a new body, or quarantine. This file collects these requests, and applies
-// them when the filter has accepted the message. So a filter that fails halfway changes nothing.
+// At the end of a message, a filter can request changes to the recipients,
+// sender, header or body, or request quarantine. We collect the requests and
+// only apply them once the filter accepts the message, so a filter that fails
+// partway through doesn't change anything.
 
-// change is a packet with which a filter requests a change.
+// change is a modification request packet from a filter.
 type change struct {
 	code byte // such as rspAddRcpt
 	data []byte
 }
 
-// Limits for one filter and one message, in bytes.
+// Size limits per filter and message, in bytes.
 const (
-	changesMax = 1 << 20  // all changes except a new body
-	growthMax  = 64 << 20 // by which a new body may exceed the received message
-	textMax    = 300      // a text that is stored with the message
+	maxChanges = 1 << 20  // total for all changes, excluding a replacement body
+	maxGrowth  = 64 << 20 // how much larger a replacement body may be than the received message
+	maxText    = 300      // a quarantine reason or change summary
 )
 
-// errNotApplied means that the work of a filter cannot be applied to one message. A sender may be able
-// to provoke this. So the message is deferred whatever Config.WhenAway says, and the filter is not away.
+// errNotApplied means that a filter couldn't be applied to one particular
+// message, for example because its changes are invalid. A sender might be able
+// to trigger this to bypass the filter, so we always defer the message,
+// regardless of Config.WhenAway, and don't mark the filter unavailable.
 var errNotApplied = errors.New("cannot apply the filter to this message")
 
 var errTooManyChanges = fmt.Errorf("%w: the changes are too large", errNotApplied)
 
-// isChange reports whether a packet requests a change.
+// isChange reports whether code is a modification request.
 func isChange(code byte) bool {
 	switch code {
 	case rspAddRcpt, rspAddRcptArgs, rspDeleteRcpt, rspChangeSender,
@@ -44,19 +47,22 @@ func isChange(code byte) bool {
 	return false
 }
 
-// changeList collects the changes that one filter requests.
+// changeList accumulates one filter's changes. A replacement body goes into the
+// spool, and everything else is kept in memory.
 type changeList struct {
 	changes []change
-	size    int // of their packets
+	size    int // bytes counted against maxChanges
 
 	spool   *spool
-	body    *span // the new body; nil if there is none
-	bodyMax int64
-	cleaner wire.Cleaner // a new body must be as safe for the next server as a received one
+	body    *span // replacement body, or nil
+	maxBody int64
+	cleaner wire.Cleaner // sanitizes the replacement body just like a received one
 }
 
+// add records c. It returns an error wrapping errNotApplied if a size limit is
+// exceeded or the spool can't be written.
 func (l *changeList) add(c change) error {
-	l.size += packetHeadSize
+	l.size += packetHeaderSize
 	if c.code == rspReplaceBody {
 		l.body = cmp.Or(l.body, &span{})
 		if err := l.spool.extend(l.body, l.cleaner.Add(c.data)); err != nil {
@@ -66,32 +72,33 @@ func (l *changeList) add(c change) error {
 		l.changes = append(l.changes, c)
 		l.size += len(c.data)
 	}
-	if l.size > changesMax || l.body != nil && l.body.size > l.bodyMax {
+	if l.size > maxChanges || l.body != nil && l.body.size > l.maxBody {
 		return errTooManyChanges
 	}
 	return nil
 }
 
-// applyChanges applies the changes of the filter p. After an error, the message must not be accepted.
+// applyChanges applies p's changes to the current message. On error, the
+// message may be partly modified and must not be accepted.
 func (s *Session) applyChanges(p *peer, list *changeList) error {
 	headerChanges := 0
 	recipients := RecipientChanges{Filter: p.filter.Name()}
-	var applied []string // descriptions for administrators
+	var applied []string // summary for Result.Filtered
 	for _, c := range list.changes {
 		var err error
-		text := cutString(c.data)
+		text := decodeString(c.data)
 		switch c.code {
 		case rspAddRcpt, rspAddRcptArgs:
-			err = s.addRecipient(&recipients.Added, text)
+			err = s.appendAddress(&recipients.Added, text)
 			applied = append(applied, "recipient added: "+text)
 		case rspDeleteRcpt:
-			_ = s.addRecipient(&recipients.Removed, text) // no recipient has an invalid address
+			_ = s.appendAddress(&recipients.Removed, text) // an invalid address can't match a recipient anyway
 			applied = append(applied, "recipient removed: "+text)
 		case rspChangeSender:
 			err = s.changeSender(text)
 			applied = append(applied, "sender changed to "+text)
 		case rspQuarantine:
-			s.result.Quarantine = cmp.Or(s.result.Quarantine, mail.CleanText(p.filter.Name()+": "+text, textMax))
+			s.result.Quarantine = cmp.Or(s.result.Quarantine, mail.CleanText(p.filter.Name()+": "+text, maxText))
 			p.filter.countVerdict("quarantine")
 			applied = append(applied, "quarantine")
 		default:
@@ -117,19 +124,21 @@ func (s *Session) applyChanges(p *peer, list *changeList) error {
 	}
 
 	if len(applied) > 0 {
-		summary := mail.CleanText(p.filter.Name()+": "+strings.Join(applied, ", "), textMax)
+		summary := mail.CleanText(p.filter.Name()+": "+strings.Join(applied, ", "), maxText)
 		s.result.Filtered = append(s.result.Filtered, summary)
 		p.filter.countVerdict("change")
 	}
 	return nil
 }
 
-// trimBrackets removes the angle brackets around an address, which some filters omit.
+// trimBrackets removes the angle brackets from an address, if it has any. Some
+// filters omit them.
 func trimBrackets(s string) string {
 	return strings.TrimSuffix(strings.TrimPrefix(strings.TrimSpace(s), "<"), ">")
 }
 
-// parseMailbox parses an address that a filter has named. As in Postfix, the domain may be missing.
+// parseMailbox parses an address supplied by a filter. Like Postfix, it appends
+// the default domain to an unqualified address.
 func (s *Session) parseMailbox(text string) (mail.Address, error) {
 	text = trimBrackets(text)
 	if !strings.Contains(text, "@") {
@@ -138,8 +147,8 @@ func (s *Session) parseMailbox(text string) (mail.Address, error) {
 	return mail.ParseAddress(text)
 }
 
-// addRecipient adds the address in text to a list.
-func (s *Session) addRecipient(list *[]mail.Address, text string) error {
+// appendAddress parses text as a recipient address and appends it to list.
+func (s *Session) appendAddress(list *[]mail.Address, text string) error {
 	addr, err := s.parseMailbox(text)
 	if err != nil {
 		return fmt.Errorf("recipient %.100q: %w", text, err)

@@ -12,34 +12,36 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A mail filter does not see the SMTP connection, but needs facts about it: a spam filter needs
-// the client's address, and a DKIM signer needs to know whether a user has logged in. This file
-// encodes these facts. Most are sent as macros, which are pairs of a name and a value. The names
-// are Sendmail's, because filters expect them: "i" identifies the message, and "j" is our host.
+// A filter can't see the SMTP connection, so we have to describe it. For
+// example, a spam filter needs the client's address, and a DKIM signer needs to
+// know whether the user has authenticated. Most of this is sent as macros,
+// which are name-value pairs. Filters expect Sendmail's macro names, such as
+// "i" for the message's ID and "j" for our hostname.
 
-// Client describes the SMTP client and its connection to the filters.
+// Client describes an SMTP client and its connection to us.
 type Client struct {
-	Session  string // session id, for logs and for the macro "i"
+	Session  string // SMTP session ID, used in logs and the "i" macro
 	Addr     netip.AddrPort
-	Name     string // verified host name; empty if there is none
-	Hostname string // our host name, also used as the name of the daemon, with which Rspamd signs its results
+	Name     string // client's verified hostname, or empty
+	Hostname string // our hostname; also sent as {daemon_name}, which Rspamd puts in its results
 	Port     uint16 // our port
 
-	NameFailed    bool   // the resolver gave no answer, so the client may have a name although Name is empty
-	DefaultDomain string // of addresses that a filter names without one
-	SpoolDir      string // for large messages; empty for the system's temporary directory
+	NameLookupFailed bool   // the DNS lookup failed, so an empty Name is inconclusive
+	DefaultDomain    string // appended to unqualified addresses from a filter
+	SpoolDir         string // where to buffer large messages; defaults to os.TempDir
 }
 
-// Sender describes the sender of a message, as known at the MAIL command.
+// Sender holds what we know about a message and its sender at the time of the
+// MAIL command.
 type Sender struct {
-	Helo   string
-	TLS    *tls.ConnectionState // nil without TLS
-	Method string               // of AUTH; empty if the client has not authenticated
-	User   string               // authenticated user
-	Path   string               // address without brackets; empty for the null reverse-path
-	Params []string             // of the MAIL command
-	Size   int64                // declared size in bytes; 0 if not declared
-	Omit   []string             // names of header fields that filters are not shown, because they are not delivered
+	Helo          string
+	TLS           *tls.ConnectionState // nil without TLS
+	AuthMechanism string               // AUTH mechanism; empty if unauthenticated
+	User          string               // authenticated username
+	Path          string               // reverse-path without angle brackets; empty for the null sender
+	Params        []string             // ESMTP parameters of the MAIL command
+	Size          int64                // declared SIZE in bytes, or 0
+	Omit          []string             // header fields to hide from filters because they won't be delivered
 }
 
 // connectMacros returns the macros for the connect command.
@@ -59,8 +61,8 @@ func (c *Client) connectMacros() []string {
 	}
 }
 
-// connectData returns the data of the connect command: the host name, the address
-// family, the port and the address.
+// connectData encodes the payload of the connect command: hostname, address
+// family, port and address.
 func (c *Client) connectData() []byte {
 	a := c.Addr.Addr().Unmap().WithZone("")
 	b := encodeStrings(cmp.Or(c.Name, "["+a.String()+"]"))
@@ -70,13 +72,14 @@ func (c *Client) connectData() []byte {
 	case a.Is6():
 		b = append(b, '6')
 	default:
-		return append(b, 'U') // unknown family, without port and address
+		return append(b, 'U') // unknown family; no port or address follows
 	}
 	b = binary.BigEndian.AppendUint16(b, c.Addr.Port())
 	return append(b, encodeStrings(a.String())...)
 }
 
-// helloMacros returns the macros for the EHLO command. There are none without TLS.
+// helloMacros returns the TLS macros for the HELO command, or nil if the
+// connection isn't encrypted.
 func (s *Sender) helloMacros() []string {
 	if s.TLS == nil {
 		return nil
@@ -100,12 +103,12 @@ func (s *Sender) mailMacros(id string) []string {
 	_, host, _ := strings.Cut(s.Path, "@")
 	macros := []string{"i", id, "{mail_addr}", s.Path, "{mail_host}", host, "{mail_mailer}", "smtp"}
 	if s.User != "" {
-		macros = append(macros, "{auth_type}", s.Method, "{auth_authen}", s.User)
+		macros = append(macros, "{auth_type}", s.AuthMechanism, "{auth_authen}", s.User)
 	}
 	return macros
 }
 
-// cipherBits returns the key length of a cipher suite, or 0 if it is unknown.
+// cipherBits returns the suite's symmetric key length, or 0 if it's unknown.
 func cipherBits(suite uint16) int {
 	for _, cipher := range []struct {
 		name string
@@ -118,8 +121,8 @@ func cipherBits(suite uint16) int {
 	return 0
 }
 
-// sameGreeting reports whether s has the same HELO name and TLS macros as known, so that the
-// greeting need not be sent to the filter again. known may be nil.
-func (s *Sender) sameGreeting(known *Sender) bool {
-	return known != nil && s.Helo == known.Helo && slices.Equal(s.helloMacros(), known.helloMacros())
+// sameGreeting reports whether s has the same HELO name and TLS macros as
+// previous, in which case we don't need to resend HELO. previous may be nil.
+func (s *Sender) sameGreeting(previous *Sender) bool {
+	return previous != nil && s.Helo == previous.Helo && slices.Equal(s.helloMacros(), previous.helloMacros())
 }

@@ -12,12 +12,12 @@ import (
 	"time"
 )
 
-// This file has the wire format of Sendmail's milter protocol, with which we talk to a mail
-// filter. Each packet has a length of four bytes, a code of one byte, and data. A connection
-// begins with a negotiation, in which the filter chooses the commands that it wants to get.
-// The numbers are those of libmilter's mfdef.h and mfapi.h.
+// This file implements the wire format of Sendmail's milter protocol. A packet
+// consists of a 4-byte length, a 1-byte code and a payload. Each connection
+// starts with option negotiation, where the filter chooses which commands it
+// wants to receive. The constants come from libmilter's mfdef.h and mfapi.h.
 
-// Codes of the commands that we send.
+// Commands that we send to a filter.
 const (
 	cmdAbort   = 'A'
 	cmdBody    = 'B'
@@ -27,14 +27,14 @@ const (
 	cmdHelo    = 'H'
 	cmdHeader  = 'L'
 	cmdMail    = 'M'
-	cmdEOH     = 'N' // end of the header
+	cmdEOH     = 'N' // end of header
 	cmdOptions = 'O'
 	cmdQuit    = 'Q'
 	cmdRcpt    = 'R'
 	cmdData    = 'T'
 )
 
-// Codes of the responses of a filter.
+// Responses from a filter.
 const (
 	rspAddRcpt      = '+'
 	rspDeleteRcpt   = '-'
@@ -56,8 +56,8 @@ const (
 	rspReply        = 'y'
 )
 
-// offeredActions are the changes that a filter may request. Choosing macros (0x100)
-// is not among them, because a filter always gets all macros.
+// offeredActions is the set of changes that we allow a filter to request. It
+// leaves out macro selection (0x100), since we always send every macro.
 const offeredActions = 0x01 | // add header fields
 	0x02 | // replace the body
 	0x04 | // add recipients
@@ -65,37 +65,38 @@ const offeredActions = 0x01 | // add header fields
 	0x10 | // change and remove header fields
 	0x20 | // quarantine
 	0x40 | // change the sender
-	0x80 // add recipients with parameters
+	0x80 // add recipients with ESMTP parameters
 
-// Protocol flags. With them the filter chooses the commands it gets and answers.
+// Protocol flags and version, used in negotiation. See also commandFlags.
 const (
 	flagLeadingSpace = 0x100000 // header values include the space after the colon
-	offeredFlags     = 0x1ff7ff // all except rejected recipients (0x800), which are never sent
-	versionMax       = 6
+	offeredFlags     = 0x1ff7ff // everything but 0x800, since we never send rejected recipients
+	maxVersion       = 6
 )
 
-// commandFlags has two protocol flags for each command: the filter does not want to
-// get the command, and the filter does not answer it.
-var commandFlags = map[byte]struct{ unwanted, unanswered uint32 }{
-	cmdConnect: {unwanted: 0x01, unanswered: 0x1000},
-	cmdHelo:    {unwanted: 0x02, unanswered: 0x2000},
-	cmdMail:    {unwanted: 0x04, unanswered: 0x4000},
-	cmdRcpt:    {unwanted: 0x08, unanswered: 0x8000},
-	cmdBody:    {unwanted: 0x10, unanswered: 0x80000},
-	cmdHeader:  {unwanted: 0x20, unanswered: 0x80},
-	cmdEOH:     {unwanted: 0x40, unanswered: 0x40000},
-	cmdData:    {unwanted: 0x200, unanswered: 0x10000},
+// commandFlags maps a command to the protocol flags that a filter sets to opt
+// out of receiving it (noSend) or responding to it (noResponse).
+var commandFlags = map[byte]struct{ noSend, noResponse uint32 }{
+	cmdConnect: {noSend: 0x01, noResponse: 0x1000},
+	cmdHelo:    {noSend: 0x02, noResponse: 0x2000},
+	cmdMail:    {noSend: 0x04, noResponse: 0x4000},
+	cmdRcpt:    {noSend: 0x08, noResponse: 0x8000},
+	cmdBody:    {noSend: 0x10, noResponse: 0x80000},
+	cmdHeader:  {noSend: 0x20, noResponse: 0x80},
+	cmdEOH:     {noSend: 0x40, noResponse: 0x40000},
+	cmdData:    {noSend: 0x200, noResponse: 0x10000},
 }
 
-// packetHeadSize is the size of the length and the code, in bytes.
-const packetHeadSize = 5
+// packetHeaderSize is the size of a packet's length and code, in bytes.
+const packetHeaderSize = 5
 
-// chunkMax is the largest piece of the body that the protocol allows in one packet.
-const chunkMax = 65535
+// maxChunk is the protocol's limit on body bytes per packet.
+const maxChunk = 65535
 
-// progressMax limits how long a filter may delay an answer by sending progress
-// packets. The client gives up after ten minutes (RFC 5321 §4.5.3.2.6).
-const progressMax = 9 * time.Minute
+// maxProgress limits how long a filter can delay a response by sending progress
+// packets. It's just under the SMTP client's ten-minute timeout (RFC 5321
+// §4.5.3.2.6).
+const maxProgress = 9 * time.Minute
 
 var errProtocol = errors.New("milter protocol violation")
 
@@ -103,18 +104,18 @@ var errProtocol = errors.New("milter protocol violation")
 type conn struct {
 	nc        net.Conn
 	r         *bufio.Reader
-	out       []byte      // packets to send with the next flush
-	stopWatch func() bool // cancels the closing of nc at the end of the context
-	slot      *slot       // this connection's share of the connection limit; nil for Filter.Probe
-	bodyLeft  int64       // unread bytes of a packet with a new body
+	out       []byte      // packets buffered until the next flush
+	stopWatch func() bool // unregisters the context.AfterFunc that closes nc
+	slot      *slot       // nil for connections opened by Filter.Probe
+	bodyLeft  int64       // unread bytes in the current rspReplaceBody packet
 
-	// What the filter has chosen in the negotiation.
+	// Chosen by the filter during negotiation.
 	version uint32
 	flags   uint32
 }
 
-// newConn negotiates the protocol on nc. It closes nc if that fails, and when ctx
-// ends.
+// newConn performs option negotiation on nc. It closes nc if negotiation fails,
+// and also arranges to close it when ctx is done.
 func newConn(ctx context.Context, nc net.Conn, timeout time.Duration) (*conn, error) {
 	c := &conn{nc: nc, r: bufio.NewReaderSize(nc, 1024)}
 	c.stopWatch = context.AfterFunc(ctx, func() { nc.Close() })
@@ -130,10 +131,10 @@ func (c *conn) close() {
 	c.nc.Close()
 }
 
-// negotiate sends our offer and reads the filter's choice. Both consist of three numbers of
-// four bytes: the version, the actions and the flags.
+// negotiate sends our options and reads the filter's selection. Each consists
+// of three 32-bit integers: version, actions and flags.
 func (c *conn) negotiate(timeout time.Duration) error {
-	offer := binary.BigEndian.AppendUint32(nil, versionMax)
+	offer := binary.BigEndian.AppendUint32(nil, maxVersion)
 	offer = binary.BigEndian.AppendUint32(offer, offeredActions)
 	offer = binary.BigEndian.AppendUint32(offer, offeredFlags)
 	c.addPacket(cmdOptions, offer)
@@ -151,22 +152,22 @@ func (c *conn) negotiate(timeout time.Duration) error {
 
 	c.version = binary.BigEndian.Uint32(data)
 	c.flags = binary.BigEndian.Uint32(data[8:])
-	if c.version < 2 || c.version > versionMax {
+	if c.version < 2 || c.version > maxVersion {
 		return fmt.Errorf("version %d: %w", c.version, errProtocol)
 	}
 	return nil
 }
 
-// wantsCommand reports whether the filter wants to get a command. Versions before 4 do not
-// know DATA.
+// wantsCommand reports whether cmd should be sent to the filter. DATA was added
+// in protocol version 4.
 func (c *conn) wantsCommand(cmd byte) bool {
-	return c.flags&commandFlags[cmd].unwanted == 0 && (cmd != cmdData || c.version > 3)
+	return c.flags&commandFlags[cmd].noSend == 0 && (cmd != cmdData || c.version > 3)
 }
 
-// answersCommand reports whether the filter answers a command.
-func (c *conn) answersCommand(cmd byte) bool { return c.flags&commandFlags[cmd].unanswered == 0 }
+// respondsTo reports whether the filter will send a response to cmd.
+func (c *conn) respondsTo(cmd byte) bool { return c.flags&commandFlags[cmd].noResponse == 0 }
 
-// addPacket appends a packet to those that the next flush sends.
+// addPacket buffers a packet until the next flush.
 func (c *conn) addPacket(cmd byte, data []byte) {
 	c.out = binary.BigEndian.AppendUint32(c.out, uint32(len(data)+1))
 	c.out = append(append(c.out, cmd), data...)
@@ -178,19 +179,20 @@ func (c *conn) flush(timeout time.Duration) error {
 	}
 	_, err := c.nc.Write(c.out)
 	c.out = c.out[:0]
-	if cap(c.out) > 2*chunkMax {
+	if cap(c.out) > 2*maxChunk {
 		c.out = nil
 	}
 	return err
 }
 
-// receive returns the next packet that is not a progress report. Each progress
-// report restarts the timeout, up to progressMax in total.
+// receive returns the next packet, skipping progress packets. Each of those
+// restarts the timeout, but they can't extend the total wait beyond
+// maxProgress.
 func (c *conn) receive(timeout time.Duration) (code byte, data []byte, err error) {
-	begun := time.Now()
+	start := time.Now()
 	for {
 		deadline := time.Now().Add(timeout)
-		if last := begun.Add(max(timeout, progressMax)); deadline.After(last) {
+		if last := start.Add(max(timeout, maxProgress)); deadline.After(last) {
 			deadline = last
 		}
 		if err := c.nc.SetReadDeadline(deadline); err != nil {
@@ -203,12 +205,13 @@ func (c *conn) receive(timeout time.Duration) (code byte, data []byte, err error
 	}
 }
 
-// readPacket returns the next packet. Rspamd sends a new body of any size in one packet, so readPacket
-// returns such a packet in pieces.
+// readPacket reads the next packet. Rspamd sends a replacement body in a single
+// packet regardless of its size, so to bound memory use we return it in chunks
+// of up to maxChunk bytes, as if they were separate packets.
 func (c *conn) readPacket() (code byte, data []byte, err error) {
 	code, size := rspReplaceBody, c.bodyLeft
 	if size == 0 {
-		var head [packetHeadSize]byte
+		var head [packetHeaderSize]byte
 		if _, err := io.ReadFull(c.r, head[:]); err != nil {
 			return 0, nil, err
 		}
@@ -217,11 +220,11 @@ func (c *conn) readPacket() (code byte, data []byte, err error) {
 
 	switch {
 	case code == rspReplaceBody && size > 0:
-		c.bodyLeft = max(size-chunkMax, 0)
+		c.bodyLeft = max(size-maxChunk, 0)
 		size -= c.bodyLeft
-	case size > changesMax && isChange(code):
+	case size > maxChanges && isChange(code):
 		return 0, nil, errTooManyChanges
-	case size > changesMax || size < 0:
+	case size > maxChanges || size < 0:
 		return 0, nil, fmt.Errorf("packet of %d bytes: %w", size+1, errProtocol)
 	}
 
@@ -230,15 +233,15 @@ func (c *conn) readPacket() (code byte, data []byte, err error) {
 	return code, data, err
 }
 
-// quit tells the filter that the session ends, and closes the connection.
+// quit sends the quit command and closes the connection.
 func (c *conn) quit() {
 	c.addPacket(cmdQuit, nil)
-	_ = c.flush(time.Second) // the filter may have closed the connection already
+	_ = c.flush(time.Second) // the filter may already have disconnected
 	c.close()
 }
 
-// encodeStrings encodes strings as the protocol requires, each with a NUL at its
-// end. It replaces a NUL inside a string by a space.
+// encodeStrings encodes list as a sequence of NUL-terminated strings. Embedded
+// NULs are replaced with spaces.
 func encodeStrings(list ...string) []byte {
 	var b []byte
 	for _, s := range list {
@@ -248,8 +251,9 @@ func encodeStrings(list ...string) []byte {
 	return b
 }
 
-// cutString returns the bytes before the first NUL.
-func cutString(b []byte) string {
+// decodeString returns the text in b up to the first NUL, or all of b if there
+// isn't one.
+func decodeString(b []byte) string {
 	text, _, _ := strings.Cut(string(b), "\x00")
 	return text
 }

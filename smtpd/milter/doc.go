@@ -1,15 +1,17 @@
 // Package milter is a client for mail filters such as Rspamd, OpenDKIM and
-// ClamAV. It speaks Sendmail's milter protocol, versions 2 to 6. The SMTP server
-// asks the filters about each message before it accepts the message.
+// ClamAV. It speaks versions 2 to 6 of Sendmail's milter protocol. The SMTP
+// server uses it to check each message before accepting it.
 //
-// A Filter is one filter program, shared by all SMTP sessions. A Session is one
-// SMTP client's session at all filters of a listener.
+// A Filter represents one filter program and is shared by all SMTP sessions. A
+// Session runs one SMTP client's messages through all of a listener's filters.
+// Start reading at Session. It has a peer for each filter, which tracks the
+// protocol state and exchanges packets over a conn.
 //
-// Memory use does not depend on the message size: a session keeps the header and
-// the changes that a filter requests in memory, and a large body in a file.
+// Memory use is independent of message size. A session keeps the header and the
+// requested changes in memory, but spools a large body to a file.
 //
-// The package does not know the queue, the directory or the configuration file.
-// It returns the changes of the envelope as a Result. The caller decides, for example,
-// whether a recipient may be added. DESIGN.md of smtpd explains why this is not
-// go-milter.
+// The package doesn't depend on the queue, the directory or the configuration
+// file. Envelope changes are returned in a Result, and it's up to the caller to
+// decide whether, for example, a recipient may be added. See smtpd/DESIGN.md
+// for why we don't use go-milter.
 package milter

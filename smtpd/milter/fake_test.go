@@ -16,25 +16,25 @@ import (
 	"mailraft/internal/mail"
 )
 
-// fakeFilter is a filter program at the other end of a pipe. It answers each command
-// with the result of answer, or not at all if that is empty. It waits 20 seconds
-// before each progress packet.
+// fakeFilter is a milter at the other end of a pipe. It responds to each
+// command with the result of respond, or not at all if that is empty. It waits
+// 20 seconds before each progress packet.
 type fakeFilter struct {
-	answer  func(cmd byte) []byte
-	options []byte      // answer to the negotiation
-	changes []string    // packets before the answer to the end of a message
-	refuse  atomic.Bool // connections
+	respond func(cmd byte) []byte
+	options []byte      // response to option negotiation
+	changes []string    // packets sent before the end-of-message response
+	refuse  atomic.Bool // refuse new connections
 	open    atomic.Int32
 	opened  atomic.Int32
 }
 
-func newFakeFilter(answer func(cmd byte) []byte) *fakeFilter {
-	b := binary.BigEndian.AppendUint32([]byte{cmdOptions}, versionMax)
+func newFakeFilter(respond func(cmd byte) []byte) *fakeFilter {
+	b := binary.BigEndian.AppendUint32([]byte{cmdOptions}, maxVersion)
 	b = binary.BigEndian.AppendUint32(b, offeredActions)
-	return &fakeFilter{answer: answer, options: binary.BigEndian.AppendUint32(b, 0)}
+	return &fakeFilter{respond: respond, options: binary.BigEndian.AppendUint32(b, 0)}
 }
 
-func answerContinue(byte) []byte { return []byte{rspContinue} }
+func respondContinue(byte) []byte { return []byte{rspContinue} }
 
 func (f *fakeFilter) dial(context.Context, string, string) (net.Conn, error) {
 	f.opened.Add(1)
@@ -65,7 +65,7 @@ func (f *fakeFilter) serve(c net.Conn) {
 		case head[4] == cmdMacro || head[4] == cmdAbort:
 			continue
 		case head[4] != cmdOptions:
-			answer = f.answer(head[4])
+			answer = f.respond(head[4])
 		}
 		packets := strings.SplitAfter(string(answer), string(rspProgress))
 		if head[4] == cmdEnd {
@@ -96,7 +96,7 @@ func (f *fakeFilter) filter(t *testing.T, cfg Config) *Filter {
 }
 
 func beginSession(ctx context.Context, filters ...*Filter) *Session {
-	return Begin(ctx, filters, Client{Session: "s", Addr: netip.MustParseAddrPort("192.0.2.1:99"), Hostname: "mx.example"})
+	return NewSession(ctx, filters, Client{Session: "s", Addr: netip.MustParseAddrPort("192.0.2.1:99"), Hostname: "mx.example"})
 }
 
 const sampleMessage = "Subject: x\r\n\r\nbody\r\n"
@@ -116,7 +116,7 @@ func sendMessage(s *Session, text string) (Result, error) {
 	return s.End(nil)
 }
 
-// copyMessage returns the message as the filters have left it.
+// copyMessage returns the message with the filters' changes applied.
 func copyMessage(t *testing.T, s *Session) string {
 	t.Helper()
 	var text strings.Builder
@@ -126,15 +126,16 @@ func copyMessage(t *testing.T, s *Session) string {
 	return text.String()
 }
 
-// newChangingFilter returns a filter that requests the given changes at the end of each message.
+// newChangingFilter returns a filter that requests the given changes at the end
+// of each message.
 func newChangingFilter(changes ...string) *fakeFilter {
-	f := newFakeFilter(answerContinue)
+	f := newFakeFilter(respondContinue)
 	f.changes = changes
 	return f
 }
 
-// replyCode returns the code of the reply to the client, 0 without an error, and -1
-// for an error that is no reply.
+// replyCode returns the SMTP reply code for err: 0 if err is nil, or -1 if it
+// isn't an SMTP reply.
 func replyCode(err error) int {
 	var r *mail.Reply
 	switch {

@@ -17,22 +17,22 @@ import (
 	"mailraft/internal/await"
 )
 
-// Policy decides what happens to a message if a filter is away: the filter cannot
-// be reached, does not answer in time, closes the connection early, or violates
-// the protocol. No policy rejects the message permanently, because the failure is
-// temporary.
+// Policy determines what happens to a message when a filter is unavailable,
+// meaning that it's unreachable, times out, disconnects early or violates the
+// protocol. These failures are temporary, so there's no policy that rejects the
+// message permanently.
 type Policy int
 
-// The policies.
+// Values for Policy.
 const (
-	Tempfail   Policy = iota // reply 451, or 421 if the filter stays away
-	Accept                   // accept the message without this filter
-	Quarantine               // accept the message, and put it into quarantine
+	Tempfail   Policy = iota // reply 451, or 421 if the failure persists
+	Accept                   // continue without this filter
+	Quarantine               // continue without this filter, but quarantine the message
 )
 
 var policies = []string{"tempfail", "accept", "quarantine"}
 
-// String returns the policy as it is written in the configuration.
+// String returns the policy's name as used in the configuration file.
 func (p Policy) String() string { return policies[p] }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
@@ -45,37 +45,38 @@ func (p *Policy) UnmarshalText(b []byte) error {
 	return nil
 }
 
-// Config describes a filter. Zero durations and numbers stand for the defaults.
+// Config configures a Filter. Zero values select the defaults.
 type Config struct {
-	Name     string
-	Address  string        // inet:HOST:PORT or unix:/PATH
-	Connect  time.Duration // timeout for connecting and negotiating; default 30s
-	Command  time.Duration // timeout for the answer to an envelope command; default 30s
-	Content  time.Duration // timeout for the answer to a part of the message, or to its end; default 5m
-	WhenAway Policy
-	SizeMax  int64 // in bytes; larger messages skip this filter; 0 means no limit
-	OpenMax  int   // connections at the same time; default 200
+	Name           string
+	Address        string        // inet:HOST:PORT or unix:/PATH
+	ConnectTimeout time.Duration // timeout for connecting and negotiating; default 30s
+	CommandTimeout time.Duration // response timeout for envelope commands; default 30s
+	ContentTimeout time.Duration // response timeout for header, body and end-of-message commands; default 5m
+	WhenAway       Policy
+	MaxSize        int64 // in bytes; larger messages skip this filter; 0 means no limit
+	MaxOpen        int   // limit on concurrent connections; default 200
 
 	Logger hclog.Logger
-	Dial   func(ctx context.Context, network, address string) (net.Conn, error) // default net.Dialer.DialContext
+	Dial   func(ctx context.Context, network, address string) (net.Conn, error) // defaults to net.Dialer.DialContext
 }
 
-// Filter is one external filter program, such as Rspamd, shared by all SMTP sessions. It opens
-// the connections to the program, and remembers whether the program works. So one session's
-// failure spares the other sessions the same timeout, and administrators see it in the status.
+// Filter represents an external filter program, such as Rspamd. It opens
+// connections to the program and tracks its health, both for status reports and
+// so that other sessions can fail fast when one can't connect. A Filter is
+// shared by all SMTP sessions and is safe for concurrent use.
 type Filter struct {
 	cfg              Config
 	log              hclog.Logger
 	network, address string
-	slots            *slots // limits the connections to Config.OpenMax
+	slots            *slots // enforces Config.MaxOpen
 
 	mu            sync.Mutex
-	lastAnswer    time.Time
-	connectFailed time.Time // last failed attempt to connect; zero after a successful one
-	state         State     // without Open
+	lastResponse  time.Time
+	connectFailed time.Time // time of the last failed dial; zero after a success
+	state         State     // the Open field is unused here; see the State method
 }
 
-// New returns a filter. It does not connect yet. It returns an error if the address
+// New returns a Filter without connecting to it. It fails only if cfg.Address
 // is invalid.
 func New(cfg Config) (*Filter, error) {
 	network, address, err := parseAddress(cfg.Address)
@@ -83,10 +84,10 @@ func New(cfg Config) (*Filter, error) {
 		return nil, err
 	}
 
-	cfg.Connect = cmp.Or(cfg.Connect, 30*time.Second)
-	cfg.Command = cmp.Or(cfg.Command, 30*time.Second)
-	cfg.Content = cmp.Or(cfg.Content, 5*time.Minute)
-	cfg.OpenMax = cmp.Or(cfg.OpenMax, 200)
+	cfg.ConnectTimeout = cmp.Or(cfg.ConnectTimeout, 30*time.Second)
+	cfg.CommandTimeout = cmp.Or(cfg.CommandTimeout, 30*time.Second)
+	cfg.ContentTimeout = cmp.Or(cfg.ContentTimeout, 5*time.Minute)
+	cfg.MaxOpen = cmp.Or(cfg.MaxOpen, 200)
 	if cfg.Logger == nil {
 		cfg.Logger = hclog.NewNullLogger()
 	}
@@ -99,18 +100,18 @@ func New(cfg Config) (*Filter, error) {
 		log:     cfg.Logger.With("milter", cfg.Name),
 		network: network,
 		address: address,
-		slots:   newSlots(cfg.OpenMax),
+		slots:   newSlots(cfg.MaxOpen),
 		state:   State{Name: cfg.Name, Address: cfg.Address, WhenAway: cfg.WhenAway, Verdicts: map[string]int64{}},
 	}, nil
 }
 
-// Name returns the name that the filter has in the configuration.
+// Name returns the filter's configured name.
 func (f *Filter) Name() string { return f.cfg.Name }
 
-// isTooLarge reports whether a message of the given size skips this filter.
-func (f *Filter) isTooLarge(size int64) bool { return f.cfg.SizeMax > 0 && size > f.cfg.SizeMax }
+// isTooLarge reports whether a message of size bytes should skip this filter.
+func (f *Filter) isTooLarge(size int64) bool { return f.cfg.MaxSize > 0 && size > f.cfg.MaxSize }
 
-// parseAddress parses an address in the syntax that Postfix uses for milters.
+// parseAddress converts a Postfix-style milter address into arguments for net.Dial.
 func parseAddress(s string) (network, address string, err error) {
 	kind, rest, _ := strings.Cut(s, ":")
 	switch {
@@ -125,14 +126,14 @@ func parseAddress(s string) (network, address string, err error) {
 	return "", "", fmt.Errorf("%q: must be inet:HOST:PORT or unix:/PATH", s)
 }
 
-// reconnectDelay is the time after a failed attempt to connect in which other
-// sessions fail immediately, so that they do not all wait for the same timeout.
+// reconnectDelay is how long open fails fast after a failed connection attempt.
+// Without it, every session would have to wait for the same timeout.
 const reconnectDelay = 2 * time.Second
 
 var errRecentFailure = errors.New("a recent connection attempt failed")
 
-// open waits for a free slot, which is the right to have a connection, and connects to the
-// filter. The connection keeps its slot until the session gives it back.
+// open waits for a connection slot and connects to the filter. The connection's
+// slot is returned locked, and the caller must eventually free it.
 func (f *Filter) open(ctx context.Context) (*conn, error) {
 	f.mu.Lock()
 	failedRecently := time.Since(f.connectFailed) < reconnectDelay
@@ -140,7 +141,7 @@ func (f *Filter) open(ctx context.Context) (*conn, error) {
 	if failedRecently {
 		return nil, errRecentFailure
 	}
-	s, err := f.slots.acquire(ctx, f.cfg.Connect)
+	s, err := f.slots.acquire(ctx, f.cfg.ConnectTimeout)
 	if err != nil {
 		return nil, err
 	}
@@ -153,16 +154,16 @@ func (f *Filter) open(ctx context.Context) (*conn, error) {
 }
 
 func (f *Filter) dial(ctx context.Context) (*conn, error) {
-	limited, cancel := context.WithTimeout(ctx, f.cfg.Connect)
+	dialCtx, cancel := context.WithTimeout(ctx, f.cfg.ConnectTimeout)
 	defer cancel()
-	nc, err := f.cfg.Dial(limited, f.network, f.address)
+	nc, err := f.cfg.Dial(dialCtx, f.network, f.address)
 	var c *conn
 	if err == nil {
-		c, err = newConn(ctx, nc, f.cfg.Connect)
+		c, err = newConn(ctx, nc, f.cfg.ConnectTimeout)
 	}
 	f.mu.Lock()
 	f.connectFailed = time.Time{}
-	// If the caller has given up, the failure says nothing about the filter.
+	// Don't blame the filter if the caller canceled.
 	if err != nil && ctx.Err() == nil {
 		f.connectFailed = time.Now()
 	}
@@ -170,13 +171,14 @@ func (f *Filter) dial(ctx context.Context) (*conn, error) {
 	return c, err
 }
 
-// Probe connects to the filter to check whether it works. It does nothing if the
-// filter has answered within the given time.
-func (f *Filter) Probe(ctx context.Context, within time.Duration) {
+// Probe opens a test connection and updates the filter's state with the
+// outcome. It does nothing if the filter is healthy and last responded less
+// than maxAge ago.
+func (f *Filter) Probe(ctx context.Context, maxAge time.Duration) {
 	f.mu.Lock()
-	known := !f.state.Away && time.Since(f.lastAnswer) < within
+	healthy := !f.state.Unavailable && time.Since(f.lastResponse) < maxAge
 	f.mu.Unlock()
-	if known {
+	if healthy {
 		return
 	}
 	c, err := f.dial(ctx)
@@ -187,28 +189,28 @@ func (f *Filter) Probe(ctx context.Context, within time.Duration) {
 		f.recordFailure(err)
 		return
 	}
-	f.recordAnswer()
+	f.recordResponse()
 	c.quit()
 }
 
-// recordAnswer notes that the filter works.
-func (f *Filter) recordAnswer() {
+// recordResponse marks the filter as available.
+func (f *Filter) recordResponse() {
 	f.mu.Lock()
-	wasAway, since := f.state.Away, f.state.Since
-	f.lastAnswer = time.Now()
-	f.state.Away, f.state.Since, f.state.Error = false, time.Time{}, ""
+	wasUnavailable, since := f.state.Unavailable, f.state.Since
+	f.lastResponse = time.Now()
+	f.state.Unavailable, f.state.Since, f.state.Error = false, time.Time{}, ""
 	f.mu.Unlock()
-	if wasAway {
+	if wasUnavailable {
 		f.log.Info("milter recovered", "downtime", time.Since(since).Round(time.Second))
 	}
 }
 
-// recordFailure notes that the filter is away. It logs only the first failure in a
-// row.
+// recordFailure marks the filter as unavailable. Only the first of several
+// consecutive failures is logged.
 func (f *Filter) recordFailure(err error) {
 	f.mu.Lock()
-	first := !f.state.Away
-	f.state.Away, f.state.Error = true, err.Error()
+	first := !f.state.Unavailable
+	f.state.Unavailable, f.state.Error = true, err.Error()
 	if first {
 		f.state.Since = time.Now()
 	}
@@ -218,48 +220,49 @@ func (f *Filter) recordFailure(err error) {
 	}
 }
 
-// restartMax is the longest time that a restart of a filter takes. A filter that is
-// away for longer has another problem.
-const restartMax = 10 * time.Second
+// maxRestartTime is how long we allow for a filter to restart. If it's down for
+// longer, we assume something else is wrong and send clients to another server.
+const maxRestartTime = 10 * time.Second
 
-// awayFor returns how long the filter has been away, or 0 if it works.
-func (f *Filter) awayFor() time.Duration {
+// downtime returns how long the filter has been unavailable, or 0 if it's available.
+func (f *Filter) downtime() time.Duration {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if !f.state.Away {
+	if !f.state.Unavailable {
 		return 0
 	}
 	return time.Since(f.state.Since)
 }
 
-// countVerdict counts a decision about a message or a recipient.
+// countVerdict increments the given counter in State.Verdicts.
 func (f *Filter) countVerdict(verdict string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.state.Verdicts[verdict]++
 }
 
-func (f *Filter) countMessage(took time.Duration) {
+func (f *Filter) countMessage(waitTime time.Duration) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.state.Messages++
-	f.state.Took += took
+	f.state.WaitTime += waitTime
 }
 
-// State describes a filter for status views and metrics.
+// State is a snapshot of a filter's health and counters, for status reports and
+// metrics.
 type State struct {
 	Name, Address string
 	WhenAway      Policy
-	Away          bool
-	Since         time.Time        // start of the failure, if Away
-	Error         string           // its cause, if Away
-	Open          int              // connections
-	Verdicts      map[string]int64 // decisions by kind, such as accept and reject
-	Messages      int64            // messages that the filter has seen, at least until it decided
-	Took          time.Duration    // total time spent waiting for answers about them
+	Unavailable   bool
+	Since         time.Time        // start of the outage, if Unavailable
+	Error         string           // most recent error, if Unavailable
+	Open          int              // open connections
+	Verdicts      map[string]int64 // counts by outcome, such as "accept" or "reject"
+	Messages      int64            // messages that the filter reached a decision on
+	WaitTime      time.Duration    // total time spent waiting for responses about those messages
 }
 
-// State returns the current state of the filter.
+// State returns a copy of the filter's current state.
 func (f *Filter) State() State {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -270,14 +273,14 @@ func (f *Filter) State() State {
 
 const (
 	probeInterval = 5 * time.Second
-	probeQuiet    = time.Minute // a filter that has answered within this time is not probed
+	probeMaxAge   = time.Minute // skip the probe if the filter has responded this recently
 )
 
-// KeepProbing connects to the filter regularly until ctx ends, so that the status shows a failure
-// before it affects mail.
-func (f *Filter) KeepProbing(ctx context.Context) {
+// RunProbes probes the filter periodically, so that an outage shows up in the
+// status before it affects any mail. It blocks until ctx is done.
+func (f *Filter) RunProbes(ctx context.Context) {
 	for {
-		f.Probe(ctx, probeQuiet)
+		f.Probe(ctx, probeMaxAge)
 		if !await.Sleep(ctx, probeInterval) {
 			return
 		}

@@ -15,7 +15,7 @@ import (
 )
 
 func TestSessionWithoutFiltersAcceptsEverything(t *testing.T) {
-	s := Begin(t.Context(), nil, Client{})
+	s := NewSession(t.Context(), nil, Client{})
 	if s != nil {
 		t.Error("a session without filters is not nil")
 	}
@@ -30,7 +30,7 @@ func TestSessionWithoutFiltersAcceptsEverything(t *testing.T) {
 	s.Close()
 }
 
-func TestFilterThatDoesNotAnswerIsAway(t *testing.T) {
+func TestUnresponsiveFilterIsMarkedUnavailable(t *testing.T) {
 	for name, c := range map[string]struct {
 		cmd    byte   // command that gets another answer
 		answer string // empty: none
@@ -42,9 +42,9 @@ func TestFilterThatDoesNotAnswerIsAway(t *testing.T) {
 		"header":           {cmdHeader, "", 30 * time.Second},
 		"end":              {cmdEnd, "", 30 * time.Second},
 		"some progress":    {cmdEnd, "ppp", 90 * time.Second}, // 3 × 20 s, then the timeout
-		"endless progress": {cmdEnd, strings.Repeat("p", 1000), progressMax},
+		"endless progress": {cmdEnd, strings.Repeat("p", 1000), maxProgress},
 		"unknown answer":   {cmdEnd, "\x00", 0},
-		"oversized packet": {cmdEnd, "y" + strings.Repeat("x", changesMax+1), 0},
+		"oversized packet": {cmdEnd, "y" + strings.Repeat("x", maxChanges+1), 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -57,7 +57,7 @@ func TestFilterThatDoesNotAnswerIsAway(t *testing.T) {
 				if c.cmd == cmdOptions {
 					fake.options = nil
 				}
-				f := fake.filter(t, Config{Connect: time.Second, Command: 2 * time.Second, Content: 30 * time.Second})
+				f := fake.filter(t, Config{ConnectTimeout: time.Second, CommandTimeout: 2 * time.Second, ContentTimeout: 30 * time.Second})
 				s := beginSession(t.Context(), f)
 				begun := time.Now()
 				_, err := sendMessage(s, sampleMessage)
@@ -68,7 +68,7 @@ func TestFilterThatDoesNotAnswerIsAway(t *testing.T) {
 					t.Errorf("got %v, want %d", err, reply.FilterUnavailable.Code)
 				}
 				state := f.State()
-				if !state.Away || state.Error == "" {
+				if !state.Unavailable || state.Error == "" {
 					t.Errorf("the filter is not reported as away: %+v", state)
 				}
 				if state.Open != 0 {
@@ -87,7 +87,7 @@ func TestFilterThatDoesNotAnswerIsAway(t *testing.T) {
 
 func TestUnreachableFilterIsTriedOncePerDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fake := newFakeFilter(answerContinue)
+		fake := newFakeFilter(respondContinue)
 		fake.refuse.Store(true)
 		f := fake.filter(t, Config{})
 		for range 3 {
@@ -101,9 +101,9 @@ func TestUnreachableFilterIsTriedOncePerDelay(t *testing.T) {
 	})
 }
 
-func TestReplyClosesConnectionIfFilterStaysAway(t *testing.T) {
+func TestReplyClosesConnectionIfFilterStaysUnavailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fake := newFakeFilter(answerContinue)
+		fake := newFakeFilter(respondContinue)
 		fake.refuse.Store(true)
 		f := fake.filter(t, Config{})
 		s := beginSession(t.Context(), f)
@@ -113,26 +113,26 @@ func TestReplyClosesConnectionIfFilterStaysAway(t *testing.T) {
 		if _, err := sendMessage(s, sampleMessage); replyCode(err) != 421 {
 			t.Errorf("second message: got %v, want 421", err)
 		}
-		time.Sleep(restartMax + time.Second)
+		time.Sleep(maxRestartTime + time.Second)
 		if _, err := sendMessage(beginSession(t.Context(), f), sampleMessage); replyCode(err) != 421 {
 			t.Errorf("after a long failure: got %v, want 421", err)
 		}
 	})
 }
 
-func TestProbeNoticesThatFilterWorksAgain(t *testing.T) {
+func TestProbeDetectsFilterRecovery(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fake := newFakeFilter(answerContinue)
+		fake := newFakeFilter(respondContinue)
 		fake.refuse.Store(true)
 		f := fake.filter(t, Config{})
 		f.Probe(t.Context(), time.Minute)
-		if !f.State().Away {
+		if !f.State().Unavailable {
 			t.Error("the filter is not reported as away")
 		}
 		fake.refuse.Store(false)
 		time.Sleep(reconnectDelay)
 		f.Probe(t.Context(), time.Minute)
-		if state := f.State(); state.Away || state.Error != "" {
+		if state := f.State(); state.Unavailable || state.Error != "" {
 			t.Errorf("the filter is still reported as away: %+v", state)
 		}
 
@@ -153,7 +153,7 @@ func TestProbeNoticesThatFilterWorksAgain(t *testing.T) {
 	})
 }
 
-func TestPolicyDecidesIfFilterIsAway(t *testing.T) {
+func TestPolicyAppliesWhenFilterIsUnavailable(t *testing.T) {
 	for policy, want := range map[Policy]struct {
 		code       int
 		quarantine string
@@ -162,7 +162,7 @@ func TestPolicyDecidesIfFilterIsAway(t *testing.T) {
 		Accept:     {0, ""},
 		Quarantine: {0, "not checked by f: connection refused"},
 	} {
-		fake := newFakeFilter(answerContinue)
+		fake := newFakeFilter(respondContinue)
 		fake.refuse.Store(true)
 		r, err := sendMessage(beginSession(t.Context(), fake.filter(t, Config{WhenAway: policy})), sampleMessage)
 		if replyCode(err) != want.code {
@@ -193,7 +193,7 @@ func TestStoppingServerDoesNotWaitForFilters(t *testing.T) {
 		if waited := time.Since(begun); waited != time.Second {
 			t.Errorf("the session ended after %v, want 1s", waited)
 		}
-		if f.State().Away {
+		if f.State().Unavailable {
 			t.Error("the filter is reported as away")
 		}
 		s.Close()
@@ -228,13 +228,13 @@ func TestMemoryDoesNotGrowWithMessage(t *testing.T) {
 	if _, err := s.End(nil); err != nil {
 		t.Fatal(err)
 	}
-	if n := cap(s.spool.tail); n > 3*tailMax {
+	if n := cap(s.spool.tail); n > 3*maxTail {
 		t.Errorf("the buffer of the spool has %d bytes", n)
 	}
-	if n := cap(s.peers[0].conn.out); n > 4*chunkMax {
+	if n := cap(s.peers[0].conn.out); n > 4*maxChunk {
 		t.Errorf("the buffer of the connection has %d bytes", n)
 	}
-	if want := int64(size+chunkMax-1) / chunkMax; pieces.Load() != want {
+	if want := int64(size+maxChunk-1) / maxChunk; pieces.Load() != want {
 		t.Errorf("the body was sent in %d pieces, want %d", pieces.Load(), want)
 	}
 	file := s.spool.file
@@ -247,7 +247,8 @@ func TestMemoryDoesNotGrowWithMessage(t *testing.T) {
 	}
 }
 
-// Rspamd sends a new body in one packet, and libmilter in many.
+// Rspamd sends a replacement body in a single packet, while libmilter splits it
+// into many.
 func TestLargeBodyIsReplaced(t *testing.T) {
 	large := strings.Repeat("a line of the new body\r\n", 100_000)
 	for name, packets := range map[string][]string{
@@ -266,9 +267,10 @@ func TestLargeBodyIsReplaced(t *testing.T) {
 	}
 }
 
-// A sender may be able to provoke such changes. That must neither switch the filter off nor get the message past it.
+// A sender may be able to provoke changes that can't be applied. That must not
+// disable the filter or let the message bypass it.
 func TestChangesThatCannotBeAppliedDeferOnlyTheMessage(t *testing.T) {
-	long := "hA\x00" + strings.Repeat("x", changesMax/2) + "\x00"
+	long := "hA\x00" + strings.Repeat("x", maxChanges/2) + "\x00"
 	for name, packets := range map[string][]string{
 		"field name":   {"hA B\x00c\x00"},
 		"recipient":    {"+<a@@>\x00"},
@@ -284,7 +286,7 @@ func TestChangesThatCannotBeAppliedDeferOnlyTheMessage(t *testing.T) {
 			if _, err := sendMessage(s, sampleMessage); replyCode(err) != 451 {
 				t.Errorf("%s: got %v, want 451", name, err)
 			}
-			if f.State().Away {
+			if f.State().Unavailable {
 				t.Errorf("%s: the filter is reported as away", name)
 			}
 			synctest.Wait()
@@ -296,11 +298,11 @@ func TestChangesThatCannotBeAppliedDeferOnlyTheMessage(t *testing.T) {
 	}
 }
 
-func TestMessageIsRefusedIfSpoolFails(t *testing.T) {
-	f := newFakeFilter(answerContinue).filter(t, Config{WhenAway: Accept})
-	s := Begin(t.Context(), []*Filter{f}, Client{SpoolDir: filepath.Join(t.TempDir(), "missing")})
+func TestMessageIsNotAcceptedIfSpoolFails(t *testing.T) {
+	f := newFakeFilter(respondContinue).filter(t, Config{WhenAway: Accept})
+	s := NewSession(t.Context(), []*Filter{f}, Client{SpoolDir: filepath.Join(t.TempDir(), "missing")})
 	defer s.Close()
-	if _, err := sendMessage(s, sampleMessage+strings.Repeat("x", tailMax)); !errors.Is(err, os.ErrNotExist) {
+	if _, err := sendMessage(s, sampleMessage+strings.Repeat("x", maxTail)); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("got %v, want the error of the file system", err)
 	}
 }
@@ -331,7 +333,7 @@ func TestParseReply(t *testing.T) {
 		"550 5.7.1 a\x07b\x00c":                 "550 5.7.1 a b c",
 		"550":                                   reply.FilterReject.Reply().String(),
 		"450 4.7.1":                             reply.FilterTempfail.Reply().String(),
-		"550 5.7.1 " + strings.Repeat("x", 500): "550 5.7.1 " + strings.Repeat("x", replyMax),
+		"550 5.7.1 " + strings.Repeat("x", 500): "550 5.7.1 " + strings.Repeat("x", maxReply),
 		"250 Fine":                              "",
 		"999 What":                              "",
 		"x":                                     "",
@@ -347,8 +349,8 @@ func TestParseReply(t *testing.T) {
 	}
 }
 
-// A long field is shortened for the filters. The message keeps the whole field, unless a
-// filter has signed the short one.
+// A long header field is truncated before it's sent to filters. The message
+// keeps the full field, unless a filter has signed the truncated version.
 func TestLongFields(t *testing.T) {
 	recipient := "somebody with a long name <somebody@example.test>"
 	to := "To: " + strings.Repeat(recipient+",\r\n ", 2000) + recipient + "\r\n"
@@ -366,7 +368,7 @@ func TestLongFields(t *testing.T) {
 		s.Close()
 		want := to
 		if tt.cut {
-			want = to[:strings.LastIndex(to[:fieldMax], "\r\n")] + "\r\n"
+			want = to[:strings.LastIndex(to[:maxField], "\r\n")] + "\r\n"
 		}
 		if want += "Subject: x\r\n" + tt.added + ": v\r\n\r\nbody\r\n"; got != want {
 			t.Errorf("%s: got %d bytes, want %d", tt.added, len(got), len(want))

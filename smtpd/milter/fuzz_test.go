@@ -7,7 +7,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// FuzzChanges requests random changes. Each field must stay one field, and the body must stay the body.
+// FuzzChanges requests arbitrary changes. They must never split a header field
+// in two or move the boundary between the headers and the body.
 func FuzzChanges(f *testing.F) {
 	f.Add("Subject: x\r\nTo: y\r\n\r\nbody\r\n", []byte("m\x00\x00\x00\x01Subject\x00new\x00"), []byte("i\x00\x00\x00\x02A\x00b\n\tc\x00"))
 	f.Add("no header", []byte("hA\x00b\nEvil: x\x00"), []byte("m\x00\x00\x00\x00To\x00\x00"))
@@ -53,7 +54,7 @@ func FuzzChanges(f *testing.F) {
 	})
 }
 
-// FuzzReply checks that any reply of a filter becomes one line with a 4xx or 5xx code.
+// FuzzReply checks that any filter reply becomes a single line with a 4xx or 5xx code.
 func FuzzReply(f *testing.F) {
 	f.Add([]byte("550 5.7.1 text\x00"))
 	f.Add([]byte("451-4.7.1 one\r\n451 4.7.1 two"))

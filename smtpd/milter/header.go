@@ -9,49 +9,53 @@ import (
 	"strings"
 )
 
-// header is the header of the current message, with the changes of the filters that have checked it
-// so far. Each filter is shown this header, and refers to its fields by their numbers.
+// header is the current message's header, including any changes made by earlier
+// filters. Filters refer to its fields by position.
 //
-// The first element is empty, and stands for our own Received field, which is added at delivery.
-// Postfix does not show its Received field to filters either, but counts it when they insert a field.
+// Element 0 is an empty placeholder for our own Received field, which isn't
+// added until delivery. This matches Postfix, which hides its Received field
+// from filters but counts it when they insert a field.
 type header []field
 
 // field is a header field.
 type field struct {
 	name     string
-	text     []byte // with the name and the line end; longer than fieldMax if the field must be shortened for filters
-	overflow span   // the part of a received field that text has no room for
+	text     []byte // includes the name and CRLF; exceeds maxField if filters get a truncated version
+	overflow span   // the rest of an oversized received field, kept in the spool
 }
 
-// Limits of the header that filters get, in bytes. Longer fields are shortened, because
-// libmilter closes the connection after a packet above 64 KiB. Postfix shortens them, too.
+// Header size limits, in bytes. libmilter disconnects if a packet exceeds 64
+// KiB, so like Postfix, we truncate fields longer than maxField. A message is
+// rejected if its header needs more than maxHeader in memory.
 const (
-	fieldMax  = 60 << 10
-	headerMax = 256 << 10
+	maxField  = 60 << 10
+	maxHeader = 256 << 10
 )
 
-// newField returns a field that begins with the given text, which includes the colon.
+// newField creates a field from text, which must contain at least the name and colon.
 func newField(text []byte) field {
 	name, _, _ := bytes.Cut(text, []byte(":"))
 	return field{name: string(bytes.TrimRight(name, " \t")), text: text}
 }
 
-// shortened returns the field as filters get it. A long field loses the line that crosses fieldMax,
-// or only a part of this line if the line is most of the field.
-func (f *field) shortened() []byte {
-	if len(f.text) <= fieldMax {
+// truncated returns the field's text as filters see it. A field longer than
+// maxField is cut at the last line break before the limit. If that would leave
+// half of maxField or less, it's cut mid-line instead.
+func (f *field) truncated() []byte {
+	if len(f.text) <= maxField {
 		return f.text
 	}
-	text := f.text[:fieldMax]
+	text := f.text[:maxField]
 	if end := bytes.LastIndex(text, []byte("\r\n")); end > len(text)/2 {
 		text = text[:end]
 	}
 	return slices.Concat(bytes.TrimRight(text, " \t\r\n"), []byte("\r\n"))
 }
 
-// encode returns the data of the command that sends the field. The protocol separates lines by LF, not CRLF.
+// encode returns the cmdHeader payload for the field. The protocol uses LF line
+// endings rather than CRLF.
 func (f *field) encode(withLeadingSpace bool) []byte {
-	_, value, _ := strings.Cut(string(f.shortened()), ":")
+	_, value, _ := strings.Cut(string(f.truncated()), ":")
 	value = strings.ReplaceAll(strings.TrimRight(value, "\r\n"), "\r\n", "\n")
 	if !withLeadingSpace {
 		value = strings.TrimPrefix(value, " ")
@@ -62,9 +66,12 @@ func (f *field) encode(withLeadingSpace bool) []byte {
 // validName matches the field names that mail.FieldScanner recognizes.
 var validName = regexp.MustCompile(`^[!-9;-~]{1,255}$`)
 
-// changeHeader applies one change to the header. Its data is an index of four bytes (except when a
-// field is appended), the name and the value. A change to an empty value removes the field. A change
-// of a field that does not exist appends one, as in Postfix and Sendmail.
+// changeHeader applies a request to add, insert or change a header field. The
+// payload is a 4-byte index (absent for rspAddHeader), followed by the name and
+// value.
+//
+// Changing a field to an empty value deletes it. Changing a field that doesn't
+// exist appends it, as in Postfix and Sendmail.
 func (m *message) changeHeader(c change, hasLeadingSpace bool) error {
 	data := c.data
 	index := len(m.header)
@@ -77,7 +84,7 @@ func (m *message) changeHeader(c change, hasLeadingSpace bool) error {
 	if !hasValue || !validName.Match(name) {
 		return fmt.Errorf("invalid header field %.100q", name)
 	}
-	value := cutString(rest)
+	value := decodeString(rest)
 
 	if c.code == rspChangeHeader {
 		index = m.header.find(string(name), index)
@@ -98,13 +105,13 @@ func (m *message) changeHeader(c change, hasLeadingSpace bool) error {
 	return nil
 }
 
-// find returns the position of the field with the given name and number, or the length of the header
-// if there is no such field. A filter counts the fields of a name from 1.
-func (h header) find(name string, number int) int {
+// find returns the index of the nth field with the given name, counting from 1,
+// or len(h) if there isn't one.
+func (h header) find(name string, n int) int {
 	for i := range h {
 		if strings.EqualFold(h[i].name, name) {
-			number--
-			if number <= 0 {
+			n--
+			if n <= 0 {
 				return i
 			}
 		}
@@ -112,8 +119,10 @@ func (h header) find(name string, number int) int {
 	return len(h)
 }
 
-// foldLines returns text as exactly one field. A filter may quote the sender in a value, so no line of
-// it may begin another field or the body. Therefore blank lines are dropped, and the others are indented.
+// foldLines formats text as a single header field by dropping blank lines and
+// indenting continuation lines. This prevents header injection: a filter may
+// copy sender-controlled text into a value, and that text must not be able to
+// start another field or the body.
 func foldLines(text string) (folded []byte) {
 	for line := range strings.FieldsFuncSeq(text, func(c rune) bool { return c == '\r' || c == '\n' }) {
 		if strings.Trim(line, " \t") == "" {

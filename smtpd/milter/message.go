@@ -9,53 +9,55 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// A filter must see the changes of the filters before it: OpenDMARC believes the results that OpenDKIM
-// has left in the header, and a signer must sign the footer that another filter has added. So this file
-// collects a message while the client sends it (Write), shows it to one filter after the other (End),
-// and returns the changed message, which the server stores (CopyMessage).
+// Each filter has to see the changes made by the previous ones. For example,
+// OpenDMARC relies on the results that OpenDKIM adds to the header, and a
+// signer must sign any footer added before it. We therefore buffer the message
+// as it arrives (Write), send it to each filter in turn (End), and then give
+// the server the modified message to store (CopyMessage).
 
-// message is the message that the filters currently check.
+// message is the state of the message being filtered.
 type message struct {
-	id     string      // see Session.ID
-	away   *mail.Reply // reply after a filter has failed; nil if all work
-	result Result
+	id           string      // see Session.ID
+	failureReply *mail.Reply // repeated for later commands once a filter has failed; otherwise nil
+	result       Result
 
 	scanner    mail.FieldScanner
 	size       int64 // bytes received
-	headerSize int   // bytes of the received header that are in memory
+	headerSize int   // bytes of the received header held in memory
 
 	header   header
-	isSigned bool // a filter has added a signature of the header
+	isSigned bool // a filter has added a DKIM or ARC signature
 	body     span
 	spool    spool
 }
 
-// Result describes what to do with a message that the filters have not refused.
+// Result tells the server what to do with a message that no filter rejected.
 type Result struct {
-	Discarded     string // name of a filter that wants the message dropped: reply 250, and do not store it
-	Quarantine    string // reason to put the message into quarantine; empty if there is none
+	Discarded     string // filter that discarded the message; if set, reply 250 but don't store it
+	Quarantine    string // if non-empty, the reason to quarantine the message
 	SenderChanged bool
-	Sender        string             // new sender, if SenderChanged; empty for the null reverse-path
-	Recipients    []RecipientChanges // of each filter, in the order of the filters
-	Filtered      []string           // for each filter that has changed something, a description of its changes
+	Sender        string             // new reverse-path if SenderChanged; empty for the null sender
+	Recipients    []RecipientChanges // per filter, in the order they ran
+	Filtered      []string           // a summary from each filter that changed something
 }
 
-// RecipientChanges are the recipients that one filter removes and adds.
+// RecipientChanges lists the recipients that one filter removed and added.
 type RecipientChanges struct {
 	Filter         string
 	Removed, Added []mail.Address
 }
 
-// Write collects the next part of the message. It implements io.Writer. The lines must end in CRLF.
+// Write implements io.Writer by buffering the next part of the message. Lines
+// must end in CRLF. Filters don't see any of it until End.
 func (s *Session) Write(data []byte) (int, error) {
 	s.size += int64(len(data))
-	err := s.askAll(func(p *peer) error {
+	err := s.forEachPeer(func(p *peer) error {
 		if p.filter.isTooLarge(s.size) {
 			p.skipLarge()
 			return nil
 		}
 		defer p.unlockConn()
-		return p.lockConn() // the client is not idle, so other sessions must not take its connection
+		return p.lockConn() // resets the idle time, so the connection isn't revoked mid-transfer
 	})
 
 	for rest := data; len(rest) > 0 && err == nil; {
@@ -70,7 +72,7 @@ func (s *Session) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-// addPart adds a part of the received message to its header or body.
+// addPart appends output from the scanner to the header or body.
 func (m *message) addPart(kind mail.FieldPart, part []byte) error {
 	switch kind {
 	case mail.PartNone, mail.PartOmitted, mail.PartSeparator:
@@ -81,17 +83,18 @@ func (m *message) addPart(kind mail.FieldPart, part []byte) error {
 		m.header = append(m.header, field{name: newField(part).name})
 	}
 	f := &m.header[len(m.header)-1]
-	n := min(len(part), fieldMax+1-len(f.text))
+	n := min(len(part), maxField+1-len(f.text))
 	f.text = append(f.text, part[:n]...)
 	m.headerSize += n
-	if m.headerSize > headerMax {
+	if m.headerSize > maxHeader {
 		return reply.FilterHeader.Reply()
 	}
 	return m.spool.extend(&f.overflow, part[n:])
 }
 
-// End shows the complete message to the filters, and returns their result. Before that, it adds the given
-// fields at the top, each of which ends in CRLF.
+// End prepends fields to the header, runs the complete message through the
+// filters, and returns their combined result. Each of the fields must end in
+// CRLF.
 func (s *Session) End(fields []string) (Result, error) {
 	if s == nil {
 		return Result{}, nil
@@ -102,31 +105,31 @@ func (s *Session) End(fields []string) (Result, error) {
 	for i, text := range fields {
 		s.header = slices.Insert(s.header, 1+i, newField([]byte(text)))
 	}
-	err := s.askAll(s.checkMessage)
+	err := s.forEachPeer(s.checkMessage)
 	return s.result, err
 }
 
-// checkMessage sends the message to one filter, and applies the changes that the filter requests.
+// checkMessage sends the message to one filter and applies the changes it requests.
 func (s *Session) checkMessage(p *peer) error {
 	for _, f := range s.header {
-		if f.name == "" { // our own Received field
+		if f.name == "" { // placeholder for our Received field
 			continue
 		}
-		if err := p.ask(cmdHeader, f.encode(p.wantsLeadingSpace()), nil); err != nil || p.done {
+		if err := p.call(cmdHeader, f.encode(p.wantsLeadingSpace()), nil); err != nil || p.done {
 			return err
 		}
 	}
 
 	macros := []string{"i", s.id}
-	if err := p.ask(cmdEOH, nil, macros); err != nil || p.done {
+	if err := p.call(cmdEOH, nil, macros); err != nil || p.done {
 		return err
 	}
 	if err := s.sendBody(p); err != nil || p.done {
 		return err
 	}
 
-	changes := changeList{spool: &s.spool, bodyMax: s.size + growthMax}
-	if err := p.askFinal(macros, changes.add); err != nil || p.discards {
+	changes := changeList{spool: &s.spool, maxBody: s.size + maxGrowth}
+	if err := p.endMessage(macros, changes.add); err != nil || p.discards {
 		return err
 	}
 	if err := s.applyChanges(p, &changes); err != nil {
@@ -135,29 +138,31 @@ func (s *Session) checkMessage(p *peer) error {
 	return nil
 }
 
-// sendBody sends the body in pieces of the maximum size, because each piece costs a round trip.
+// sendBody sends the body to p. It uses the largest possible chunks, since each
+// one costs a round trip.
 func (s *Session) sendBody(p *peer) error {
-	buffer := make([]byte, min(s.body.size, chunkMax))
-	for sent := int64(0); sent < s.body.size && !p.done && !p.skipsBody; sent += chunkMax {
-		piece := buffer[:min(s.body.size-sent, chunkMax)]
-		if _, err := s.spool.ReadAt(piece, s.body.start+sent); err != nil {
+	buffer := make([]byte, min(s.body.size, maxChunk))
+	for sent := int64(0); sent < s.body.size && !p.done && !p.skipsBody; sent += maxChunk {
+		chunk := buffer[:min(s.body.size-sent, maxChunk)]
+		if _, err := s.spool.ReadAt(chunk, s.body.start+sent); err != nil {
 			return fmt.Errorf("%w: read message: %w", errNotApplied, err)
 		}
-		if err := p.ask(cmdBody, piece, nil); err != nil {
+		if err := p.call(cmdBody, chunk, nil); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// CopyMessage writes the message with the changes of all filters to w. Call it after End.
+// CopyMessage writes the message to w with every filter's changes applied. Call
+// it after End.
 //
-// If a filter has signed the header, long fields are shortened as they were for the filter. Otherwise
-// the signature would be invalid.
+// If a filter signed the header, oversized fields are truncated just as they
+// were for the filter, or the signature wouldn't verify.
 func (s *Session) CopyMessage(w io.Writer) error {
 	for _, f := range s.header {
 		if s.isSigned {
-			f = field{text: f.shortened()}
+			f = field{text: f.truncated()}
 		}
 		if _, err := w.Write(f.text); err != nil {
 			return err

@@ -10,47 +10,48 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// peer conducts the dialogue with one mail filter for one SMTP client. It sends the commands,
-// and remembers what the filter has decided. A decision can apply to a recipient, to the
-// message or to the client, and the filter must not be asked again about what it has decided.
+// peer is the protocol state between one SMTP session and one filter. It sends
+// commands and tracks the filter's decisions. A decision can apply to a
+// recipient, a message or the client as a whole, and we must not consult the
+// filter again about something it has already decided.
 //
-// Connections to a filter are limited, so another session may take the connection while this
-// client is idle. Each use of conn therefore begins with lockConn.
+// Filter connections are limited, so another session can take over our slot
+// while the client is idle (see slots). Always call lockConn before using conn.
 type peer struct {
 	filter *Filter
 	conn   *conn // nil if not connected
 
-	// About the SMTP client.
-	refusal error   // the filter has rejected the client with this reply
-	trusts  bool    // the filter has accepted the client, and checks none of its messages
-	greeted *Sender // the greeting that the filter knows; nil if none
+	// Per-client state.
+	rejection      error   // the reply, if the filter rejected the client
+	clientAccepted bool    // the filter accepted the client, so all its messages skip the filter
+	lastGreeting   *Sender // as of the last HELO sent on conn, or nil
 
-	// About the current message.
-	inMessage bool          // the filter has got a part of the message, and has not decided
-	done      bool          // the filter gets no more of the message
-	discards  bool          // the filter wants the message to be discarded
-	skipsBody bool          // the filter wants no more of the body
-	answered  bool          // the filter has answered a command of the message
-	took      time.Duration // spent waiting for the filter's answers
+	// Per-message state.
+	inMessage bool          // the filter has seen part of the message but hasn't decided yet
+	done      bool          // send no more of this message to the filter
+	discards  bool          // the filter chose to discard the message
+	skipsBody bool          // the filter chose to skip the rest of the body
+	responded bool          // the filter has responded to a command for this message
+	waitTime  time.Duration // time spent waiting for responses
 }
 
-// startMessage resets what belongs to the previous message.
+// startMessage resets the per-message state.
 func (p *peer) startMessage() {
-	p.inMessage, p.discards, p.skipsBody, p.answered = false, false, false, false
-	p.done = p.trusts
-	p.took = 0
+	p.inMessage, p.discards, p.skipsBody, p.responded = false, false, false, false
+	p.done = p.clientAccepted
+	p.waitTime = 0
 }
 
-// introduce connects to the filter if necessary, and sends it the client's address and greeting
-// (EHLO or HELO), unless the filter knows them. If the filter has rejected the client earlier,
-// introduce returns that reply again.
+// introduce connects to the filter if necessary, and sends the connect and HELO
+// commands unless the filter already has that information. If the filter
+// previously rejected the client, introduce returns the same reply.
 func (p *peer) introduce(ctx context.Context, client *Client, sender *Sender) error {
-	if p.refusal != nil || p.done {
-		return p.refusal
+	if p.rejection != nil || p.done {
+		return p.rejection
 	}
 
 	if p.conn != nil && !p.conn.slot.lock() {
-		p.conn = nil // another session has taken the connection since the last message
+		p.conn = nil // our slot was revoked since the last message
 	}
 	p.inMessage = true
 
@@ -59,25 +60,27 @@ func (p *peer) introduce(ctx context.Context, client *Client, sender *Sender) er
 		if p.conn, err = p.filter.open(ctx); err != nil {
 			return err
 		}
-		p.greeted = nil
-		err = p.ask(cmdConnect, client.connectData(), client.connectMacros())
+		p.lastGreeting = nil
+		err = p.call(cmdConnect, client.connectData(), client.connectMacros())
 		if err != nil || p.done {
 			return err
 		}
 	}
 
-	if sender.sameGreeting(p.greeted) {
+	if sender.sameGreeting(p.lastGreeting) {
 		return nil
 	}
-	p.greeted = new(*sender)
-	return p.ask(cmdHelo, encodeStrings(sender.Helo), sender.helloMacros())
+	p.lastGreeting = new(*sender)
+	return p.call(cmdHelo, encodeStrings(sender.Helo), sender.helloMacros())
 }
 
-// errDisconnected means that the connection was lost earlier in the same message.
+// errDisconnected means that the connection was already lost during an earlier
+// command for this message.
 var errDisconnected = errors.New("connection lost earlier in this transaction")
 
-// lockConn keeps other sessions from taking the connection. It returns an error if
-// there is no connection any more.
+// lockConn prevents other sessions from revoking the connection until
+// unlockConn is called. It returns errRevoked if one already has, or
+// errDisconnected if there's no connection.
 func (p *peer) lockConn() error {
 	switch {
 	case p.conn == nil:
@@ -96,10 +99,11 @@ func (p *peer) unlockConn() {
 	}
 }
 
-// ask sends a command with its macros (pairs of name and value that describe the session),
-// and handles the answer. It returns nil if the session can continue, the filter's refusal as
-// a *mail.Reply, or another error if the filter failed.
-func (p *peer) ask(cmd byte, data []byte, macros []string) error {
+// call sends a command, preceded by its macros (alternating names and values),
+// and handles the response. It returns nil to continue, a *mail.Reply if the
+// filter rejected or deferred the command, or another error if the filter
+// failed. Commands that the filter has opted out of are skipped.
+func (p *peer) call(cmd byte, data []byte, macros []string) error {
 	if err := p.lockConn(); err != nil {
 		return err
 	}
@@ -113,26 +117,27 @@ func (p *peer) ask(cmd byte, data []byte, macros []string) error {
 	}
 	p.conn.addPacket(cmd, data)
 	timeout := p.timeout(cmd)
-	begun := time.Now()
+	start := time.Now()
 	if err := p.conn.flush(timeout); err != nil {
 		return fmt.Errorf("send %q: %w", cmd, err)
 	}
 
-	if !p.conn.answersCommand(cmd) {
+	if !p.conn.respondsTo(cmd) {
 		return nil
 	}
-	code, answer, err := p.conn.receive(timeout)
-	p.took += time.Since(begun)
+	code, resp, err := p.conn.receive(timeout)
+	p.waitTime += time.Since(start)
 	if err != nil {
 		return fmt.Errorf("response to %q: %w", cmd, err)
 	}
-	p.filter.recordAnswer()
-	return p.handleAnswer(cmd, code, answer)
+	p.filter.recordResponse()
+	return p.handleResponse(cmd, code, resp)
 }
 
-// askFinal sends the end of the message, and passes the changes that the filter requests to collect.
-// It returns the same errors as ask, and those of collect.
-func (p *peer) askFinal(macros []string, collect func(change) error) error {
+// endMessage sends the end-of-message command and passes each requested change
+// to collect, until the filter sends its verdict. It returns the same errors as
+// call, or the first error from collect.
+func (p *peer) endMessage(macros []string, collect func(change) error) error {
 	if err := p.lockConn(); err != nil {
 		return err
 	}
@@ -140,20 +145,20 @@ func (p *peer) askFinal(macros []string, collect func(change) error) error {
 
 	p.conn.addPacket(cmdMacro, append([]byte{cmdEnd}, encodeStrings(macros...)...))
 	p.conn.addPacket(cmdEnd, nil)
-	begun := time.Now()
-	if err := p.conn.flush(p.filter.cfg.Content); err != nil {
+	start := time.Now()
+	if err := p.conn.flush(p.filter.cfg.ContentTimeout); err != nil {
 		return fmt.Errorf("send end of message: %w", err)
 	}
 
 	for {
-		code, data, err := p.conn.receive(p.filter.cfg.Content)
+		code, data, err := p.conn.receive(p.filter.cfg.ContentTimeout)
 		if err != nil {
 			return fmt.Errorf("response to end of message: %w", err)
 		}
 		if !isChange(code) {
-			p.filter.recordAnswer()
-			p.took += time.Since(begun)
-			return p.handleAnswer(cmdEnd, code, data)
+			p.filter.recordResponse()
+			p.waitTime += time.Since(start)
+			return p.handleResponse(cmdEnd, code, data)
 		}
 		if err := collect(change{code: code, data: data}); err != nil {
 			return err
@@ -161,8 +166,8 @@ func (p *peer) askFinal(macros []string, collect func(change) error) error {
 	}
 }
 
-// wantsLeadingSpace reports whether header values include the space after the colon,
-// in both directions.
+// wantsLeadingSpace reports whether header values sent to and from the filter
+// include the space after the colon.
 func (p *peer) wantsLeadingSpace() bool {
 	return p.conn != nil && p.conn.flags&flagLeadingSpace != 0
 }
@@ -170,17 +175,18 @@ func (p *peer) wantsLeadingSpace() bool {
 func (p *peer) timeout(cmd byte) time.Duration {
 	switch cmd {
 	case cmdHeader, cmdEOH, cmdBody, cmdEnd:
-		return p.filter.cfg.Content
+		return p.filter.cfg.ContentTimeout
 	}
-	return p.filter.cfg.Command
+	return p.filter.cfg.CommandTimeout
 }
 
-// handleAnswer handles the answer to a command. Depending on the command, the answer
-// applies to the client, to the message, or to one recipient.
-// The result is that of ask. An answer that is not allowed for the command is a protocol error.
-func (p *peer) handleAnswer(cmd, code byte, data []byte) error {
+// handleResponse processes the filter's response to cmd, and returns the result
+// for call. Depending on cmd, the response applies to the client, the message
+// or a single recipient. A response that isn't valid for cmd is a protocol
+// error.
+func (p *peer) handleResponse(cmd, code byte, data []byte) error {
 	aboutClient := cmd == cmdConnect || cmd == cmdHelo
-	p.answered = p.answered || !aboutClient
+	p.responded = p.responded || !aboutClient
 
 	switch code {
 	case rspContinue:
@@ -198,7 +204,7 @@ func (p *peer) handleAnswer(cmd, code byte, data []byte) error {
 		p.filter.countVerdict("accept")
 		p.done = true
 		if aboutClient {
-			p.trusts = true
+			p.clientAccepted = true
 			p.quit()
 		}
 		p.recordDecision()
@@ -211,14 +217,15 @@ func (p *peer) handleAnswer(cmd, code byte, data []byte) error {
 			return nil
 		}
 	case rspReject, rspTempfail, rspReply, rspShutdown:
-		return p.handleRefusal(cmd, code, data)
+		return p.handleRejection(cmd, code, data)
 	}
 	return fmt.Errorf("unexpected response %q to %q: %w", code, cmd, errProtocol)
 }
 
-// handleRefusal returns the reply for the client. After the refusal of a recipient,
-// the message continues with the other recipients.
-func (p *peer) handleRefusal(cmd, code byte, data []byte) error {
+// handleRejection records a permanent or temporary rejection and returns the
+// SMTP reply for it. Rejecting a recipient doesn't affect the rest of the
+// message.
+func (p *peer) handleRejection(cmd, code byte, data []byte) error {
 	var r *mail.Reply
 	switch code {
 	case rspReject:
@@ -243,24 +250,25 @@ func (p *peer) handleRefusal(cmd, code byte, data []byte) error {
 	case cmdRcpt:
 		return r
 	case cmdConnect, cmdHelo:
-		p.refusal = r
+		p.rejection = r
 		p.quit()
 	}
 	p.recordDecision()
 	return r
 }
 
-// recordDecision notes that the filter has decided about the message, and now
-// expects the next one.
+// recordDecision records that the filter is finished with this message, so it
+// no longer needs an abort.
 func (p *peer) recordDecision() {
 	p.inMessage = false
-	if p.answered {
-		p.filter.countMessage(p.took)
-		p.answered = false
+	if p.responded {
+		p.filter.countMessage(p.waitTime)
+		p.responded = false
 	}
 }
 
-// abort cancels the message at the filter, unless the filter has already decided.
+// abort tells the filter to abandon the current message, unless it has already
+// made a decision.
 func (p *peer) abort() {
 	if !p.inMessage || p.lockConn() != nil {
 		return
@@ -268,21 +276,21 @@ func (p *peer) abort() {
 	p.inMessage = false
 	defer p.unlockConn()
 	p.conn.addPacket(cmdAbort, nil)
-	if err := p.conn.flush(p.filter.cfg.Command); err != nil {
+	if err := p.conn.flush(p.filter.cfg.CommandTimeout); err != nil {
 		p.fail(err)
 	}
 }
 
-// skipLarge ends the check because the message is larger than the filter's limit.
+// skipLarge bypasses the filter for a message that exceeds Config.MaxSize.
 func (p *peer) skipLarge() {
 	p.filter.countVerdict("too-large")
 	p.abort()
 	p.done = true
 }
 
-// fail closes the connection after an error, and records that the filter does not work. The
-// exceptions are errBusy (all connections are in use) and errRecentFailure (another session has just
-// failed to connect), because this session has not even tried to reach the filter.
+// fail closes the connection after an error and marks the filter unavailable.
+// errBusy and errRecentFailure don't affect the filter's health, since in those
+// cases we never tried to reach it.
 func (p *peer) fail(err error) {
 	p.filter.countVerdict("failed")
 	if !errors.Is(err, errBusy) && !errors.Is(err, errRecentFailure) {
@@ -291,13 +299,14 @@ func (p *peer) fail(err error) {
 	p.disconnect((*conn).close)
 }
 
-// quit ends the session at the filter.
+// quit closes the connection gracefully.
 func (p *peer) quit() { p.disconnect((*conn).quit) }
 
-// disconnect ends the connection with the given method, unless another session has taken it.
-func (p *peer) disconnect(end func(*conn)) {
+// disconnect closes the connection using closeConn and frees its slot. If the
+// slot was revoked, the session that took it closes the connection instead.
+func (p *peer) disconnect(closeConn func(*conn)) {
 	if p.lockConn() == nil {
-		end(p.conn)
+		closeConn(p.conn)
 		p.conn.slot.free()
 	}
 	p.conn = nil

@@ -8,16 +8,18 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// A mail filter that rejects a message can choose the SMTP reply that the client gets. The text
-// comes from another program, and may quote the message. So this file reduces it to one safe
-// line, which can neither forge further replies nor disturb a log.
+// A filter can supply its own SMTP reply when it rejects a message. That text
+// comes from another program and may quote the message, so we reduce it to a
+// single sanitized line that can't inject extra replies or corrupt a log.
 
-// replyMax limits the text of a filter's reply, in bytes, so that it fits on one line.
-const replyMax = 400
+// maxReply is the maximum length of a filter's reply text, in bytes. It keeps
+// the reply within one SMTP line.
+const maxReply = 400
 
-// parseReply parses the SMTP reply that a filter has chosen: three digits, and a text
-// of one or more lines, in which libmilter doubles each percent sign. It returns nil
-// if the code is not 4xx or 5xx.
+// parseReply parses a filter's custom SMTP reply, which is a three-digit code
+// followed by one or more lines of text. libmilter expects percent signs to be
+// doubled, so "%%" is decoded as "%". parseReply returns nil unless the code is
+// 4xx or 5xx.
 func parseReply(data []byte) *mail.Reply {
 	text := strings.TrimSuffix(string(data), "\x00")
 	if len(text) < 3 {
@@ -28,7 +30,7 @@ func parseReply(data []byte) *mail.Reply {
 		return nil
 	}
 
-	enhanced := text[:1] + ".7.1" // unless the filter names a code: refused by policy (RFC 3463)
+	enhanced := text[:1] + ".7.1" // default: rejected by policy (RFC 3463)
 	var lines []string
 	for i, line := range strings.FieldsFunc(text, func(c rune) bool { return c == '\r' || c == '\n' }) {
 		if rest, ok := strings.CutPrefix(line, text[:3]); ok {
@@ -41,7 +43,7 @@ func parseReply(data []byte) *mail.Reply {
 		lines = append(lines, rest)
 	}
 
-	words := mail.CleanText(strings.ReplaceAll(strings.Join(lines, " "), "%%", "%"), replyMax)
+	words := mail.CleanText(strings.ReplaceAll(strings.Join(lines, " "), "%%", "%"), maxReply)
 	switch {
 	case words != "":
 		return reply.FromFilter(code, enhanced, words)

@@ -12,32 +12,33 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// Session lets the SMTP server consult all mail filters of a listener as if they were one. There
-// is a Session for each SMTP client, and the server calls it at each step of a message. The
-// filters are asked one after the other, in the order of the configuration. The first refusal
-// ends the step. If a filter fails, its policy decides whether the message continues (replyTo).
+// Session runs one SMTP client's messages through all of a listener's filters.
+// The server calls it at each step of a transaction, and it consults the
+// filters in order, stopping at the first rejection. If a filter fails, its
+// Policy determines whether the message continues.
 //
-// The methods Mail, Rcpt, Data, Write and End return nil if the message can
-// continue, and otherwise a *mail.Reply for the client. They return another error
-// only if the server is stopping, or cannot keep the message in its spool.
+// Mail, Rcpt, Data, Write and End return a nil error if the message can
+// continue, or a *mail.Reply to send to the client. Any other error means that
+// the server is shutting down or couldn't spool the message.
 //
-// A nil Session has no filters: its methods do nothing, and Write and CopyMessage
-// must not be called. A Session must not be used by several goroutines at the same time.
+// A nil Session has no filters. Its methods do nothing, except for Write and
+// CopyMessage, which must not be called. A Session is not safe for concurrent
+// use.
 type Session struct {
 	ctx      context.Context
 	client   Client
-	peers    []*peer // the dialogue with each filter
-	deferred bool    // a message was answered with 451 because a filter did not work
+	peers    []*peer // one per filter, in order
+	deferred bool    // a filter failure has already caused a 451 in this session
 
-	messages int // started so far
-	message      // the current one
+	messages int // number of messages started
+	message      // the current message
 }
 
-// Begin returns a session for a client, or nil if there are no filters. The filters
-// are not contacted before Mail, because TLS and AUTH are not complete earlier, and
-// because many clients send no mail at all. When ctx ends, all connections to the
-// filters are closed.
-func Begin(ctx context.Context, filters []*Filter, c Client) *Session {
+// NewSession returns a Session for client c, or nil if there are no filters. It
+// doesn't connect to the filters until Mail, because TLS and AUTH aren't
+// settled before then and many clients never send any mail. The connections are
+// closed when ctx is done.
+func NewSession(ctx context.Context, filters []*Filter, c Client) *Session {
 	if len(filters) == 0 {
 		return nil
 	}
@@ -48,8 +49,8 @@ func Begin(ctx context.Context, filters []*Filter, c Client) *Session {
 	return s
 }
 
-// Mail starts a message. Filters that do not know the client yet get its address and
-// greeting first.
+// Mail starts a new message, aborting any previous one. It first sends the
+// client's address and greeting to any filters that don't have them yet.
 func (s *Session) Mail(sender Sender) error {
 	if s == nil {
 		return nil
@@ -71,18 +72,18 @@ func (s *Session) Mail(sender Sender) error {
 		}
 	}
 
-	return s.askAll(func(p *peer) error {
+	return s.forEachPeer(func(p *peer) error {
 		if err := p.introduce(s.ctx, &s.client, &sender); err != nil || p.done {
 			return err
 		}
 		args := append([]string{"<" + sender.Path + ">"}, sender.Params...)
-		return p.ask(cmdMail, encodeStrings(args...), sender.mailMacros(s.id))
+		return p.call(cmdMail, encodeStrings(args...), sender.mailMacros(s.id))
 	})
 }
 
-// ID returns the name of the current message in the logs of the filters (the macro "i"): the
-// session id and a number. It cannot be the queue id, because that is made after the filters
-// have decided.
+// ID returns the identifier that filters log for the current message (the "i"
+// macro). It's the session ID plus a sequence number. We can't use the queue
+// ID, which isn't assigned until after filtering.
 func (s *Session) ID() string {
 	if s == nil {
 		return ""
@@ -90,8 +91,9 @@ func (s *Session) ID() string {
 	return s.id
 }
 
-// Rcpt asks the filters about a recipient that the server would accept. An error
-// concerns only this recipient, unless it is a 421 reply.
+// Rcpt checks a recipient with the filters. Call it only for recipients that
+// the server would otherwise accept. A reply applies to this recipient alone,
+// unless its code is 421.
 func (s *Session) Rcpt(addr string, params []string) error {
 	if s == nil {
 		return nil
@@ -99,18 +101,19 @@ func (s *Session) Rcpt(addr string, params []string) error {
 	_, host, _ := strings.Cut(addr, "@")
 	macros := []string{"i", s.id, "{rcpt_addr}", addr, "{rcpt_host}", host, "{rcpt_mailer}", "smtp"}
 	args := append([]string{"<" + addr + ">"}, params...)
-	return s.askAll(func(p *peer) error { return p.ask(cmdRcpt, encodeStrings(args...), macros) })
+	return s.forEachPeer(func(p *peer) error { return p.call(cmdRcpt, encodeStrings(args...), macros) })
 }
 
-// Data asks the filters whether the client may send the content of the message.
+// Data checks with the filters whether the client may start sending the message
+// content.
 func (s *Session) Data() error {
 	if s == nil {
 		return nil
 	}
-	return s.askAll(func(p *peer) error { return p.ask(cmdData, nil, []string{"i", s.id}) })
+	return s.forEachPeer(func(p *peer) error { return p.call(cmdData, nil, []string{"i", s.id}) })
 }
 
-// Abort cancels the current message, if there is one.
+// Abort cancels the current message, if any, and releases its spool file.
 func (s *Session) Abort() {
 	if s == nil {
 		return
@@ -122,7 +125,7 @@ func (s *Session) Abort() {
 	s.message = message{id: s.id}
 }
 
-// Close ends the session at all filters.
+// Close disconnects from all filters. Call Abort first if a message has been started.
 func (s *Session) Close() {
 	if s == nil {
 		return
@@ -132,16 +135,16 @@ func (s *Session) Close() {
 	}
 }
 
-// askAll calls ask for each filter that still checks the message. It stops at the
-// first filter that refuses. If a filter wants the message to be discarded, the other
-// filters are not asked about it any more.
-func (s *Session) askAll(ask func(*peer) error) error {
+// forEachPeer calls fn for each filter that is still checking the message. It
+// passes errors through handleError and stops at the first one that remains.
+// Once a filter discards the message, none of the filters see any more of it.
+func (s *Session) forEachPeer(fn func(*peer) error) error {
 	for _, p := range s.peers {
 		if p.done {
 			continue
 		}
-		if err := ask(p); err != nil {
-			if err = s.replyTo(p, err); err != nil {
+		if err := fn(p); err != nil {
+			if err = s.handleError(p, err); err != nil {
 				return err
 			}
 		}
@@ -156,17 +159,21 @@ func (s *Session) askAll(ask func(*peer) error) error {
 	return nil
 }
 
-// replyTo turns an error of a filter into the reply for the client. A refusal is passed on. If the
-// filter has failed ("is away"), its policy Config.WhenAway decides: Accept and Quarantine continue
-// without the filter, and the result is nil. Tempfail defers the message, and the reply is kept in
-// s.away for the remaining commands of the message.
-func (s *Session) replyTo(p *peer, err error) error {
-	if refusal, ok := errors.AsType[*mail.Reply](err); ok {
-		// The filter may have refused only because the name of the client is missing, which is not the client's fault.
-		if refusal.Permanent() && s.client.NameFailed {
-			return reply.FilterLacksName.Reply(refusal.Text)
+// handleError converts an error from p into a reply for the client, or nil if
+// the message can continue. Rejections are passed through.
+//
+// If the filter has failed, Config.WhenAway applies. Accept and Quarantine
+// continue without the filter. Tempfail defers the message, and saves the reply
+// in s.failureReply so that later commands for the same message get it too.
+func (s *Session) handleError(p *peer, err error) error {
+	if rejection, ok := errors.AsType[*mail.Reply](err); ok {
+		// The filter may have rejected the client just for having no hostname.
+		// If our DNS lookup failed, that isn't the client's fault, so defer
+		// instead.
+		if rejection.Permanent() && s.client.NameLookupFailed {
+			return reply.FilterNoHostname.Reply(rejection.Text)
 		}
-		return refusal
+		return rejection
 	}
 	if errors.Is(err, errNotApplied) {
 		p.filter.log.Warn("message deferred because milter changes cannot be applied",
@@ -174,20 +181,20 @@ func (s *Session) replyTo(p *peer, err error) error {
 		p.quit() // the filter may still be sending changes
 		return reply.FilterChangesInvalid.Reply(p.filter.Name())
 	}
-	if errors.Is(err, errDisconnected) && s.away != nil {
-		return s.away // the message gets the same reply as at the first failure
+	if errors.Is(err, errDisconnected) && s.failureReply != nil {
+		return s.failureReply // repeat the reply from the original failure
 	}
 	if s.ctx.Err() != nil {
 		return fmt.Errorf("query milter %s: %w", p.filter.Name(), err)
 	}
-	// The policy does not apply to a busy filter: all its connections are in use (errBusy), or
-	// another session has taken ours (errRevoked). Otherwise a client could bypass the filter by
-	// using all its connections.
-	worksButBusy := errors.Is(err, errBusy) && p.filter.awayFor() == 0
+	// Don't apply the policy if the filter is merely busy, meaning all its
+	// connections are in use (errBusy) or ours was reassigned (errRevoked).
+	// Otherwise a client could bypass the filter by exhausting its connections.
+	worksButBusy := errors.Is(err, errBusy) && p.filter.downtime() == 0
 	if worksButBusy || errors.Is(err, errRevoked) {
 		p.filter.countVerdict("busy")
-		s.away = reply.FilterBusy.Reply()
-		return s.away
+		s.failureReply = reply.FilterBusy.Reply()
+		return s.failureReply
 	}
 
 	p.fail(err)
@@ -200,17 +207,18 @@ func (s *Session) replyTo(p *peer, err error) error {
 	case Quarantine:
 		p.done = true
 		reason := fmt.Sprintf("not checked by %s: %v", p.filter.Name(), err)
-		s.result.Quarantine = cmp.Or(s.result.Quarantine, mail.CleanText(reason, textMax))
+		s.result.Quarantine = cmp.Or(s.result.Quarantine, mail.CleanText(reason, maxText))
 		return nil
 	}
 	p.filter.log.Info("message deferred because a milter failed",
 		"session", s.client.Session, "message", s.id, "error", err)
-	// After the second failure, or a long one, the reply closes the connection, so
-	// that the client tries another server, whose filters may work.
-	s.away = reply.FilterUnavailable.Reply()
-	if s.deferred || p.filter.awayFor() > restartMax {
-		s.away = reply.FilterUnavailableAgain.Reply()
+	// If this is the session's second failure or the filter has been down for a
+	// while, reply 421. That closes the connection and sends the client to
+	// another server, where the filter may be working.
+	s.failureReply = reply.FilterUnavailable.Reply()
+	if s.deferred || p.filter.downtime() > maxRestartTime {
+		s.failureReply = reply.FilterUnavailableAgain.Reply()
 	}
 	s.deferred = true
-	return s.away
+	return s.failureReply
 }

@@ -7,33 +7,33 @@ import (
 	"time"
 )
 
-// slots limits the number of connections to a mail filter. Each SMTP session needs a slot for its
-// connection, and to revoke a slot means to take it from its session. A session keeps its slot
-// until it ends, so a client could block the filter for all others by opening many
-// sessions. Therefore, when no slot is free, a new session takes the slot of the
-// session that has been idle for longest. Between two messages a slot can be taken
-// at any time, within a message only after idleMax.
+// slots limits the number of connections to a filter. An SMTP session needs a
+// slot to connect, and normally keeps it until the session ends.
+//
+// That alone would let one client starve the others by opening many sessions.
+// When no slot is free, a new session therefore revokes the one that has been
+// idle longest. A slot can be revoked at any time between messages, but only
+// after maxIdle during a message.
 type slots struct {
 	max int
 
 	mu      sync.Mutex
 	taken   map[*slot]struct{}
-	changed chan struct{} // closed when a slot may have become available; nil if no session waits
+	changed chan struct{} // closed when a slot may be available; nil if there are no waiters
 }
 
-// slot is the right to have one connection. While it is locked, no other session
-// can take it.
+// slot permits one connection to a filter. It can't be revoked while locked.
 type slot struct {
-	of        *slots
+	pool      *slots
 	conn      *conn
 	locked    bool
 	inMessage bool
 	lastUsed  time.Time
 }
 
-// idleMax is how long a client may be idle within a message before another session
-// can take its slot.
-const idleMax = 10 * time.Second
+// maxIdle is how long a client can be idle during a message before its slot can
+// be revoked.
+const maxIdle = 10 * time.Second
 
 var (
 	errBusy    = errors.New("all milter connections are in use")
@@ -50,16 +50,17 @@ func (ss *slots) used() int {
 	return len(ss.taken)
 }
 
-// acquire returns a new, locked slot. It returns errBusy if none becomes available
-// within the timeout.
+// acquire returns a new, locked slot. If it has to revoke another slot, it
+// closes that slot's connection. It returns errBusy on timeout, or ctx.Err() if
+// ctx is done first.
 func (ss *slots) acquire(ctx context.Context, timeout time.Duration) (*slot, error) {
-	for end := time.Now().Add(timeout); ; {
+	for deadline := time.Now().Add(timeout); ; {
 		s, revoked, changed, retryIn := ss.tryAcquire()
 		if revoked != nil {
 			revoked.conn.quit()
 		}
 
-		left := time.Until(end)
+		left := time.Until(deadline)
 		switch {
 		case s != nil:
 			return s, nil
@@ -76,9 +77,9 @@ func (ss *slots) acquire(ctx context.Context, timeout time.Duration) (*slot, err
 	}
 }
 
-// tryAcquire returns a new, locked slot, and the slot that was revoked for it, if
-// any. If no slot is available, s is nil, and the caller should try again when
-// changed is closed, or after retryIn.
+// tryAcquire is the non-blocking step of acquire. It returns a new, locked slot
+// and the slot it revoked to make space, if any. If s is nil, the caller should
+// retry once changed is closed or retryIn has elapsed.
 func (ss *slots) tryAcquire() (s, revoked *slot, changed <-chan struct{}, retryIn time.Duration) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
@@ -91,21 +92,21 @@ func (ss *slots) tryAcquire() (s, revoked *slot, changed <-chan struct{}, retryI
 		}
 		delete(ss.taken, revoked)
 	}
-	s = &slot{of: ss, locked: true}
+	s = &slot{pool: ss, locked: true}
 	ss.taken[s] = struct{}{}
 	return s, revoked, nil, 0
 }
 
-// longestIdle returns the slot that has been idle for longest, of those that can be
-// revoked. If there is none, it returns nil and the time until one can be. The
-// caller holds mu.
+// longestIdle returns the least recently used slot that can be revoked. If
+// there isn't one, it returns nil and how long to wait before checking again.
+// ss.mu must be held.
 func (ss *slots) longestIdle() (longest *slot, retryIn time.Duration) {
-	retryIn = idleMax
+	retryIn = maxIdle
 	for s := range ss.taken {
 		if s.locked {
 			continue
 		}
-		if left := time.Until(s.lastUsed.Add(idleMax)); s.inMessage && left > 0 {
+		if left := time.Until(s.lastUsed.Add(maxIdle)); s.inMessage && left > 0 {
 			retryIn = min(retryIn, left)
 			continue
 		}
@@ -116,37 +117,37 @@ func (ss *slots) longestIdle() (longest *slot, retryIn time.Duration) {
 	return longest, retryIn
 }
 
-// lock keeps other sessions from taking the slot. It returns false if another
-// session has already taken it.
+// lock protects the slot from being revoked, and reports whether the caller
+// still owns it. Unlike a mutex, it doesn't wait and can be called repeatedly.
 func (s *slot) lock() bool {
-	s.of.mu.Lock()
-	defer s.of.mu.Unlock()
-	_, s.locked = s.of.taken[s]
+	s.pool.mu.Lock()
+	defer s.pool.mu.Unlock()
+	_, s.locked = s.pool.taken[s]
 	return s.locked
 }
 
-// unlock allows other sessions to take the slot. If the session is within a message,
-// they have to wait for idleMax.
+// unlock marks the slot as idle. It can be revoked immediately or, if inMessage
+// is set, after maxIdle.
 func (s *slot) unlock(inMessage bool) {
-	s.of.mu.Lock()
-	defer s.of.mu.Unlock()
+	s.pool.mu.Lock()
+	defer s.pool.mu.Unlock()
 	s.locked = false
 	s.inMessage = inMessage
 	s.lastUsed = time.Now()
 	if !inMessage {
-		s.of.notify()
+		s.pool.notify()
 	}
 }
 
-// free gives the slot back.
+// free returns the slot to the pool.
 func (s *slot) free() {
-	s.of.mu.Lock()
-	defer s.of.mu.Unlock()
-	delete(s.of.taken, s)
-	s.of.notify()
+	s.pool.mu.Lock()
+	defer s.pool.mu.Unlock()
+	delete(s.pool.taken, s)
+	s.pool.notify()
 }
 
-// notify wakes the sessions that wait for a slot. The caller holds mu.
+// notify wakes all sessions waiting in acquire. ss.mu must be held.
 func (ss *slots) notify() {
 	if ss.changed != nil {
 		close(ss.changed)

@@ -8,12 +8,11 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// A client must not be able to block a filter for all others by opening many
-// sessions.
+// One client must not be able to monopolize a filter by opening many sessions.
 func TestIdleSessionsLoseTheirSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		fake := newFakeFilter(answerContinue)
-		f := fake.filter(t, Config{OpenMax: 2, Connect: 5 * time.Second, WhenAway: Accept})
+		fake := newFakeFilter(respondContinue)
+		f := fake.filter(t, Config{MaxOpen: 2, ConnectTimeout: 5 * time.Second, WhenAway: Accept})
 		one, two, three := beginSession(t.Context(), f), beginSession(t.Context(), f), beginSession(t.Context(), f)
 
 		for _, s := range []*Session{one, two, one, three, one} { // three takes the slot of two
@@ -44,11 +43,11 @@ func TestIdleSessionsLoseTheirSlot(t *testing.T) {
 		if _, err := sendMessage(three, sampleMessage); err != nil {
 			t.Errorf("no idle session has lost its slot: %v", err)
 		}
-		if waited := time.Since(begun); waited != idleMax {
-			t.Errorf("a session lost its slot after %v, want %v", waited, idleMax)
+		if waited := time.Since(begun); waited != maxIdle {
+			t.Errorf("a session lost its slot after %v, want %v", waited, maxIdle)
 		}
 		state := f.State()
-		if state.Away || state.Verdicts["failed"] != 0 {
+		if state.Unavailable || state.Verdicts["failed"] != 0 {
 			t.Errorf("the busy filter is reported as away: %+v", state)
 		}
 		if n := state.Verdicts["busy"]; n != 1 {
@@ -90,7 +89,7 @@ func TestWaitingSessionsGetFreeSlots(t *testing.T) {
 			}
 			return []byte{rspContinue}
 		})
-		f := fake.filter(t, Config{OpenMax: 3, Connect: time.Minute})
+		f := fake.filter(t, Config{MaxOpen: 3, ConnectTimeout: time.Minute})
 		begun, done := time.Now(), make(chan error)
 		for range 30 {
 			go func() {

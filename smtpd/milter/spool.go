@@ -6,24 +6,26 @@ import (
 	"os"
 )
 
-// spool keeps the large parts of a message while the filters check it one after the other. A message
-// can be larger than a session's share of the memory, so all but the last bytes go into a file. The
-// file has no name, and therefore disappears even if the process is killed. It is never synced,
-// because the client has no reply yet.
+// spool is an append-only buffer for the large parts of a message being
+// filtered. A message may be too big to hold in memory, so the data spills to a
+// temporary file. The file is unlinked immediately, so it disappears even if
+// the process is killed. It's never synced, since we haven't acknowledged the
+// message yet.
 type spool struct {
-	dir  string   // for the file; empty for the system's temporary directory
-	file *os.File // nil while the message is small
-	tail []byte   // not in the file yet
+	dir  string   // where to create the file; defaults to os.TempDir
+	file *os.File // nil until the first flush
+	tail []byte   // data not yet written to the file
 	size int64
 }
 
-// tailMax is the number of bytes after which the tail is moved to the file.
-const tailMax = 64 << 10
+// maxTail is the size in bytes at which the tail is flushed to the file.
+const maxTail = 64 << 10
 
-// span is a part of the spool.
+// span is a byte range in the spool.
 type span struct{ start, size int64 }
 
-// extend appends data to a span, which must be empty or the last one.
+// extend appends data to the spool and grows part to include it. part must be
+// empty or end at the end of the spool.
 func (s *spool) extend(part *span, data []byte) error {
 	if part.size == 0 {
 		part.start = s.size
@@ -31,7 +33,7 @@ func (s *spool) extend(part *span, data []byte) error {
 	part.size += int64(len(data))
 	s.size += int64(len(data))
 	s.tail = append(s.tail, data...)
-	if len(s.tail) < tailMax {
+	if len(s.tail) < maxTail {
 		return nil
 	}
 	return s.flush()
@@ -64,7 +66,7 @@ func (s *spool) ReadAt(p []byte, offset int64) (int, error) {
 	return s.file.ReadAt(p, offset)
 }
 
-// copySpan writes a span to w.
+// copySpan writes the bytes in part to w.
 func (s *spool) copySpan(w io.Writer, part span) error {
 	_, err := io.CopyN(w, io.NewSectionReader(s, part.start, part.size), part.size)
 	return err

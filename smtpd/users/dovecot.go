@@ -15,29 +15,32 @@ import (
 	"time"
 )
 
-// Dovecot checks logins with the authentication service of the IMAP server Dovecot, so that
-// users send mail with the same password with which they read it. It implements the client
-// side of version 1 of Dovecot's authentication protocol, which consists of lines with
-// fields separated by tabs. Each login uses its own connection.
+// Dovecot authenticates users against Dovecot's auth service, so that they can
+// use the same password for SMTP and IMAP. It's a client for version 1 of the
+// Dovecot authentication protocol, which uses lines of tab-separated fields.
+// Each login opens its own connection.
 type Dovecot struct {
-	Socket string // path of the Unix socket: a unix_listener of Dovecot's service auth
+	Socket string // path of a unix_listener in Dovecot's "service auth"
 }
 
 const (
-	dovecotLineMax  = 8 << 10
-	dovecotLinesMax = 100              // in the handshake
-	dovecotTimeout  = 20 * time.Second // for a login; Dovecot delays a refusal by two seconds
-	// dovecotTrustTime is for how long an answer counts, so that Dovecot need not compute a hash for each message.
-	dovecotTrustTime = 5 * time.Second
+	maxDovecotLine  = 8 << 10
+	maxDovecotLines = 100              // in the handshake
+	dovecotTimeout  = 20 * time.Second // per login; Dovecot delays failures by two seconds
+	// dovecotCacheTTL is how long Recheck trusts a successful login. It saves
+	// Dovecot from hashing the password for every message.
+	dovecotCacheTTL = 5 * time.Second
 )
 
-// Authenticate checks a login. It returns ErrDenied if the login is wrong.
-// Dovecot does not report changes, so Recheck of the result repeats the login.
+// Authenticate checks l with Dovecot. It returns ErrDenied if the credentials
+// are wrong, or another error if they couldn't be checked. Dovecot doesn't
+// notify us of password changes, so the returned User's Recheck function
+// repeats the login.
 func (d Dovecot) Authenticate(ctx context.Context, l Login) (User, error) {
 	user, err := d.logIn(ctx, l)
 	confirmed := time.Now()
 	user.Recheck = func(ctx context.Context) error {
-		if time.Since(confirmed) < dovecotTrustTime {
+		if time.Since(confirmed) < dovecotCacheTTL {
 			return nil
 		}
 		_, err := d.logIn(ctx, l)
@@ -50,7 +53,7 @@ func (d Dovecot) Authenticate(ctx context.Context, l Login) (User, error) {
 }
 
 func (d Dovecot) logIn(ctx context.Context, l Login) (User, error) {
-	if !isValidName(l.Name) || len(l.Password) > passwordMax || strings.Contains(l.Password, "\x00") {
+	if !isValidName(l.Name) || len(l.Password) > maxPassword || strings.Contains(l.Password, "\x00") {
 		return User{}, ErrDenied
 	}
 	ctx, cancel := context.WithTimeout(ctx, dovecotTimeout)
@@ -60,25 +63,25 @@ func (d Dovecot) logIn(ctx context.Context, l Login) (User, error) {
 		return User{}, fmt.Errorf("query Dovecot: %w", err)
 	}
 	defer conn.Close()
-	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) }) // ends reads and writes
+	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) }) // interrupt any blocked I/O
 	defer stop()
-	u, err := askDovecot(conn, l)
+	u, err := queryDovecot(conn, l)
 	if err != nil && !errors.Is(err, ErrDenied) {
 		err = fmt.Errorf("query Dovecot at %s: %w", d.Socket, err)
 	}
 	return u, err
 }
 
-// askDovecot sends a login, and returns the result.
-func askDovecot(conn io.ReadWriter, l Login) (User, error) {
-	// The id should be that of the client's process. Dovecot refuses two connections with
-	// the same id, so a random one is sent.
-	id := rand.Int32() | 1 // 31 bits, and not 0
+// queryDovecot performs the handshake and one AUTH PLAIN request on conn.
+func queryDovecot(conn io.ReadWriter, l Login) (User, error) {
+	// CPID is meant to be our process ID, but Dovecot rejects a second
+	// connection with the same ID, so we use a random one.
+	id := rand.Int32() | 1 // 31 bits, nonzero
 	if _, err := fmt.Fprintf(conn, "VERSION\t1\t1\nCPID\t%d\n", id); err != nil {
 		return User{}, err
 	}
 	lines := bufio.NewScanner(conn)
-	lines.Buffer(make([]byte, 0, 1024), dovecotLineMax)
+	lines.Buffer(make([]byte, 0, 1024), maxDovecotLine)
 	if err := readHandshake(lines); err != nil {
 		return User{}, err
 	}
@@ -88,7 +91,7 @@ func askDovecot(conn io.ReadWriter, l Login) (User, error) {
 		remote = "\trip=" + l.Client.String()
 	}
 	response := base64.StdEncoding.EncodeToString([]byte("\x00" + l.Name + "\x00" + l.Password))
-	const request = "AUTH\t1\tPLAIN\tservice=smtp\tnologin\tsecured%s\tresp=%s\n" // with the request id 1
+	const request = "AUTH\t1\tPLAIN\tservice=smtp\tnologin\tsecured%s\tresp=%s\n" // the request ID is always 1
 	if _, err := fmt.Fprintf(conn, request, remote, response); err != nil {
 		return User{}, err
 	}
@@ -100,10 +103,11 @@ func askDovecot(conn io.ReadWriter, l Login) (User, error) {
 	return parseResult(line)
 }
 
-// readHandshake reads the lines with which Dovecot introduces itself, up to DONE.
+// readHandshake reads Dovecot's handshake up to DONE. It fails unless Dovecot
+// speaks protocol version 1 and offers the PLAIN mechanism.
 func readHandshake(lines *bufio.Scanner) error {
 	plain := false
-	for range dovecotLinesMax {
+	for range maxDovecotLines {
 		line, err := nextLine(lines)
 		if err != nil {
 			return err
@@ -134,7 +138,7 @@ func nextLine(lines *bufio.Scanner) (string, error) {
 	return "", cmp.Or(lines.Err(), io.ErrUnexpectedEOF)
 }
 
-// parseResult parses the answer to the request with the id 1.
+// parseResult parses Dovecot's response to our AUTH request, which has ID 1.
 func parseResult(line string) (User, error) {
 	fields := strings.Split(line, "\t")
 	if len(fields) < 2 || fields[1] != "1" {
@@ -144,7 +148,7 @@ func parseResult(line string) (User, error) {
 	switch fields[0] {
 	case "OK":
 		for _, p := range fields[2:] {
-			if name, ok := strings.CutPrefix(escapes.Replace(p), "user="); ok && isValidName(name) {
+			if name, ok := strings.CutPrefix(unescaper.Replace(p), "user="); ok && isValidName(name) {
 				return User{Name: name}, nil
 			}
 		}
@@ -158,5 +162,6 @@ func parseResult(line string) (User, error) {
 	return User{}, errors.New("unexpected response")
 }
 
-// escapes decodes the characters that Dovecot writes as the byte 1 and a letter or digit.
-var escapes = strings.NewReplacer("\x011", "\x01", "\x010", "\x00", "\x01t", "\t", "\x01r", "\r", "\x01n", "\n")
+// unescaper decodes Dovecot's escape sequences, which consist of the byte 0x01
+// and a letter or digit.
+var unescaper = strings.NewReplacer("\x011", "\x01", "\x010", "\x00", "\x01t", "\t", "\x01r", "\r", "\x01n", "\n")

@@ -16,9 +16,10 @@ import (
 
 const dovecotHandshake = "VERSION\t1\t2\nMECH\tPLAIN\tplaintext\nSPID\t7\nCUID\t8\nCOOKIE\tdeadbeef\nDONE\n"
 
-// startDovecot serves a socket that sends a handshake, and the given answer to AUTH. The
-// channel gets the AUTH requests.
-func startDovecot(t *testing.T, handshake, answer string) (Dovecot, chan string) {
+// startDovecot starts a fake Dovecot auth socket that sends handshake and then
+// replies to AUTH with response. AUTH requests are sent to the returned
+// channel.
+func startDovecot(t *testing.T, handshake, response string) (Dovecot, chan string) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "auth")
 	l, err := net.Listen("unix", path)
@@ -39,7 +40,7 @@ func startDovecot(t *testing.T, handshake, answer string) (Dovecot, chan string)
 			for in.Scan() {
 				if strings.HasPrefix(in.Text(), "AUTH\t") {
 					requests <- in.Text()
-					_, _ = io.WriteString(c, answer)
+					_, _ = io.WriteString(c, response)
 					break
 				}
 			}
@@ -77,10 +78,10 @@ func TestDovecotErrors(t *testing.T) {
 		{"no user", dovecotHandshake, "OK\t1\n", "no valid user"},
 		{"invalid user", dovecotHandshake, "OK\t1\tuser=an\x01\x01na\n", "no valid user"},
 		{"no answer", dovecotHandshake, "", "unexpected EOF"},
-		{"endless line", dovecotHandshake, strings.Repeat("x", dovecotLineMax+1), "token too long"},
+		{"endless line", dovecotHandshake, strings.Repeat("x", maxDovecotLine+1), "token too long"},
 		{"other version", "VERSION\t2\t0\nDONE\n", "", "unsupported protocol version"},
 		{"no PLAIN", "VERSION\t1\t2\nMECH\tCRAM-MD5\nDONE\n", "", "PLAIN is missing"},
-		{"endless handshake", "VERSION\t1\t2\n" + strings.Repeat("MECH\tPLAIN\n", dovecotLinesMax), "", "handshake is too long"},
+		{"endless handshake", "VERSION\t1\t2\n" + strings.Repeat("MECH\tPLAIN\n", maxDovecotLines), "", "handshake is too long"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			d, _ := startDovecot(t, c.handshake, c.answer)
@@ -113,7 +114,7 @@ func TestInvalidLoginIsNotSentToDovecot(t *testing.T) {
 	}
 }
 
-func TestLoginEndsIfDovecotHangs(t *testing.T) {
+func TestLoginTimesOutIfDovecotHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client, server := net.Pipe()
 		defer server.Close()
@@ -121,19 +122,19 @@ func TestLoginEndsIfDovecotHangs(t *testing.T) {
 		ctx, cancel := context.WithTimeout(context.Background(), dovecotTimeout)
 		defer cancel()
 		defer context.AfterFunc(ctx, func() { client.Close() })()
-		if _, err := askDovecot(client, Login{Name: "a", Password: "b"}); err == nil || errors.Is(err, ErrDenied) {
+		if _, err := queryDovecot(client, Login{Name: "a", Password: "b"}); err == nil || errors.Is(err, ErrDenied) {
 			t.Errorf("got the error %v", err)
 		}
 	})
 }
 
-// FuzzDovecot checks that only a valid answer accepts a login.
+// FuzzDovecot checks that a login only succeeds on a valid response.
 func FuzzDovecot(f *testing.F) {
 	for _, s := range []string{"OK\t1\tuser=a\n", "FAIL\t1\ttemp\n", "CONT\t1\tAAAA\n", "OK\t1\tuser=\x01t\x010\n"} {
 		f.Add(dovecotHandshake + s)
 	}
 	f.Fuzz(func(t *testing.T, input string) {
-		u, err := askDovecot(struct {
+		u, err := queryDovecot(struct {
 			io.Reader
 			io.Writer
 		}{strings.NewReader(input), io.Discard}, Login{Name: "anna", Password: "x"})

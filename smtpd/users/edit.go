@@ -12,20 +12,22 @@ import (
 	"mailraft/internal/files"
 )
 
-// This file edits the file of SMTP users and password hashes for the command "mailraft user".
-// A running server may read the file at any moment, and two commands may run at once. So each
-// change takes a lock, and replaces the whole file atomically.
+// This file edits the users file for the "mailraft user" command. A running
+// server may read the file at any time, and two commands may run concurrently,
+// so each edit takes a lock and replaces the file atomically.
 
-// Errors of the functions that edit the file.
+// Errors returned by Add, SetPassword and Remove.
 var (
 	ErrNoUser     = errors.New("no such user")
 	ErrUserExists = errors.New("the user already exists")
 )
 
-// Add adds a user to the file. It creates the file if necessary, and can be repeated with the same values.
+// Add adds a user to the file at path, creating the file if necessary. It
+// returns ErrUserExists if the user already exists with a different password or
+// senders. Repeating an identical Add succeeds.
 func Add(path string, u User, password string) error {
 	if !isValidName(u.Name) {
-		return fmt.Errorf("invalid username %q: must be 1 to %d bytes with no spaces or colons", u.Name, nameMax)
+		return fmt.Errorf("invalid username %q: must be 1 to %d bytes with no spaces or colons", u.Name, maxName)
 	}
 	if err := errors.Join(checkSenders(u.Senders), checkPassword(password)); err != nil {
 		return err
@@ -43,15 +45,16 @@ func Add(path string, u User, password string) error {
 	})
 }
 
-// checkPassword returns an error for a password that Authenticate would always deny.
+// checkPassword rejects passwords that could never be used to log in.
 func checkPassword(password string) error {
-	if password == "" || len(password) > passwordMax || strings.Contains(password, "\x00") {
-		return fmt.Errorf("invalid password: must be 1 to %d bytes with no NUL characters", passwordMax)
+	if password == "" || len(password) > maxPassword || strings.Contains(password, "\x00") {
+		return fmt.Errorf("invalid password: must be 1 to %d bytes with no NUL characters", maxPassword)
 	}
 	return nil
 }
 
-// SetPassword changes the password of a user.
+// SetPassword changes a user's password in the file at path. It returns
+// ErrNoUser if the user doesn't exist.
 func SetPassword(path, name, password string) error {
 	if err := checkPassword(password); err != nil {
 		return err
@@ -70,7 +73,8 @@ func SetPassword(path, name, password string) error {
 	})
 }
 
-// Remove removes a user from the file.
+// Remove deletes a user from the file at path. It returns ErrNoUser if the user
+// doesn't exist.
 func Remove(path, name string) error {
 	return editFile(path, false, func(lines []string) ([]string, error) {
 		i := findLine(lines, name)
@@ -81,7 +85,7 @@ func Remove(path, name string) error {
 	})
 }
 
-// List returns the users of a file, in the order of the file.
+// List returns the users in the file at path, in file order.
 func List(path string) ([]User, error) {
 	_, entries, err := readFile(path)
 	var list []User
@@ -104,15 +108,15 @@ func findLine(lines []string, name string) int {
 	return slices.IndexFunc(lines, func(l string) bool { return strings.HasPrefix(l, name+":") })
 }
 
-// editFile passes the lines of the file to change, and replaces the file atomically by the
-// result. It keeps comments. It returns an error if the file is invalid before the change, or
-// if it is missing and create is false.
+// editFile passes the file's lines, including comments, to change and
+// atomically replaces the file with the result. It fails if the existing file
+// is invalid, or if it's missing and create is false.
 func editFile(path string, create bool, change func([]string) ([]string, error)) error {
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target
 	}
 
-	// Lock the directory, because the file itself is replaced.
+	// Lock the directory, since a lock on the file wouldn't survive its replacement.
 	dir, err := os.Open(filepath.Dir(path))
 	if err != nil {
 		return fmt.Errorf("update users: %w", err)
@@ -147,19 +151,19 @@ func editFile(path string, create bool, change func([]string) ([]string, error))
 	return nil
 }
 
-// fileOwner returns the owner and the mode for the new file. They are those of the old file
-// if there is one. If root creates the file, the group of the directory may read it, because
-// the server does not run as root.
+// fileOwner returns the owner and mode to write path with. An existing file
+// keeps its own. If root is creating the file, we make it readable by the
+// directory's group, because the server doesn't run as root.
 func fileOwner(path string) (uid, gid int, mode os.FileMode) {
-	const asCreated = -1 // see chown(2)
+	const unchanged = -1 // leave unchanged; see chown(2)
 	if info, err := os.Stat(path); err == nil {
 		s := info.Sys().(*syscall.Stat_t)
 		return int(s.Uid), int(s.Gid), info.Mode().Perm()
 	}
 	if info, err := os.Stat(filepath.Dir(path)); err == nil && os.Geteuid() == 0 {
 		if s := info.Sys().(*syscall.Stat_t); s.Gid != 0 {
-			return asCreated, int(s.Gid), 0o640
+			return unchanged, int(s.Gid), 0o640
 		}
 	}
-	return asCreated, asCreated, 0o600
+	return unchanged, unchanged, 0o600
 }

@@ -20,19 +20,20 @@ import (
 	"mailraft/internal/files"
 )
 
-// This file checks the passwords of SMTP clients against a text file of users (type File). The
-// hashes are slow on purpose, and anybody on the internet can cause one to be computed. So the
-// code also rations them, and hides which user names exist.
+// This file authenticates SMTP clients against a text file of users. Password
+// hashes are deliberately expensive, and anyone on the internet can make us
+// compute one, so File limits how many run concurrently. It also takes care not
+// to reveal which usernames exist.
 
-// entry is a line of the file: NAME:HASH or NAME:HASH:SENDER,SENDER….
+// entry is one line of a users file, in the form NAME:HASH[:SENDER,...].
 type entry struct {
 	user User
 	hash Hash
 }
 
-// parseFile parses the text of a users file. It ignores empty lines and those that begin
-// with #. An error contains the number of the line and at most the name from it, because
-// the rest may be a password in the wrong place.
+// parseFile parses a users file, skipping empty lines and lines that start with
+// #. Errors give the line number but never quote the hash field, in case
+// someone put a plaintext password there.
 func parseFile(text string) (list []entry, err error) {
 	for i, line := range strings.Split(text, "\n") {
 		line = strings.TrimSuffix(line, "\r")
@@ -51,7 +52,7 @@ func parseFile(text string) (list []entry, err error) {
 	return list, nil
 }
 
-// readFile returns the text of a users file, and its entries in the order of the file.
+// readFile returns the contents of a users file and its entries, in file order.
 func readFile(path string) (text string, entries []entry, err error) {
 	b, err := os.ReadFile(path)
 	if err != nil {
@@ -81,7 +82,7 @@ func parseEntry(line string) (e entry, err error) {
 	return e, checkSenders(e.user.Senders)
 }
 
-// checkSenders returns an error for the first invalid entry of User.Senders.
+// checkSenders validates a User.Senders list.
 func checkSenders(list []string) error {
 	for _, s := range list {
 		local, domain, _ := strings.Cut(s, "@")
@@ -93,54 +94,55 @@ func checkSenders(list []string) error {
 	return nil
 }
 
-// File authenticates the users of a file. It reads the file again when that changes. Its
-// methods can be called from several goroutines.
+// File authenticates users against a users file, which it reloads whenever it
+// changes. It's safe for concurrent use.
 type File struct {
 	path string
 	log  hclog.Logger
-	// hashing limits how many hashes are computed at the same time, because each uses a
-	// processor and much memory. hashingKnown is a separate allowance for users who have recently
-	// logged in from the same address (Login.Known), so that guesses cannot delay them.
-	hashing, hashingKnown *semaphore.Weighted
+	// hashSlots limits concurrent hash computations, each of which takes a CPU
+	// core and a lot of memory. knownHashSlots is a separate pool for logins
+	// with Login.Known set, so that password guessing can't delay them.
+	hashSlots, knownHashSlots *semaphore.Weighted
 
-	mu      sync.Mutex
-	turns   map[netip.Prefix]*turn // for each network with a login in progress
-	file    files.Watch
-	entries []entry // of the last valid file, sorted by name
+	mu           sync.Mutex
+	networkLocks map[netip.Prefix]*networkLock // networks with a login in progress
+	file         files.Watch
+	entries      []entry // from the last successful load, sorted by name
 }
 
-// Sizes of File.hashing and File.hashingKnown.
+// Capacities of File.hashSlots and File.knownHashSlots.
 const (
-	hashingMax      = 4
-	hashingKnownMax = 2
+	maxHashes      = 4
+	maxKnownHashes = 2
 )
 
-// turn makes the logins from a network wait for each other, so that an attacker's network can
-// use only one of the hashingMax computations.
-type turn struct {
+// networkLock serializes the logins from one network, so that an attacker's
+// network can only occupy one of the File.hashSlots.
+type networkLock struct {
 	*semaphore.Weighted
-	logins int // waiting or being checked
+	logins int // reference count: logins waiting or being checked
 }
 
-// NewFile returns the users of a file, which is read when they are needed.
+// NewFile returns a File for path. The file isn't read until it's needed.
 func NewFile(path string, log hclog.Logger) *File {
 	return &File{
-		path:         path,
-		log:          log,
-		hashing:      semaphore.NewWeighted(hashingMax),
-		hashingKnown: semaphore.NewWeighted(hashingKnownMax),
-		turns:        map[netip.Prefix]*turn{},
+		path:           path,
+		log:            log,
+		hashSlots:      semaphore.NewWeighted(maxHashes),
+		knownHashSlots: semaphore.NewWeighted(maxKnownHashes),
+		networkLocks:   map[netip.Prefix]*networkLock{},
 	}
 }
 
-// OpenFile reads a file of users. The file must exist.
+// OpenFile is like NewFile, but reads the file immediately and returns an error
+// if it's missing or invalid.
 func OpenFile(path string, log hclog.Logger) (*File, error) {
 	f := NewFile(path, log)
 	return f, f.Check()
 }
 
-// Check returns an error if the file cannot be used now. Then the users that were read before
-// stay valid.
+// Check reloads the file if necessary, and returns an error if it's unreadable
+// or invalid. In that case, the previously loaded users remain in effect.
 func (f *File) Check() error {
 	f.currentEntries()
 	f.mu.Lock()
@@ -148,8 +150,9 @@ func (f *File) Check() error {
 	return f.file.Err
 }
 
-// Summary returns the number of users, and a checksum of their names and senders, so that servers
-// can compare their files. Passwords do not count, because the same password has another hash in
+// Summary returns the number of users and a checksum of their names and
+// senders, which servers use to compare their files. Password hashes are
+// excluded because they're salted, so the same password hashes differently in
 // each file.
 func (f *File) Summary() string {
 	entries := f.currentEntries()
@@ -160,7 +163,8 @@ func (f *File) Summary() string {
 	return fmt.Sprintf("%d users (checksum %x)", len(entries), sum.Sum(nil)[:4])
 }
 
-// read reads the file. After an error, the old entries stay.
+// read loads f.entries from the file, leaving them unchanged on error. f.mu
+// must be held.
 func (f *File) read() error {
 	info, err := os.Stat(f.path)
 	if err != nil {
@@ -178,31 +182,33 @@ func (f *File) read() error {
 	return nil
 }
 
-// currentEntries returns the entries of the file. It reads the file first if it has changed, or
-// could not be read the last time. If that fails, it returns the old entries, and logs the error
-// once.
+// currentEntries returns the entries, first reloading the file if it has
+// changed or was previously unreadable. If that fails, it logs the error once
+// and returns the last good entries.
 func (f *File) currentEntries() []entry {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	isNews := f.file.Reload(f.read, f.path)
+	shouldLog := f.file.Reload(f.read, f.path)
 	switch {
-	case isNews && f.file.Err == nil:
+	case shouldLog && f.file.Err == nil:
 		f.log.Info("users file loaded", "file", f.path, "users", len(f.entries))
-	case isNews:
+	case shouldLog:
 		f.log.Error("cannot read the users file, still using the previous version", "error", f.file.Err)
 	}
 	return f.entries
 }
 
-// Authenticate checks a login. It returns ErrDenied if the login is wrong. An unknown name
-// takes as long as a known one, so that a client cannot find out which users exist.
+// Authenticate checks l against the file. It returns ErrDenied if the
+// credentials are wrong, or another error if ctx is done while waiting for a
+// hash slot. An unknown username takes as long to check as a real one, so
+// timing doesn't reveal which users exist.
 func (f *File) Authenticate(ctx context.Context, l Login) (User, error) {
-	if !isValidName(l.Name) || len(l.Password) > passwordMax {
+	if !isValidName(l.Name) || len(l.Password) > maxPassword {
 		return User{}, ErrDenied
 	}
 
 	e, known := findEntry(f.currentEntries(), l.Name)
-	matches, err := f.matchInTurn(ctx, l, e.hash) // also for an unknown name
+	matches, err := f.matchPassword(ctx, l, e.hash) // even if the user doesn't exist
 	if err != nil {
 		return User{}, fmt.Errorf("wait for other logins: %w", err)
 	}
@@ -221,13 +227,13 @@ func (f *File) Authenticate(ctx context.Context, l Login) (User, error) {
 	return user, nil
 }
 
-// matchInTurn waits until the hash of a login may be computed, and reports whether the password matches.
-func (f *File) matchInTurn(ctx context.Context, l Login, hash Hash) (bool, error) {
-	needed := []*semaphore.Weighted{f.hashingKnown}
+// matchPassword waits for a hash slot, then reports whether l.Password matches hash.
+func (f *File) matchPassword(ctx context.Context, l Login, hash Hash) (bool, error) {
+	needed := []*semaphore.Weighted{f.knownHashSlots}
 	if !l.Known {
 		t := f.enterNetwork(l.Network)
 		defer f.leaveNetwork(l.Network)
-		needed = []*semaphore.Weighted{t.Weighted, f.hashing}
+		needed = []*semaphore.Weighted{t.Weighted, f.hashSlots}
 	}
 	for _, s := range needed {
 		if err := s.Acquire(ctx, 1); err != nil {
@@ -238,29 +244,31 @@ func (f *File) matchInTurn(ctx context.Context, l Login, hash Hash) (bool, error
 	return hash.Matches(l.Password), nil
 }
 
-// enterNetwork counts a login from a network, and returns the turn of the network.
-func (f *File) enterNetwork(network netip.Prefix) *turn {
+// enterNetwork returns the lock for network, without acquiring it. Call
+// leaveNetwork afterward to drop the reference.
+func (f *File) enterNetwork(network netip.Prefix) *networkLock {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	t := cmp.Or(f.turns[network], &turn{Weighted: semaphore.NewWeighted(1)})
+	t := cmp.Or(f.networkLocks[network], &networkLock{Weighted: semaphore.NewWeighted(1)})
 	t.logins++
-	f.turns[network] = t
+	f.networkLocks[network] = t
 	return t
 }
 
 func (f *File) leaveNetwork(network netip.Prefix) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	t := f.turns[network]
+	t := f.networkLocks[network]
 	t.logins--
 	if t.logins == 0 {
-		delete(f.turns, network)
+		delete(f.networkLocks, network)
 	}
 }
 
-// findEntry returns the entry of a user. For an unknown name it returns the entry of another
-// user, whose hash takes the same time. A name always gets the same entry, so that repeated
-// attempts take the same time, as they do for a real user.
+// findEntry looks up name in list, which must be sorted. For an unknown name,
+// it returns a decoy entry to hash against, which belongs to another user
+// unless list is empty. A given name always gets the same decoy, so its timing
+// is as consistent as a real user's.
 func findEntry(list []entry, name string) (e entry, known bool) {
 	i, known := slices.BinarySearchFunc(list, name, func(e entry, name string) int {
 		return strings.Compare(e.user.Name, name)

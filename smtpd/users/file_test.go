@@ -59,12 +59,12 @@ func TestFileAuthenticates(t *testing.T) {
 	expectLogin(t, f, "anna", "one", nil)
 	expectLogin(t, f, "bob", "two", nil)
 	for _, wrong := range [][2]string{{"bob", "one"}, {"bob", ""}, {"Bob", "two"}, {"carol", "two"}, {"", ""}, {"#x", "one"},
-		{"a:b", "two"}, {"bob", strings.Repeat("x", passwordMax+1)}} {
+		{"a:b", "two"}, {"bob", strings.Repeat("x", maxPassword+1)}} {
 		expectLogin(t, f, wrong[0], wrong[1], ErrDenied)
 	}
 }
 
-func TestFileIsReadAgainAfterChange(t *testing.T) {
+func TestFileIsReloadedAfterChange(t *testing.T) {
 	path := newFile(t)
 	f, _ := openFile(t, path)
 	if err := SetPassword(path, "anna", "three"); err != nil {
@@ -112,14 +112,15 @@ func TestOldUsersStayValidIfFileIsBroken(t *testing.T) {
 	expectLogin(t, f, "anna", "one", nil)
 }
 
-// While a stranger guesses passwords, other users must be able to log in. A new address waits for
-// at most one guess of each network, and a known one for none.
+// Users must still be able to log in while an attacker is guessing passwords. A
+// login from a new address waits for at most one guess per network, and a login
+// from a known address doesn't wait for any.
 func TestGuessesDoNotDelayOtherLogins(t *testing.T) {
 	const guesses = 20
 	path := newFile(t)
 	synctest.Test(t, func(t *testing.T) {
 		f, _ := openFile(t, path)
-		_ = f.hashing.Acquire(t.Context(), hashingMax) // until all logins wait
+		_ = f.hashSlots.Acquire(t.Context(), maxHashes) // until all logins wait
 		var guessed atomic.Int32
 		for range guesses {
 			go func() {
@@ -138,16 +139,16 @@ func TestGuessesDoNotDelayOtherLogins(t *testing.T) {
 			}
 		}()
 		synctest.Wait()
-		f.hashing.Release(1)
+		f.hashSlots.Release(1)
 		synctest.Wait()
-		if n := guessed.Load(); n != guesses || len(f.turns) != 0 {
-			t.Errorf("%d of %d guesses were checked, and %d networks are remembered", n, guesses, len(f.turns))
+		if n := guessed.Load(); n != guesses || len(f.networkLocks) != 0 {
+			t.Errorf("%d of %d guesses were checked, and %d networks are remembered", n, guesses, len(f.networkLocks))
 		}
 	})
 }
 
-// The process has no free file descriptor for a moment. The file itself does not change.
-func TestFileIsReadAgainAfterPassingError(t *testing.T) {
+// The process briefly runs out of file descriptors. The file itself doesn't change.
+func TestFileIsReloadedAfterTransientError(t *testing.T) {
 	f := NewFile(newFile(t), hclog.NewNullLogger())
 	var old syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &old); err != nil {
@@ -168,7 +169,7 @@ func TestFileIsReadAgainAfterPassingError(t *testing.T) {
 	}
 }
 
-func TestParseErrorNamesLineButNoPassword(t *testing.T) {
+func TestParseErrorIncludesLineButNotPassword(t *testing.T) {
 	hash := NewHash("x").String()
 	for text, want := range map[string]string{
 		"a:" + hash + "\nb":                  "line 2: expected NAME:HASH",
@@ -209,7 +210,7 @@ func TestEditErrors(t *testing.T) {
 		{Add(path, User{Name: "a b"}, "y"), "invalid username"},
 		{Add(path, User{Name: "#a"}, "y"), "invalid username"},
 		{Add(path, User{Name: "carol", Senders: []string{"x"}}, "y"), "invalid sender"},
-		{Add(path, User{Name: "carol"}, strings.Repeat("y", passwordMax+1)), "invalid password"},
+		{Add(path, User{Name: "carol"}, strings.Repeat("y", maxPassword+1)), "invalid password"},
 		{Add(path, User{Name: "carol"}, ""), "invalid password"},
 		{SetPassword(path, "anna", "a\x00b"), "invalid password"},
 		{SetPassword(path, "ann", "y"), ErrNoUser.Error()},

@@ -12,10 +12,15 @@ import (
 	"golang.org/x/crypto/argon2"
 )
 
-// Hash is what the users file stores instead of a password, so that a stolen file does not
-// reveal the passwords. It is an argon2id hash (RFC 9106). Its text form is the PHC string
-// format, which other tools also write: $argon2id$v=19$m=19456,t=2,p=1$SALT$HASH. The text
-// contains the cost parameters, so old hashes stay valid if the defaults change.
+// Hash is an argon2id password hash (RFC 9106). The users file stores these
+// instead of passwords, so that a stolen file doesn't reveal them. A hash's
+// text form is the standard PHC string format, which other tools can also
+// generate:
+//
+//	$argon2id$v=19$m=19456,t=2,p=1$SALT$HASH
+//
+// The string includes the cost parameters, so existing hashes remain valid if
+// the defaults change.
 type Hash struct {
 	memory  uint32 // KiB
 	time    uint32 // passes
@@ -24,37 +29,37 @@ type Hash struct {
 	key     []byte
 }
 
-// defaults has the parameters of new hashes: 19 MiB, two passes, one thread.
+// defaults holds the cost parameters for new hashes: 19 MiB, two passes and one thread.
 var defaults = Hash{memory: 19 << 10, time: 2, threads: 1}
 
 const saltSize, keySize = 16, 32
 
-// Limits of the parameters in the file. They protect the server from a typing error that
-// would make a login use all memory.
+// Limits enforced by ParseHash. They keep a typo in the users file from making
+// a login exhaust the server's memory.
 const (
-	memoryMax  = 256 << 10 // KiB
-	timeMax    = 64
-	threadsMax = 16
-	bytesMax   = 64 // for the salt, and for the key
-	saltMin    = 8
-	keyMin     = 16
+	maxMemory  = 256 << 10 // KiB
+	maxTime    = 64
+	maxThreads = 16
+	maxBytes   = 64 // applies to both the salt and the key
+	minSalt    = 8
+	minKey     = 16
 )
 
-// ErrHash means that a text is not an argon2id hash in PHC format, or that its parameters
-// exceed the limits.
+// ErrHash means that a string isn't an argon2id hash in PHC format, or that its
+// parameters are out of range.
 var ErrHash = errors.New("not an argon2id hash in PHC format")
 
-// NewHash returns the hash of a password with a random salt.
+// NewHash hashes password with a random salt and the default cost parameters.
 func NewHash(password string) Hash {
 	h := defaults
 	h.salt = make([]byte, saltSize)
 	_, _ = rand.Read(h.salt)      // never returns an error
-	h.key = make([]byte, keySize) // compute takes the length from it
+	h.key = make([]byte, keySize) // sets the output length for compute
 	h.key = h.compute(password)
 	return h
 }
 
-// ParseHash parses a hash. The error is ErrHash if it is invalid.
+// ParseHash parses a hash in PHC format. All errors match ErrHash.
 func ParseHash(s string) (h Hash, err error) {
 	rest, ok := strings.CutPrefix(s, "$argon2id$v="+strconv.Itoa(argon2.Version)+"$")
 	parts := strings.Split(rest, "$")
@@ -67,39 +72,40 @@ func ParseHash(s string) (h Hash, err error) {
 	if !parseParameters(parameters, map[string]*uint32{"m": &h.memory, "t": &h.time, "p": &threads}) {
 		return h, ErrHash
 	}
-	tooSmall := threads < 1 || h.time < 1 || h.memory < 8*threads // the minimums of RFC 9106 §3.1
-	tooLarge := threads > threadsMax || h.time > timeMax || h.memory > memoryMax
+	tooSmall := threads < 1 || h.time < 1 || h.memory < 8*threads // minimums from RFC 9106 §3.1
+	tooLarge := threads > maxThreads || h.time > maxTime || h.memory > maxMemory
 	if tooSmall || tooLarge {
 		return h, fmt.Errorf("%w: parameters exceed the limits (m=%d, t=%d, p=%d; at most m=%d, t=%d, p=%d)",
-			ErrHash, h.memory, h.time, threads, memoryMax, timeMax, threadsMax)
+			ErrHash, h.memory, h.time, threads, maxMemory, maxTime, maxThreads)
 	}
 	h.threads = uint8(threads)
 
 	decode := base64.RawStdEncoding.Strict().DecodeString
 	h.salt, err = decode(salt)
-	if err != nil || len(h.salt) < saltMin || len(h.salt) > bytesMax {
+	if err != nil || len(h.salt) < minSalt || len(h.salt) > maxBytes {
 		return h, fmt.Errorf("%w: salt", ErrHash)
 	}
 	h.key, err = decode(key)
-	if err != nil || len(h.key) < keyMin || len(h.key) > bytesMax {
+	if err != nil || len(h.key) < minKey || len(h.key) > maxBytes {
 		return h, fmt.Errorf("%w: hash", ErrHash)
 	}
 	return h, nil
 }
 
-// parseParameters parses a list such as "m=1,t=2,p=3" into the given variables. It returns
-// false unless each of them appears exactly once, in any order.
-func parseParameters(s string, into map[string]*uint32) bool {
+// parseParameters parses a list such as "m=1,t=2,p=3" into the variables in
+// dst, removing each from the map as it goes. It reports whether the list had
+// exactly those parameters, once each, in any order.
+func parseParameters(s string, dst map[string]*uint32) bool {
 	for p := range strings.SplitSeq(s, ",") {
 		name, value, _ := strings.Cut(p, "=")
 		n, err := strconv.ParseUint(value, 10, 32)
-		if into[name] == nil || err != nil || strconv.FormatUint(n, 10) != value {
+		if dst[name] == nil || err != nil || strconv.FormatUint(n, 10) != value {
 			return false
 		}
-		*into[name] = uint32(n)
-		delete(into, name)
+		*dst[name] = uint32(n)
+		delete(dst, name)
 	}
-	return len(into) == 0
+	return len(dst) == 0
 }
 
 // String returns the hash in PHC format.
@@ -109,8 +115,7 @@ func (h Hash) String() string {
 		argon2.Version, h.memory, h.time, h.threads, b64(h.salt), b64(h.key))
 }
 
-// Matches reports whether the hash belongs to the password. The time it takes does not
-// depend on the result.
+// Matches reports whether password matches h. The comparison is constant-time.
 func (h Hash) Matches(password string) bool {
 	return subtle.ConstantTimeCompare(h.compute(password), h.key) == 1
 }

@@ -47,7 +47,7 @@ func TestHashMatches(t *testing.T) {
 	}
 }
 
-func TestHashOfLibsodiumMatches(t *testing.T) {
+func TestLibsodiumHashMatches(t *testing.T) {
 	// Created with crypto_pwhash_str, as by "doveadm pw -s ARGON2ID", but with less memory.
 	h, err := ParseHash("$argon2id$v=19$m=1024,t=3,p=1$1oLQR6iKyjchMTXjr6uHEw$nn/8FfLVj83yv9jZiE5amhJE0ahEkXUPQYExPM65tac")
 	if err != nil {

@@ -1,8 +1,11 @@
-// Package users checks the user names and passwords of SMTP clients. It uses a file
-// with argon2id hashes, or asks Dovecot. It also edits the file, for the command line.
+// Package users checks the usernames and passwords of SMTP clients. It has two
+// backends, each with an Authenticate method that takes a Login and returns a
+// User. File uses a text file of argon2id hashes, and Dovecot queries Dovecot's
+// auth service. Add, SetPassword, Remove and List manage the users file for the
+// CLI.
 //
-// It does not know SMTP, and does not count failures. The caller has to limit how often
-// a client can guess.
+// The package is independent of SMTP and doesn't count failed logins. The
+// caller is responsible for rate-limiting password guesses.
 package users
 
 import (
@@ -14,45 +17,49 @@ import (
 	"unicode/utf8"
 )
 
-// Login contains what a client has sent to authenticate.
+// Login is an authentication attempt.
 type Login struct {
 	Name     string
 	Password string
-	Client   netip.Addr // address of the client; invalid if unknown
-	// Network is the network of the client. Logins from one network wait for each other, so that
-	// guesses from there do not delay the logins from other networks.
+	Client   netip.Addr // client's IP address; zero if unknown
+	// Network is the client's network. File checks logins from the same network
+	// one at a time, so that password guessing from one network can't delay the
+	// others.
 	Network netip.Prefix
-	// Known means that the user has recently logged in from the client's address. The login then
-	// does not wait behind those of strangers.
+	// Known is set if this user recently logged in from the same address. File
+	// doesn't make such logins queue behind untrusted clients.
 	Known bool
 }
 
-// User is an authenticated user.
+// User is an account that can send mail.
 type User struct {
 	Name string
-	// Senders lists the sender addresses that the user may use besides its own one: an
-	// address, "@domain" for all addresses of a domain, or "*" for all addresses.
+	// Senders lists the sender addresses that the user may use in addition to
+	// their own. Each is a full address, "@domain" for any address in that
+	// domain, or "*" for any address.
 	Senders []string
-	// Recheck returns ErrDenied if the password of the login was changed since, or the user was removed. A session
-	// lasts longer than a stolen password should. Only the result of a login has this function.
+	// Recheck returns ErrDenied if the password has changed or the user has
+	// been removed since the login. This lets the server lock a stolen password
+	// out of sessions that are already open. It's only set on a User returned
+	// by Authenticate.
 	Recheck func(context.Context) error
 }
 
-// ErrDenied means that the user does not exist or that the password is wrong. The error
-// does not tell which, so that a client cannot find out which users exist. Any other
-// error means that the login could not be checked.
+// ErrDenied means that the user doesn't exist or the password is wrong. It
+// doesn't say which, so that clients can't discover valid usernames. Any other
+// error from Authenticate means that the credentials couldn't be checked.
 var ErrDenied = errors.New("invalid username or password")
 
-// Limits in bytes. RFC 4616 §2 allows 255 characters each.
+// Length limits, in bytes. RFC 4616 §2 requires us to accept at least 255 for each.
 const (
-	nameMax     = 255
-	passwordMax = 1024
+	maxName     = 255
+	maxPassword = 1024
 )
 
-// isValidName reports whether a name can be used in the file, in logs and in Dovecot's
-// protocol.
+// isValidName reports whether s is a username that's safe to use in the users
+// file, in logs and in Dovecot's protocol.
 func isValidName(s string) bool {
-	if s == "" || len(s) > nameMax || s[0] == '#' { // "#" begins a comment in the file
+	if s == "" || len(s) > maxName || s[0] == '#' { // "#" would start a comment in the users file
 		return false
 	}
 	return utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool {

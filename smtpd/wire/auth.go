@@ -13,28 +13,34 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// This file conducts the dialogue of SMTP AUTH (RFC 4954) instead of go-smtp, so that each
-// failure gets the reply of the standard, and no password can reach a log. The owner of the
-// listener checks the credentials, through Config.Auth.
+// This file implements the SMTP AUTH exchange (RFC 4954). We don't leave it to
+// go-smtp, because we want each failure to get the reply that the RFC
+// specifies, and passwords must never reach a log. Credentials are checked by
+// the SASL server that Config.Auth returns.
 
-// authenticate handles AUTH and the following responses (RFC 4954 §4). go-smtp gets none
-// of them. The arguments after the mechanism may be a password, so they are not stored in
-// the Conn, where they could be logged. authenticate returns an error only if the connection fails.
+// authenticate handles an AUTH command and the exchange that follows (RFC 4954
+// §4), and replies with the outcome. It returns an error only if the connection
+// fails.
+//
+// arg may contain a password, and the Conn's command line may be logged, so we
+// store only the mechanism name there.
 func (c *Conn) authenticate(arg string) error {
-	err := c.logIn(arg)
-	if refusal, ok := errors.AsType[*mail.Reply](err); ok {
-		c.sendReply(refusal)
+	err := c.tryAuth(arg)
+	if rejection, ok := errors.AsType[*mail.Reply](err); ok {
+		c.sendReply(rejection)
 		return nil
 	}
 	if err == nil {
 		c.authenticated = true
-		c.answer(reply.AuthOk)
+		c.sendEntry(reply.AuthOk)
 	}
 	return err
 }
 
-// logIn returns nil if the client has authenticated, its refusal as a *mail.Reply, or the error of the connection.
-func (c *Conn) logIn(arg string) error {
+// tryAuth validates an AUTH command and runs the exchange. It returns nil if
+// the client authenticated, or a *mail.Reply for the caller to send if it
+// didn't. Any other error is a connection failure.
+func (c *Conn) tryAuth(arg string) error {
 	name, rest, hasResponse := strings.Cut(arg, " ")
 	name = strings.ToUpper(name)
 	known := slices.Contains(c.cfg.Mechanisms, name)
@@ -69,10 +75,12 @@ func (c *Conn) logIn(arg string) error {
 	return c.runExchange(c.cfg.Auth(c, name), response)
 }
 
-// runExchange runs an exchange to its end. Its result is that of logIn.
-func (c *Conn) runExchange(x sasl.Server, response []byte) error {
+// runExchange alternates challenges and responses until the SASL exchange
+// finishes. response is the client's initial response, or nil if there was
+// none. Errors are the same as for tryAuth.
+func (c *Conn) runExchange(server sasl.Server, response []byte) error {
 	for {
-		challenge, done, err := x.Next(response)
+		challenge, done, err := server.Next(response)
 		if _, isReply := errors.AsType[*mail.Reply](err); err != nil && !isReply {
 			return reply.AuthResponse.Reply()
 		}
@@ -86,11 +94,12 @@ func (c *Conn) runExchange(x sasl.Server, response []byte) error {
 	}
 }
 
-// readResponse reads the next response of the client. The error is a *mail.Reply if the response is
-// invalid, if the client has cancelled, or if the server has interrupted the wait (errDrained, errRevoked).
+// readResponse reads and decodes the client's response to a challenge. The
+// error is a *mail.Reply if the response is invalid, the client canceled the
+// exchange, or the read was interrupted (errDrained or errRevoked).
 func (c *Conn) readResponse() ([]byte, error) {
 	line, err := c.readLine(time.Now().Add(c.cfg.Timeouts.Command), idle)
-	if err == errLong {
+	if err == errLineTooLong {
 		return nil, reply.AuthLineTooLong.Reply()
 	}
 	if err != nil {
@@ -99,7 +108,7 @@ func (c *Conn) readResponse() ([]byte, error) {
 	text, ok := trimCRLF(line)
 	switch {
 	case !ok:
-		c.closing = true // see trimCRLF
+		c.closing = true // possible command smuggling; see trimCRLF
 		return nil, reply.CommandFraming.Reply()
 	case text == "*":
 		return nil, reply.AuthCancelled.Reply()
@@ -107,8 +116,9 @@ func (c *Conn) readResponse() ([]byte, error) {
 	return decodeResponse(text)
 }
 
-// decodeResponse decodes a response. An empty response is not nil, because nil means that
-// there is no response yet.
+// decodeResponse decodes a base64 SASL response. An empty response yields an
+// empty, non-nil slice, because sasl.Server takes nil to mean that no response
+// has been sent.
 func decodeResponse(text string) ([]byte, error) {
 	if text == "=" || text == "" {
 		return []byte{}, nil

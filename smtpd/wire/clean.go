@@ -5,34 +5,42 @@ import (
 	"strings"
 )
 
-// Cleaner makes the content of a message safe to send to the next server. Servers disagree
-// on whether a bare CR or LF (one outside a CRLF pair) ends a line. An attacker could use
-// that to hide a second message, with a false end of the first one ("SMTP smuggling"). So a
-// bare LF becomes CRLF, and a bare CR becomes a space, as in Postfix since 3.9. A bare CR must not
-// become CRLF, because some old senders write CR CR LF, and an empty line would end the header.
-// The input can be split at any byte.
+// A Cleaner sanitizes message content to prevent SMTP smuggling. Servers
+// disagree on whether a bare CR or LF (one outside a CRLF pair) ends a line, so
+// an attacker could hide a second message behind a sequence that only the next
+// server treats as the end of data. Cleaner makes these replacements:
 //
-// NUL becomes a space, too. It is not allowed in mail (RFC 5321 §2.3.8, RFC 6152 §3), and if
-// the next server removes it, CRLF NUL "." CRLF becomes the end of the message there.
+//   - A bare LF becomes CRLF.
+//   - A bare CR becomes a space, as in Postfix 3.9 and later. CRLF would be
+//     unsafe here: some old senders write CR CR LF, and the resulting blank
+//     line would end the header.
+//   - NUL, which isn't allowed in mail (RFC 5321 §2.3.8, RFC 6152 §3), becomes
+//     a space. If the next server stripped it, CRLF NUL "." CRLF would end the
+//     message.
+//
+// The zero value is ready to use. Pass the content to Add, split at any byte,
+// then call Finish.
 type Cleaner struct {
-	pendingCR    bool         // the last byte was a CR, which is deferred until the next byte shows whether it is bare
-	unterminated bool         // the text does not end in CRLF
-	tmp          bytes.Buffer // output for a part that had to be changed
+	pendingCR    bool         // a trailing CR is being held back until we see whether LF follows
+	unterminated bool         // the output so far doesn't end in CRLF
+	buf          bytes.Buffer // holds the output when the input has to be modified
 }
 
-// corrections keeps CRLF, and replaces all other CR, LF and NUL.
-var corrections = strings.NewReplacer("\r\n", "\r\n", "\n", "\r\n", "\r", " ", "\x00", " ")
+// bareReplacer replaces bare CR, bare LF and NUL. CRLF is listed first so that
+// it's left intact.
+var bareReplacer = strings.NewReplacer("\r\n", "\r\n", "\n", "\r\n", "\r", " ", "\x00", " ")
 
-// Add returns the next part of the clean text. It is valid until the next call.
+// Add sanitizes the next part of the content. The result may alias p, and is
+// only valid until the next call.
 func (c *Cleaner) Add(p []byte) []byte {
 	if c.pendingCR {
 		p = append([]byte("\r"), p...)
 	}
 	p, c.pendingCR = bytes.CutSuffix(p, []byte("\r"))
-	if hasBare(p) { // a usual text needs no copy
-		c.tmp.Reset()
-		_, _ = corrections.WriteString(&c.tmp, string(p)) // a bytes.Buffer returns no error
-		p = c.tmp.Bytes()
+	if needsCleaning(p) { // well-formed content isn't copied
+		c.buf.Reset()
+		_, _ = bareReplacer.WriteString(&c.buf, string(p)) // writing to a bytes.Buffer can't fail
+		p = c.buf.Bytes()
 	}
 	if len(p) > 0 {
 		c.unterminated = !bytes.HasSuffix(p, crlf)
@@ -40,11 +48,12 @@ func (c *Cleaner) Add(p []byte) []byte {
 	return p
 }
 
-// Finish returns the end of the text. If the message does not end in CRLF, this adds one:
-// BDAT does not require it, but DATA cannot transmit a message without it.
+// Finish returns any bytes that must be appended for the content to end in
+// CRLF. BDAT doesn't require a final CRLF, but a message can't be relayed with
+// DATA unless it has one.
 func (c *Cleaner) Finish() []byte {
 	switch {
-	case c.pendingCR: // no LF has followed, so it is bare
+	case c.pendingCR: // the held-back CR turned out to be bare
 		return []byte(" \r\n")
 	case c.unterminated:
 		return []byte("\r\n")
@@ -52,9 +61,9 @@ func (c *Cleaner) Finish() []byte {
 	return nil
 }
 
-// hasBare reports whether p has NUL, or CR or LF outside a CRLF pair. p must not begin or
-// end inside a pair.
-func hasBare(p []byte) bool {
+// needsCleaning reports whether p contains a bare CR, bare LF or NUL. p must
+// not start or end in the middle of a CRLF pair.
+func needsCleaning(p []byte) bool {
 	if bytes.IndexByte(p, 0) >= 0 {
 		return true
 	}

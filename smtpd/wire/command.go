@@ -13,41 +13,43 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// This file reads the client's commands, and decides for each one whether this package
-// replies or go-smtp does. Nothing reaches go-smtp that is badly framed or exceeds a limit,
-// and STARTTLS, AUTH and BDAT are handled here.
+// This file reads SMTP commands and either handles them or passes them to
+// go-smtp. Commands that are badly framed or exceed a limit are rejected here.
+// STARTTLS, AUTH, BDAT and XFORWARD are implemented by this package.
 
-// verbs has the known commands:
+// verbs maps each standard command to the checks that dispatch applies to it:
 //
-//   - afterHello: the command is rejected before EHLO or HELO.
-//   - noProgress: the command does not advance a message, so its number is limited.
-//   - aboutMail: the command is rejected without TLS if TLS is required (RFC 3207 §4).
-//     BDAT is not marked, because it fails anyway after MAIL was rejected.
-var verbs = map[string]struct{ afterHello, noProgress, aboutMail bool }{
+//   - needsHello: the command is rejected before EHLO or HELO.
+//   - noProgress: the command counts toward Config.MaxCommands.
+//   - needsTLS: the command is rejected on a plaintext connection if
+//     Config.TLSRequired is set (RFC 3207 §4). BDAT doesn't need this check,
+//     because it can't succeed without MAIL.
+var verbs = map[string]struct{ needsHello, noProgress, needsTLS bool }{
 	"EHLO":     {noProgress: true},
 	"HELO":     {noProgress: true},
 	"STARTTLS": {noProgress: true},
-	"AUTH":     {noProgress: true, afterHello: true},
-	"MAIL":     {noProgress: true, afterHello: true, aboutMail: true},
-	"RCPT":     {afterHello: true, aboutMail: true},
-	"DATA":     {afterHello: true, aboutMail: true},
-	"BDAT":     {afterHello: true},
+	"AUTH":     {noProgress: true, needsHello: true},
+	"MAIL":     {noProgress: true, needsHello: true, needsTLS: true},
+	"RCPT":     {needsHello: true, needsTLS: true},
+	"DATA":     {needsHello: true, needsTLS: true},
+	"BDAT":     {needsHello: true},
 	"RSET":     {noProgress: true},
 	"NOOP":     {noProgress: true},
 	"HELP":     {noProgress: true},
-	"VRFY":     {noProgress: true, aboutMail: true},
-	"EXPN":     {noProgress: true, aboutMail: true},
+	"VRFY":     {noProgress: true, needsTLS: true},
+	"EXPN":     {noProgress: true, needsTLS: true},
 	"QUIT":     {},
 }
 
-// setCommand records the command to which the next reply belongs. text may be logged.
-func (c *Conn) setCommand(verb, text string) { c.verb, c.text = verb, text }
+// setCommand records the command that the next reply is for. text can end up in
+// logs, so it must not contain credentials.
+func (c *Conn) setCommand(verb, text string) { c.verb, c.commandLine = verb, text }
 
-// passToLibrary makes go-smtp read a command line next.
+// passToLibrary sets the command line, given without CRLF, that go-smtp will read next.
 func (c *Conn) passToLibrary(text string) { c.libraryInput = append([]byte(text), '\r', '\n') }
 
-// nextCommand waits for the next command that go-smtp must handle. It replies to the
-// other commands itself.
+// nextCommand reads and handles commands until one needs to go to go-smtp, and
+// leaves that one in c.libraryInput.
 func (c *Conn) nextCommand() error {
 	for len(c.libraryInput) == 0 {
 		if c.closing {
@@ -64,8 +66,10 @@ func (c *Conn) nextCommand() error {
 	return nil
 }
 
-// readCommand returns the next command line without its CRLF. If the framing is invalid
-// or a timeout has expired, it closes the connection.
+// readCommand returns the next command line without its CRLF, rejecting and
+// skipping any lines that are too long. It ends the session and returns io.EOF
+// on invalid framing, too many errors, a transaction timeout or an interrupted
+// read. Other read errors, including a command timeout, are returned unchanged.
 func (c *Conn) readCommand() (string, error) {
 	if text := c.pendingCommand; text != "" {
 		c.pendingCommand = ""
@@ -82,29 +86,30 @@ func (c *Conn) readCommand() (string, error) {
 		transactionExpired := c.inTransaction && !time.Now().Before(c.txDeadline)
 		switch {
 		case errors.Is(err, os.ErrDeadlineExceeded) && transactionExpired:
-			return "", c.endDialogue(reply.TransactionTimeout.Reply())
-		case err == errLong:
-			c.maybeSecret = true // the line may have been an AUTH command
-			c.answer(reply.CommandTooLong)
-			if c.closing { // this reply was one error too many
+			return "", c.endSession(reply.TransactionTimeout.Reply())
+		case err == errLineTooLong:
+			c.maybeSecret = true // the discarded line may have been an AUTH command
+			c.sendEntry(reply.CommandTooLong)
+			if c.closing { // too many errors
 				return "", c.closeGracefully()
 			}
 			continue
 		case err == errDrained || err == errRevoked:
-			return "", c.endDialogue(err.(*mail.Reply))
+			return "", c.endSession(err.(*mail.Reply))
 		case err != nil:
 			return "", err
 		}
 
 		text, ok := trimCRLF(line)
 		if !ok {
-			return "", c.endDialogue(reply.CommandFraming.Reply())
+			return "", c.endSession(reply.CommandFraming.Reply())
 		}
 		return text, nil
 	}
 }
 
-// deadlineIn returns the end of a wait for the client, which is no later than the end of an open transaction.
+// deadlineIn returns the time that is wait from now, or the open transaction's
+// deadline if that's earlier.
 func (c *Conn) deadlineIn(wait time.Duration) time.Time {
 	end := time.Now().Add(wait)
 	if c.inTransaction {
@@ -113,10 +118,11 @@ func (c *Conn) deadlineIn(wait time.Duration) time.Time {
 	return end
 }
 
-// trimCRLF returns a line without its CRLF. It returns false if the line does not end in
-// CRLF, or contains another CR or a NUL (RFC 5321 §2.3.8). The connection must be closed
-// then: the line may come from a message that another server has forwarded, and which
-// tries to smuggle commands.
+// trimCRLF strips the CRLF and any trailing whitespace from a command line. It
+// returns false if the line doesn't end in CRLF, or contains a bare CR or NUL
+// (RFC 5321 §2.3.8). The caller must then close the connection, because the
+// line may be an attempt to smuggle commands inside a message relayed by
+// another server.
 func trimCRLF(line []byte) (string, bool) {
 	text, ok := bytes.CutSuffix(line, []byte("\r\n"))
 	if !ok || bytes.ContainsAny(text, "\r\x00") {
@@ -125,29 +131,30 @@ func trimCRLF(line []byte) (string, bool) {
 	return string(bytes.TrimRight(text, " \t")), true
 }
 
-// dispatch handles a command. It either replies, or passes the command to go-smtp, which must then reply.
-// It returns an error only if the connection has ended.
+// dispatch either replies to a command or passes it to go-smtp. It returns an
+// error only if the connection has ended.
 func (c *Conn) dispatch(text string) error {
 	verb, arg := splitVerb(text)
 	rules, known := verbs[verb]
 
-	// A client that has sent AUTH may send its password next, even if AUTH was rejected or mistyped.
-	// The password would look like an unknown command. So maybeSecret stays set from here on.
+	// A client may follow AUTH with its password even if the command was
+	// rejected or mistyped. The password would look like an unknown command, so
+	// we stop logging those for the rest of the session.
 	c.maybeSecret = c.maybeSecret || strings.Contains(strings.ToUpper(text), "AUTH")
 	if c.maybeSecret && (!known || verb == "AUTH") {
-		text = "" // do not log the line, because it may contain a password
+		text = "" // may contain a password
 	}
 
 	if !known {
 		c.setCommand(verbOther, text)
 		switch {
-		case verb == proxyVerb: // the session would give a stranger the rights of the proxy's address
+		case verb == proxyVerb: // continuing would give untrusted clients the permissions of the proxy's address
 			c.hangUp(reply.ProxyUnlisted.Reply())
 		case verb == "XFORWARD" && c.cfg.MayForward(c.remote):
-			c.readForwarded(arg)
-			c.answer(reply.Forwarded)
+			c.recordForwarded(arg)
+			c.sendEntry(reply.Forwarded)
 		default:
-			c.answer(reply.CommandUnknown)
+			c.sendEntry(reply.CommandUnknown)
 		}
 		return nil
 	}
@@ -156,13 +163,13 @@ func (c *Conn) dispatch(text string) error {
 	if rules.noProgress && c.countCommand() {
 		return nil
 	}
-	// BDAT is rejected by startChunk instead, because its chunk must be skipped.
-	if rules.afterHello && c.helloVerb == "" && verb != "BDAT" {
-		c.answer(reply.EHLORequired)
+	// startBDAT does this check itself, because it also has to skip the chunk.
+	if rules.needsHello && c.helloVerb == "" && verb != "BDAT" {
+		c.sendEntry(reply.EHLORequired)
 		return nil
 	}
-	if rules.aboutMail && c.cfg.TLSRequired && c.tls == nil {
-		c.answer(reply.TLSRequired)
+	if rules.needsTLS && c.cfg.TLSRequired && c.tls == nil {
+		c.sendEntry(reply.TLSRequired)
 		return nil
 	}
 
@@ -176,32 +183,33 @@ func (c *Conn) dispatch(text string) error {
 	case "AUTH":
 		return c.authenticate(arg)
 	case "BDAT":
-		return c.startChunk(arg)
+		return c.startBDAT(arg)
 	case "MAIL", "RCPT":
-		c.text = c.standardize(verb, text)
+		c.commandLine = c.normalizeCommand(verb, text)
 	}
-	c.passToLibrary(c.text)
+	c.passToLibrary(c.commandLine)
 	return nil
 }
 
-// forwardedIDMax is the number of bytes that are kept of the queue ID of another server.
-const forwardedIDMax = 64
+// maxForwardedIDLen is how many bytes of an upstream server's queue ID we keep.
+const maxForwardedIDLen = 64
 
-// readForwarded stores the attributes of an XFORWARD command (XFORWARD_README of Postfix). It ignores those that are
-// invalid or unknown, because they are only for searches.
-func (c *Conn) readForwarded(arg string) {
+// recordForwarded stores the attributes of an XFORWARD command (see Postfix's
+// XFORWARD_README). They're only used for searches, so invalid and unknown
+// attributes are ignored.
+func (c *Conn) recordForwarded(arg string) {
 	c.IsForwarded = true
 	for attribute := range strings.FieldsSeq(arg) {
 		name, value, _ := strings.Cut(attribute, "=")
-		addr, notIP := netip.ParseAddr(strings.TrimPrefix(strings.ToLower(value), "ipv6:"))
+		addr, err := netip.ParseAddr(strings.TrimPrefix(strings.ToLower(value), "ipv6:"))
 		switch {
-		case strings.EqualFold(name, "ADDR") && notIP == nil:
+		case strings.EqualFold(name, "ADDR") && err == nil:
 			c.Forwarded.Address = addr.WithZone("").String()
 			if addr.Is6() {
 				c.Forwarded.Address = "IPv6:" + c.Forwarded.Address
 			}
 		case strings.EqualFold(name, "IDENT") && value != "[UNAVAILABLE]":
-			c.Forwarded.ID = mail.CleanText(value, forwardedIDMax)
+			c.Forwarded.ID = mail.CleanText(value, maxForwardedIDLen)
 		}
 	}
 }
@@ -211,34 +219,35 @@ func splitVerb(text string) (verb, arg string) {
 	return strings.ToUpper(verb), arg
 }
 
-// countCommand counts a command that does not advance a message. It returns true if there
-// were too many, and the connection is being closed.
+// countCommand counts a command toward Config.MaxCommands, and replies 421 if
+// the limit is exceeded. It reports whether the connection is closing.
 func (c *Conn) countCommand() bool {
-	c.commands++
-	if most := c.cfg.CommandsMax; most >= 0 && c.commands > most {
-		c.answer(reply.TooManyCommands) // its code is 421, so countRejection sets c.closing
+	c.commandCount++
+	if maxCommands := c.cfg.MaxCommands; maxCommands >= 0 && c.commandCount > maxCommands {
+		c.sendEntry(reply.TooManyCommands) // a 421 reply sets c.closing
 	}
 	return c.closing
 }
 
-// startChunk handles the first BDAT command of a message (RFC 3030). go-smtp gets DATA
-// instead, because it would take a lost connection for the end of the last chunk.
-func (c *Conn) startChunk(arg string) error {
+// startBDAT handles a message's first BDAT command (RFC 3030). We pass go-smtp
+// a DATA command instead and let Message read the chunks, because go-smtp's own
+// BDAT support mistakes a disconnect for the end of the last chunk.
+func (c *Conn) startBDAT(arg string) error {
 	size, last, ok := parseBDAT(arg)
-	if !ok { // the size is unknown, so the next command cannot be found
+	if !ok { // without a size, we can't tell where the next command starts
 		c.hangUp(reply.ChunkSyntax.Reply())
 		return nil
 	}
-	c.chunk, c.last = size, last
+	c.chunkRemaining, c.lastChunk = size, last
 	if c.helloVerb == "" {
-		c.answer(reply.EHLORequired)
+		c.sendEntry(reply.EHLORequired)
 		return c.skipChunk()
 	}
 	c.passToLibrary("DATA")
 	return nil
 }
 
-// parseBDAT returns the arguments of a BDAT command.
+// parseBDAT parses the arguments of "BDAT size [LAST]".
 func parseBDAT(arg string) (size int64, last, ok bool) {
 	words := strings.Fields(arg)
 	last = len(words) == 2 && strings.EqualFold(words[1], "LAST")
@@ -249,22 +258,22 @@ func parseBDAT(arg string) (size int64, last, ok bool) {
 	return int64(n), last, err == nil
 }
 
-// skipChunk reads and drops the chunk of a rejected BDAT command. The client sends it in
-// any case (RFC 3030 §2).
+// skipChunk discards whatever remains of the current BDAT chunk. The client
+// sends the whole chunk even if we reject the command (RFC 3030 §2).
 func (c *Conn) skipChunk() error {
 	p := c.newPace()
-	for c.chunk > 0 {
+	for c.chunkRemaining > 0 {
 		if len(c.unread()) == 0 {
 			switch err := c.fillMessage(&p, transaction); {
 			case err == errRevoked:
-				return c.endDialogue(reply.Replaced.Reply())
+				return c.endSession(reply.Evicted.Reply())
 			case err != nil:
-				return c.endDialogue(reply.MessageTimeout.Reply())
+				return c.endSession(reply.MessageTimeout.Reply())
 			}
 		}
-		n := min(int64(len(c.unread())), c.chunk)
+		n := min(int64(len(c.unread())), c.chunkRemaining)
 		c.r += int(n)
-		c.chunk -= n
+		c.chunkRemaining -= n
 	}
 	return nil
 }

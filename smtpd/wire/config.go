@@ -12,11 +12,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file is the contract between package wire and its owner, the SMTP server. Package
-// wire handles the connections, but makes no policy: the owner sets limits and timeouts in
-// Config, and decides on clients in its callbacks.
-
-// Errors of Message.Next. After any of them, the message must not be accepted.
+// Errors returned by [Message.Next]. A message that fails with any of them must
+// not be accepted.
 var (
 	ErrTooLarge = errors.New("message is too large")
 	ErrSlow     = errors.New("timeout while receiving the message")
@@ -24,94 +21,109 @@ var (
 	ErrAborted  = errors.New("client aborted the message")
 )
 
-// Timeouts limit how long the server waits.
+// Timeouts specifies how long the server waits for a client.
 type Timeouts struct {
 	Command   time.Duration // for the next command (RFC 5321 §4.5.3.2.7)
-	Block     time.Duration // for the next data of a message (RFC 5321 §4.5.3.2.5)
+	Block     time.Duration // for more message data (RFC 5321 §4.5.3.2.5)
 	Message   time.Duration // from MAIL to the end of the message
 	Handshake time.Duration // for a TLS handshake
 	Proxy     time.Duration // for a PROXY header
 }
 
-// Config applies to all connections of a server. Of its functions, only TLS and Auth may be nil.
+// Config holds the limits, timeouts and policy callbacks for a listener's
+// connections. All function fields except TLS and Auth are required. They may
+// be called concurrently for different connections.
 type Config struct {
-	Domain        string             // name of the server in the reply to EHLO
-	DefaultDomain string             // domain of addresses without one, such as <postmaster>
-	TLS           func() *tls.Config // if it is nil or returns nil, STARTTLS is not offered
-	// When Draining ends, each connection is closed with the reply 421 as soon as it has no open transaction.
-	// When Closing ends, all connections are closed at once. Both also apply to later connections.
+	Domain        string             // server name in the EHLO or HELO reply
+	DefaultDomain string             // appended to unqualified addresses such as <postmaster>
+	TLS           func() *tls.Config // current TLS configuration; STARTTLS isn't offered if nil or returning nil
+	// Canceling Draining closes each connection with a 421 reply as soon as it
+	// has no open transaction. Canceling Closing closes all connections
+	// immediately. Both also apply to connections accepted afterward.
 	Draining, Closing context.Context
 
-	// TLSRequired rejects commands about mail until the client uses TLS.
+	// TLSRequired rejects mail commands until the client has started TLS (RFC
+	// 3207 §4).
 	TLSRequired bool
-	// Mechanisms are the mechanisms of AUTH. They are offered only with TLS. Auth starts
-	// an exchange with one of them. If the exchange fails with a *mail.Reply, the client gets
-	// this reply. Any other error means that the client's response is malformed.
+	// Mechanisms lists the SASL mechanisms for AUTH, in uppercase. They're only
+	// offered over TLS.
 	Mechanisms []string
-	Auth       func(c *Conn, mechanism string) sasl.Server
-	ASCII      bool         // SMTPUTF8 is not offered
-	SizeMax    func() int64 // largest message, in bytes; no limit if it returns 0
-	Timeouts   Timeouts
-	// RateMin is the lowest average speed of a message, in bytes per second. It applies
-	// after Timeouts.Block. A negative number means no limit.
-	RateMin     int64
-	ErrorsMax   int // rejected commands since the last accepted message; no limit if negative
-	CommandsMax int // commands since then that do not advance a message; no limit if negative
+	// Auth starts an exchange using one of Mechanisms. If the exchange fails
+	// with a *mail.Reply, that reply is sent to the client. Any other error is
+	// reported as a malformed response.
+	Auth            func(c *Conn, mechanism string) sasl.Server
+	DisableSMTPUTF8 bool         // don't offer SMTPUTF8
+	MaxSize         func() int64 // message size limit in bytes, or 0 for no limit
+	Timeouts        Timeouts
+	// MinRate is the minimum average transfer rate for a message, in bytes per
+	// second, after a grace period of Timeouts.Block. Zero or negative means no
+	// limit.
+	MinRate     int64
+	MaxErrors   int // rejected commands allowed between accepted messages; negative means no limit
+	MaxCommands int // like MaxErrors, for commands that make no progress, such as NOOP
 
-	EarlyTalkers bool                      // clients may send before the greeting and before the reply to EHLO
-	GreetDelay   func(*Conn) time.Duration // time before the greeting in which early talkers are detected
+	AllowEarlyTalkers bool                      // allow input before the greeting or the EHLO reply
+	GreetDelay        func(*Conn) time.Duration // how long to delay the greeting to catch clients that don't wait for it
 
-	// ProxyFrom reports whether an address is that of a load balancer. Connections from
-	// there must begin with a PROXY header. No other connection can have one.
+	// ProxyFrom reports whether an address belongs to a load balancer. A PROXY
+	// header is required from these addresses and forbidden from all others.
 	ProxyFrom func(net.Addr) bool
-	// ProxyFailed is called if a PROXY header is missing or invalid.
+	// ProxyFailed is called when a required PROXY header is missing or invalid.
+	// err is io.EOF if the peer disconnected without sending anything.
 	ProxyFailed func(from net.Addr, err error)
 
-	// MayForward reports whether a client may use XFORWARD. See Conn.Forwarded.
+	// MayForward reports whether a client may use XFORWARD. See [Conn.IsForwarded].
 	MayForward func(net.Addr) bool
 
-	// HandshakeFailed is called after each failed TLS handshake, and before Closed. It is
-	// not called if the server has closed the connection. Nor is it called for health
-	// checks, which connect to a port with implicit TLS and send nothing.
+	// HandshakeFailed is called when a TLS handshake fails, before Closed. It
+	// isn't called if we closed the connection ourselves, or for health checks
+	// that connect to an implicit TLS port and send nothing.
 	HandshakeFailed func(c *Conn, reason error)
 
-	// Admit is called before anything else is done for a connection. If it returns a
-	// reply, the connection is rejected with it. It must not block. RemoteAddr may be the
-	// address of a load balancer.
+	// Admit is the first callback for a new connection, so RemoteAddr may still
+	// be a load balancer's address. It returns nil to accept the connection, or
+	// a reply to reject it. It runs in [Listener.Accept] and must not block.
 	Admit func(*Conn) *mail.Reply
-	// Identify is called when RemoteAddr is the address of the client. For a client
-	// behind a load balancer, this is after the PROXY header. If it returns a reply, the
-	// connection is rejected with it. It must not block.
+	// Identify is called once RemoteAddr is the client's real address: right
+	// after Admit or, behind a load balancer, after the PROXY header. It
+	// returns nil to accept the connection, or a reply to reject it. It must
+	// not block.
 	Identify func(*Conn) *mail.Reply
-	// Greet is called before the greeting 220, and after the handshake of implicit TLS.
-	// If it returns a reply, the client gets this reply instead, and is disconnected.
+	// Greet is called just before the 220 greeting, after any implicit TLS
+	// handshake. If it returns a reply, that's sent instead and the connection
+	// is closed.
 	Greet func(*Conn) *mail.Reply
-	// Refused is called for each reply with a code of 400 or above. stage is the command
-	// in lower case, or one of connect, idle, message and other.
-	Refused func(c *Conn, stage string, code int, line string)
-	// Closed is called exactly once for each connection that Admit has accepted.
+	// Rejected is called for each 4xx or 5xx reply, except those returned by
+	// Admit and Identify. stage is the lowercase command verb or one of:
+	//
+	//   - "connect" for the greeting
+	//   - "idle" between commands
+	//   - "message" after a message's content
+	//   - "other" for an unknown command
+	Rejected func(c *Conn, stage string, code int, line string)
+	// Closed is called exactly once for each connection that Admit accepted.
 	Closed func(*Conn)
 }
 
-// Stages in Config.Refused at which the command contains an address.
+// Stages passed to [Config.Rejected] for commands that contain an address.
 const (
 	StageMail = "mail"
 	StageRcpt = "rcpt"
 )
 
 const (
-	lineMax   = 2048      // command line with CRLF; RFC 5321 requires 512 and more for extensions
-	bodyBuf   = 64 << 10  // buffer while a message is received
-	outMax    = 16 << 10  // buffered replies are sent if there are more bytes than this
-	outKept   = 4 << 10   // a larger buffer for replies is freed after they are sent
-	lingerMax = 256 << 10 // input that is read and dropped when the server closes a connection
+	maxLine           = 2048      // bytes per command line, with CRLF; RFC 5321 requires 512, plus more for extensions
+	largeBufferSize   = 64 << 10  // input buffer size while receiving a message
+	flushThreshold    = 16 << 10  // replies are flushed once more than this many bytes are buffered
+	maxRetainedOutput = 4 << 10   // a larger reply buffer is freed after flushing
+	maxLinger         = 256 << 10 // bytes of input to discard during a graceful close
 
-	lingerTime = time.Second     // for reading this input
-	closeTime  = 2 * time.Second // for sending the last replies
-	writeTime  = time.Minute     // until the client has read the replies
+	lingerTimeout = time.Second     // for discarding input during a graceful close
+	closeTimeout  = 2 * time.Second // for writing the final replies
+	writeTimeout  = time.Minute     // for writing all other replies
 )
 
-// tls returns the present TLS configuration, or nil if TLS is not available.
+// tls returns the current TLS configuration, or nil if TLS is unavailable.
 func (cfg *Config) tls() *tls.Config {
 	if cfg.TLS == nil {
 		return nil

@@ -13,98 +13,102 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Conn is the connection of a client as go-smtp sees it. go-smtp takes it for the network,
-// but Read returns only commands that this package has checked, and Write inspects each
-// reply. In this way everything that could lose or change mail is done here, and the
-// library needs no changes.
+// Conn is a client connection, presented to go-smtp as a [net.Conn]. Read
+// returns only commands that we've already checked, and Write inspects each
+// reply before it's sent. This lets us handle everything that could lose or
+// alter mail without patching go-smtp.
 //
-// All methods except startDraining and Revoke must be called by the goroutine that serves the
-// connection.
+// Only Revoke and startDraining are safe for concurrent use. All other methods
+// must be called from the goroutine that serves the connection.
 type Conn struct {
-	Owner any // for use by the owner of the listener
-	// Place is the right to be one of a limited number of open connections. Config.Admit sets
-	// it. It is nil if the number is not limited.
-	Place *limit.Place
-	// IsForwarded is set by XFORWARD: the client is a mail server, and has accepted the next message already. Forwarded has the
-	// attributes of that command, which may all be missing. The owner clears both after each transaction.
+	Owner any // per-connection data for the Config callbacks; unused by this package
+	// Slot is this connection's share of the server's connection limit. It's
+	// set by Config.Admit, and is nil if there is no limit.
+	Slot *limit.Slot
+	// IsForwarded is set by XFORWARD, which indicates that the client is a mail
+	// server that has already accepted the next message. Forwarded holds the
+	// command's attributes, all of which are optional. The caller must clear
+	// both fields after each transaction.
 	IsForwarded bool
 	Forwarded   mail.Forwarded
 
-	cfg      *Config
-	raw      net.Conn // the network
-	nc       net.Conn // raw, or TLS over it
-	tls      *tls.Conn
-	implicit bool // the connection begins with TLS
-	proxied  bool // the connection must begin with a PROXY header, which was not read yet
-	remote   net.Addr
-	local    net.Addr
-	refusal  *mail.Reply // replaces the greeting; may be nil
-	onClose  func()
-	closed   bool
+	cfg               *Config
+	raw               net.Conn // underlying network connection
+	nc                net.Conn // tls once the handshake is complete, otherwise raw
+	tls               *tls.Conn
+	implicitTLS       bool // TLS starts before the greeting
+	expectProxyHeader bool // a PROXY header is required and hasn't been read yet
+	remote            net.Addr
+	local             net.Addr
+	rejection         *mail.Reply // from Config.Identify; if non-nil, sent instead of the greeting
+	onClose           func()
+	closed            bool
 
-	mu      sync.Mutex
-	drain   bool // close the connection when no transaction is open
-	revoked bool // close the connection as soon as it waits for the client
-	phase   phase
+	// mu guards draining, revoked and phase.
+	mu       sync.Mutex
+	draining bool // close once no transaction is open
+	revoked  bool // close the next time we wait for the client
+	phase    phase
 
 	input
 	session
 	replies
 }
 
-// session is the state of the SMTP dialogue.
+// session holds a connection's SMTP protocol state.
 type session struct {
-	greeted       bool   // the greeting was sent
-	helloVerb     string // EHLO or HELO, if accepted since the connection or STARTTLS
+	greeted       bool   // the greeting, or a rejection in its place, has been queued
+	helloVerb     string // "EHLO" or "HELO" once accepted; cleared by STARTTLS
 	authenticated bool
-	inTransaction bool      // MAIL was accepted
-	txDeadline    time.Time // end of the time for the transaction
+	inTransaction bool      // MAIL has been accepted
+	txDeadline    time.Time // when the open transaction times out
 
-	verb           string // command to which the next reply belongs
-	text           string // its command line, as passed to go-smtp
-	pendingCommand string // command line that has ended a message by BDAT, and is handled next
-	maybeSecret    bool   // the client has sent AUTH, so an unknown command may be a password
-	errors         int    // rejected commands since the last accepted message
-	commands       int    // commands without progress since then
+	verb           string // command that the next reply is for
+	commandLine    string // full line for verb, as passed to go-smtp; may be logged
+	pendingCommand string // command that interrupted a BDAT message, to be handled next
+	maybeSecret    bool   // the client may have sent AUTH, so unknown commands could be passwords
+	errorCount     int    // rejected commands since the last accepted message
+	commandCount   int    // no-progress commands since the last accepted message
 
-	libraryInput []byte // input that go-smtp has not read yet
+	libraryInput []byte // data waiting to be read by go-smtp
 
-	inMessage bool // go-smtp has accepted DATA
-	msg       *Message
-	chunk     int64 // bytes of the chunk that BDAT has announced that were not read yet
-	last      bool  // it is the last chunk
+	inMessage      bool // go-smtp has accepted DATA
+	msg            *Message
+	chunkRemaining int64 // unread bytes in the current BDAT chunk
+	lastChunk      bool  // the current chunk is marked LAST
 }
 
-// Values of session.verb that are not commands of the client.
+// Pseudo-verbs stored in session.verb when a reply isn't for a known command.
 const (
-	verbConnect = "CONNECT" // the reply is the greeting
-	verbMessage = "MESSAGE" // the reply follows the content of a message
-	verbOther   = "OTHER"   // the command is unknown
+	verbConnect = "CONNECT" // the greeting
+	verbMessage = "MESSAGE" // the reply to a message's content
+	verbOther   = "OTHER"   // an unknown command
 )
 
-func newConn(nc net.Conn, cfg *Config, implicit bool) *Conn {
+func newConn(nc net.Conn, cfg *Config, implicitTLS bool) *Conn {
 	c := &Conn{
-		cfg:      cfg,
-		raw:      nc,
-		nc:       nc,
-		implicit: implicit,
-		remote:   nc.RemoteAddr(),
-		local:    nc.LocalAddr(),
-		phase:    connecting,
+		cfg:         cfg,
+		raw:         nc,
+		nc:          nc,
+		implicitTLS: implicitTLS,
+		remote:      nc.RemoteAddr(),
+		local:       nc.LocalAddr(),
+		phase:       connecting,
 	}
-	c.proxied = cfg.ProxyFrom(c.remote)
-	c.small = make([]byte, lineMax)
+	c.expectProxyHeader = cfg.ProxyFrom(c.remote)
+	c.small = make([]byte, maxLine)
 	c.buf = c.small
 	return c
 }
 
-// Read gives go-smtp a command line, or the dot that ends a message.
+// Read implements net.Conn. It supplies go-smtp with the next command line, or
+// with the dot that ends a message.
 func (c *Conn) Read(p []byte) (int, error) {
 	if len(c.libraryInput) == 0 {
 		if err := c.prepareInput(); errors.Is(err, os.ErrDeadlineExceeded) {
-			return 0, err // go-smtp replies 421 and closes the connection
+			return 0, err // makes go-smtp reply 421 and close the connection
 		} else if err != nil {
-			return 0, io.EOF // go-smtp would log other errors
+			return 0, io.EOF // go-smtp would log any other error
 		}
 	}
 	n := copy(p, c.libraryInput)
@@ -112,14 +116,14 @@ func (c *Conn) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// prepareInput waits for the next input for go-smtp, and stores it in libraryInput. After go-smtp has
-// accepted DATA, this is the dot that ends the message. Otherwise it is the next command, which
-// may come after the unread chunk of a rejected BDAT command.
+// prepareInput fills c.libraryInput with whatever go-smtp should read next.
+// That's the final dot if it has accepted DATA, and otherwise the next command.
+// Any unread part of a rejected BDAT chunk is skipped first.
 func (c *Conn) prepareInput() error {
-	if c.readErr == net.ErrClosed { // go-smtp still reads after Close
+	if c.readErr == net.ErrClosed { // go-smtp keeps reading after Close
 		return c.readErr
 	}
-	if err := c.prepare(); err != nil {
+	if err := c.ensureSetup(); err != nil {
 		return err
 	}
 	if c.inMessage {
@@ -135,7 +139,7 @@ func (c *Conn) prepareInput() error {
 	return c.nextCommand()
 }
 
-// TLS returns the state of the TLS connection, or nil if the client does not use TLS.
+// TLS returns the TLS connection state, or nil if the connection isn't encrypted.
 func (c *Conn) TLS() *tls.ConnectionState {
 	if c.tls == nil {
 		return nil
@@ -144,38 +148,40 @@ func (c *Conn) TLS() *tls.ConnectionState {
 	return &state
 }
 
-// Extended reports whether the client has used EHLO instead of HELO.
+// Extended reports whether the client introduced itself with EHLO rather than HELO.
 func (c *Conn) Extended() bool { return c.helloVerb == "EHLO" }
 
-// Command returns the present command line as it was passed to go-smtp. It is needed to
-// parse addresses, because go-smtp removes the quotes of a local part.
-func (c *Conn) Command() string { return c.text }
+// Command returns the current command line, as passed to go-smtp. Use it to
+// parse addresses, because go-smtp strips the quotes from a quoted local part.
+func (c *Conn) Command() string { return c.commandLine }
 
 // LocalAddr implements net.Conn.
 func (c *Conn) LocalAddr() net.Addr { return c.local }
 
-// RemoteAddr implements net.Conn. It returns the address of the client, even if the
-// client is behind a load balancer.
+// RemoteAddr implements net.Conn. Behind a load balancer, it returns the
+// client's real address once the PROXY header has been read.
 func (c *Conn) RemoteAddr() net.Addr { return c.remote }
 
-// SetDeadline implements net.Conn. It does nothing, because Timeouts apply instead:
-// go-smtp sets a deadline for a command, which would then limit the whole message.
+// SetDeadline implements net.Conn, but does nothing. We use Config.Timeouts
+// instead, because the deadline that go-smtp sets for a command would also
+// apply to the whole message that follows.
 func (c *Conn) SetDeadline(time.Time) error { return nil }
 
-// SetReadDeadline implements net.Conn. See SetDeadline.
+// SetReadDeadline implements net.Conn, but does nothing. See [Conn.SetDeadline].
 func (c *Conn) SetReadDeadline(time.Time) error { return nil }
 
-// SetWriteDeadline implements net.Conn. See SetDeadline.
+// SetWriteDeadline implements net.Conn, but does nothing. See [Conn.SetDeadline].
 func (c *Conn) SetWriteDeadline(time.Time) error { return nil }
 
-// Close sends the outstanding replies and closes the connection. Only go-smtp calls it.
-// Other goroutines must end Config.Closing.
+// Close flushes any buffered replies, closes the connection and calls
+// Config.Closed. Further calls do nothing. It isn't safe for concurrent use, so
+// other goroutines must cancel Config.Closing instead.
 func (c *Conn) Close() error {
 	if c.closed {
 		return nil
 	}
 	c.closed = true
-	_ = c.flush(closeTime) // the client may have disconnected
+	_ = c.flush(closeTimeout) // the client may have disconnected
 	c.freeLargeBuffer(true)
 	c.readErr = net.ErrClosed
 	err := c.nc.Close()
@@ -185,18 +191,20 @@ func (c *Conn) Close() error {
 	return err
 }
 
-// startDraining closes the connection with the reply 421 as soon as no transaction is open. An
-// idle connection is closed at once. Any goroutine can call it.
+// startDraining arranges for the connection to be closed with a 421 reply as
+// soon as no transaction is open, which is immediately if it's idle. It's safe
+// to call from any goroutine.
 func (c *Conn) startDraining() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.drain = true
+	c.draining = true
 	c.interruptRead()
 }
 
-// Revoke closes the connection because the server is full and has given its Place to a new
-// client. If the client is waiting for a reply, the connection is closed after that reply. So
-// a client that has sent a complete message always gets the result. Any goroutine can call it.
+// Revoke evicts the connection after a full server has given its Slot to a new
+// client. It only takes effect while we're waiting for input, so a client that
+// has sent a complete message always gets the result first. It doesn't block,
+// and is safe to call from any goroutine.
 func (c *Conn) Revoke() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

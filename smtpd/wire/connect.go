@@ -14,29 +14,32 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// This file handles the start of a connection. It finds the real address of a client behind
-// a load balancer, and detects clients that send without waiting for the server. Such
-// clients are usually spam programs, or try to smuggle commands.
+// This file handles the start of a connection. It obtains the real address of a
+// client behind a load balancer, and detects early talkers: clients that send
+// without waiting for their turn. These are usually spambots or attempts to
+// smuggle commands.
 
-// prepare does everything that comes before the greeting: it reads the PROXY header, and
-// performs the handshake of implicit TLS. It runs in the goroutine of the connection, so
-// that a slow client does not delay others.
-func (c *Conn) prepare() error {
-	if c.proxied {
+// ensureSetup completes any steps that are still required before the greeting:
+// reading the PROXY header and performing the implicit TLS handshake. It's
+// called from Read and Write rather than Accept, so that a slow client can't
+// hold up others.
+func (c *Conn) ensureSetup() error {
+	if c.expectProxyHeader {
 		if c.readErr != nil {
 			return c.readErr
 		}
-		if err := c.readProxy(); err != nil {
+		if err := c.handleProxyHeader(); err != nil {
 			return err
 		}
 	}
 	return c.startImplicitTLS()
 }
 
-// readProxy reads the PROXY header to get the address of the client. If the header is
-// missing or invalid, the connection is closed without a reply.
-func (c *Conn) readProxy() error {
-	_ = c.startWaiting(time.Now().Add(c.cfg.Timeouts.Proxy), connecting) // stopWaiting returns the error again
+// handleProxyHeader reads the PROXY header, updates the connection's addresses
+// and calls Config.Identify. If the header is missing or invalid, it closes the
+// connection without a reply.
+func (c *Conn) handleProxyHeader() error {
+	_ = c.startWaiting(time.Now().Add(c.cfg.Timeouts.Proxy), connecting) // stopWaiting reports the same error
 	h, err := readProxyHeader(c.raw)
 	revoked := c.stopWaiting() != nil
 	if err != nil || revoked {
@@ -48,51 +51,54 @@ func (c *Conn) readProxy() error {
 		return c.readErr
 	}
 
-	c.proxied = false
+	c.expectProxyHeader = false
 	switch {
-	case h.local: // the load balancer itself is the client, so the addresses are right
+	case h.local: // the load balancer's own connection, so keep the socket's addresses
 	case h.client.IsValid():
 		c.remote, c.local = net.TCPAddrFromAddrPort(h.client), net.TCPAddrFromAddrPort(h.server)
 	default:
 		c.remote = unknownAddr{}
 	}
 
-	c.refusal = c.cfg.Identify(c)
+	c.rejection = c.cfg.Identify(c)
 	return nil
 }
 
-// unknownAddr is the address of a client that the load balancer does not know. It is in
-// no network, so it gives no rights.
+// unknownAddr stands in for a client address that the load balancer didn't
+// provide. It doesn't match any network, so it grants no permissions.
 type unknownAddr struct{}
 
 func (unknownAddr) Network() string { return "unknown" }
 func (unknownAddr) String() string  { return "unknown" }
 
-// proxyVerb begins a PROXY header of version 1.
+// proxyVerb is the first word of a version 1 PROXY header.
 const proxyVerb = "PROXY"
 
-// refuseEarlyTalker returns the reply for a client that has sent something before the greeting, or nil. A proxy that
-// is missing in the configuration gets a temporary reply, so that its clients keep their mail.
-func (c *Conn) refuseEarlyTalker() *mail.Reply {
-	switch input := c.findEarlyInput(); {
+// checkEarlyTalker returns the rejection for a client that sent data before the
+// greeting, or nil if there is none. If the data is a PROXY header, the sender
+// is a proxy that hasn't been configured. It gets a 4xx reply so that its
+// clients will retry instead of bouncing their mail.
+func (c *Conn) checkEarlyTalker() *mail.Reply {
+	switch input := c.detectEarlyInput(); {
 	case len(input) == 0:
 		return nil
-	case beginsProxyHeader(input):
+	case hasProxyPrefix(input):
 		return reply.ProxyUnlisted.Reply()
 	}
 	return reply.EarlyTalker.Reply()
 }
 
-// beginsProxyHeader reports whether the first bytes of a connection are those of a PROXY header of either version.
-func beginsProxyHeader(input []byte) bool {
+// hasProxyPrefix reports whether input starts like a version 1 or 2 PROXY header.
+func hasProxyPrefix(input []byte) bool {
 	return bytes.HasPrefix(input, []byte(proxyVerb)) || bytes.HasPrefix(input, []byte(proxySignature[:len(proxyVerb)]))
 }
 
-// findEarlyInput returns the beginning of what the client has sent before the greeting. With
-// GreetDelay, it waits for that time. Otherwise it only checks whether the kernel has unread
-// input, and only on a connection without TLS. The input is not lost: it is read as commands.
-func (c *Conn) findEarlyInput() []byte {
-	if c.cfg.EarlyTalkers {
+// detectEarlyInput returns the first bytes that the client sent before the
+// greeting, without consuming them. It waits up to Config.GreetDelay for input.
+// If there's no delay, it only peeks at the socket's receive buffer, and skips
+// the check entirely for TLS connections.
+func (c *Conn) detectEarlyInput() []byte {
+	if c.cfg.AllowEarlyTalkers {
 		return nil
 	}
 
@@ -105,18 +111,19 @@ func (c *Conn) findEarlyInput() []byte {
 	}
 
 	if c.startWaiting(time.Now().Add(delay), idle) != nil {
-		return nil // the client gets another negative reply instead
+		return nil // drained or revoked; the next read will reject the client
 	}
 	n, err := c.nc.Read(c.buf[c.w:])
 	c.stopWaiting()
 	c.w += n
 	if n == 0 && !errors.Is(err, os.ErrDeadlineExceeded) {
-		c.readErr = err // the client has disconnected
+		c.readErr = err // the client disconnected
 	}
 	return c.buf[c.w-n : c.w]
 }
 
-// peekInput returns the first bytes that the kernel has of the connection. They stay unread.
+// peekInput returns enough of the socket's pending input to recognize a PROXY
+// header, without blocking or consuming it.
 func peekInput(nc net.Conn) []byte {
 	sc, ok := nc.(syscall.Conn)
 	if !ok {
@@ -128,18 +135,19 @@ func peekInput(nc net.Conn) []byte {
 	}
 	var b [len(proxyVerb)]byte
 	var n int
-	_ = rc.Read(func(fd uintptr) bool { // if it fails, the next read fails, too
+	_ = rc.Read(func(fd uintptr) bool { // any error will recur on the next read
 		n, _, _ = unix.Recvfrom(int(fd), b[:], unix.MSG_PEEK|unix.MSG_DONTWAIT)
 		return true
 	})
 	return b[:max(n, 0)]
 }
 
-// checkSynchronized returns false, and closes the connection, if the client has sent
-// something after EHLO or HELO without waiting for the reply. It may pipeline only after
-// that reply has offered it (RFC 2920 §3.1).
+// checkSynchronized reports whether the client may continue after EHLO or HELO.
+// Pipelining isn't allowed until our reply has offered it (RFC 2920 §3.1), so
+// if more input has already arrived, we hang up unless Config.AllowEarlyTalkers
+// is set.
 func (c *Conn) checkSynchronized() bool {
-	if c.cfg.EarlyTalkers || len(c.unread()) == 0 {
+	if c.cfg.AllowEarlyTalkers || len(c.unread()) == 0 {
 		return true
 	}
 	c.hangUp(reply.Unsynchronized.Reply())

@@ -1,12 +1,20 @@
-// Package wire stands between the network and an unmodified go-smtp server. It handles
-// TLS, the framing of commands, AUTH, BDAT, the content of messages and all timeouts.
-// go-smtp only gets command lines in clear text, one at a time. Of a message, it gets
-// only the final dot.
+// Package wire is the layer between the network and an unmodified go-smtp
+// server. It handles the parts of SMTP that could lose or alter mail: TLS,
+// command framing, BDAT, message content and timeouts. It also implements AUTH,
+// XFORWARD and the PROXY protocol. go-smtp sees only plaintext command lines,
+// one at a time, and nothing of a message but its final dot.
 //
-// go-smtp does not know BDAT: it gets a DATA command instead, and this package reads the
-// chunks. So a single goroutine handles a connection, including its messages. All fields
-// of a Conn belong to this goroutine, except those that are protected by mu.
+// To use the package, fill in a [Config] and have go-smtp serve the [Listener]
+// returned by [Config.Listen]. Each connection is wrapped in a [Conn]. When
+// go-smtp calls Session.Data, call [Conn.Begin] and read the content from the
+// returned [Message]. Policy, such as permissions and address checks, is left
+// to the caller and the callbacks in Config, as is queuing.
 //
-// The package decides neither on addresses nor on rights, and knows no queue. Its owner
-// does that with the functions in Config.
+// Each connection, including its messages, is handled by a single goroutine,
+// which owns all of the Conn's fields except those guarded by mu. This also
+// holds for BDAT: go-smtp is given a DATA command in its place, and we read the
+// chunks ourselves.
+//
+// To follow the code, start with [Conn.Read] for commands, [Conn.Write] for
+// replies and [Message.Next] for content.
 package wire

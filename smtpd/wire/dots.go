@@ -2,38 +2,40 @@ package wire
 
 import "bytes"
 
-// dots finds the end of a message sent by DATA, and removes the dots that the client has
-// added for transparency (RFC 5321 §4.5.2).
+// dotDecoder removes dot-stuffing from a DATA message and detects where it ends
+// (RFC 5321 §4.5.2). The zero value is ready for the start of a message.
 //
-// Only CRLF "." CRLF ends a message. But clients that send a bare LF also add a dot after it,
-// so the first of two dots is removed there, too.
-type dots struct {
-	midLine     bool // the next byte does not begin a line
-	afterBareLF bool // the line before the next byte ended in an LF without CR
+// Only CRLF "." CRLF ends a message. However, clients that end lines with a
+// bare LF also stuff the dots that follow, so we remove the first of two dots
+// there too.
+type dotDecoder struct {
+	midLine     bool // the next byte isn't at the start of a line
+	afterBareLF bool // the next byte follows a bare LF
 }
 
 var (
-	crlf    = []byte("\r\n")
-	lfDot   = []byte("\n.")
-	endLine = []byte(".\r\n") // ends the message if it follows CRLF
+	crlf      = []byte("\r\n")
+	lfDot     = []byte("\n.")
+	endOfData = []byte(".\r\n") // ends the message when preceded by CRLF
 )
 
-// step reads p, the unread input, up to the next line that begins with a dot. It returns the
-// text without a copy, the number of bytes that it has read, and whether this was the end of
-// the message. If used is 0, it needs more input. A text never ends between CR and LF.
-func (d *dots) step(p []byte) (text []byte, used int, end bool) {
+// step decodes p up to the next line that starts with a dot. It returns the
+// decoded text as a subslice of p, the number of bytes consumed, and whether
+// the message has ended. If used is 0, more input is needed. text never ends in
+// the middle of a CRLF pair.
+func (d *dotDecoder) step(p []byte) (text []byte, used int, end bool) {
 	start := 0
 	startsWithDot := !d.midLine && len(p) > 0 && p[0] == '.'
 	if startsWithDot {
 		mayBecomeEnd := !d.afterBareLF && string(p) == ".\r"
 		switch {
-		case !d.afterBareLF && bytes.HasPrefix(p, endLine):
-			return nil, len(endLine), true
-		case len(p) == 1 || mayBecomeEnd: // the next byte decides what the dot means
+		case !d.afterBareLF && bytes.HasPrefix(p, endOfData):
+			return nil, len(endOfData), true
+		case len(p) == 1 || mayBecomeEnd: // can't interpret the dot without the next byte
 			return nil, 0, false
 		}
 		if !d.afterBareLF || p[1] == '.' {
-			start = 1 // the client has added this dot
+			start = 1 // skip the stuffed dot
 		}
 	}
 
@@ -41,7 +43,7 @@ func (d *dots) step(p []byte) (text []byte, used int, end bool) {
 	if i := bytes.Index(p[start:], lfDot); i >= 0 {
 		stop = start + i + 1
 	} else if stop > start && p[stop-1] == '\r' {
-		stop-- // an LF may follow
+		stop-- // hold back the CR in case LF follows
 	}
 	if stop == start {
 		return nil, 0, false

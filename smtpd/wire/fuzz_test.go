@@ -18,8 +18,8 @@ import (
 	"github.com/emersion/go-sasl"
 )
 
-// chopped is a connection whose input arrives in pieces of the given size. After the
-// input, it returns io.EOF.
+// chopped is a fake connection that returns at most step bytes per read, then
+// io.EOF once its input is exhausted.
 type chopped struct {
 	net.Conn
 	in   []byte
@@ -45,16 +45,16 @@ func (c *chopped) SetWriteDeadline(time.Time) error { return nil }
 func chop(in []byte, step int, cfg Config) (*Conn, *chopped) {
 	ch := &chopped{in: in, step: max(step, 1)}
 	cfg.Timeouts = Timeouts{Command: 5 * time.Minute, Block: 3 * time.Minute, Message: time.Hour}
-	cfg.RateMin = cmp.Or(cfg.RateMin, 100)
-	cfg.ErrorsMax = cmp.Or(cfg.ErrorsMax, 50)
-	cfg.CommandsMax = cmp.Or(cfg.CommandsMax, 100)
+	cfg.MinRate = cmp.Or(cfg.MinRate, 100)
+	cfg.MaxErrors = cmp.Or(cfg.MaxErrors, 50)
+	cfg.MaxCommands = cmp.Or(cfg.MaxCommands, 100)
 	cfg.MayForward = func(net.Addr) bool { return false }
 	cfg.ProxyFrom = func(net.Addr) bool { return false }
-	if cfg.Refused == nil {
-		cfg.Refused = func(*Conn, string, int, string) {}
+	if cfg.Rejected == nil {
+		cfg.Rejected = func(*Conn, string, int, string) {}
 	}
-	if cfg.SizeMax == nil {
-		cfg.SizeMax = func() int64 { return 0 }
+	if cfg.MaxSize == nil {
+		cfg.MaxSize = func() int64 { return 0 }
 	}
 	c := newConn(ch, &cfg, false)
 	c.greeted, c.helloVerb = true, "EHLO"
@@ -72,7 +72,7 @@ func readAll(m *Message) (string, error) {
 	}
 }
 
-// refData is a simple reference implementation of DATA. It reads lines that end in CRLF.
+// refData is a simple reference implementation of DATA. Only CRLF terminates a line.
 func refData(in string) (text, rest string, ok bool) {
 	for {
 		line, rest, found := strings.Cut(in, "\r\n")
@@ -117,7 +117,7 @@ func FuzzData(f *testing.F) {
 		}
 		want, rest, whole := refData(string(in))
 		c, ch := chop(in, step, Config{})
-		c.verb, c.inMessage, c.goAhead = "DATA", true, []byte("354 go\r\n")
+		c.verb, c.inMessage, c.pending354 = "DATA", true, []byte("354 go\r\n")
 		m := c.Begin()
 		got, err := readAll(m)
 		clean := refClean(want)
@@ -136,8 +136,8 @@ func FuzzData(f *testing.F) {
 	})
 }
 
-// refChunks is a simple reference implementation of BDAT. in begins after the first
-// command line.
+// refChunks is a simple reference implementation of BDAT. in is the input that
+// follows the first command line.
 func refChunks(in string, size int64, last bool) (text string, whole bool) {
 	for {
 		if int64(len(in)) < size {
@@ -150,7 +150,7 @@ func refChunks(in string, size int64, last bool) (text string, whole bool) {
 		for {
 			line, rest, found := strings.Cut(in, "\n")
 			line, crlf := strings.CutSuffix(line, "\r")
-			if !found || !crlf || strings.ContainsAny(line, "\r\x00") || len(line)+2 > lineMax {
+			if !found || !crlf || strings.ContainsAny(line, "\r\x00") || len(line)+2 > maxLine {
 				return "", false
 			}
 			in = rest
@@ -185,8 +185,8 @@ func FuzzChunks(f *testing.F) {
 			return
 		}
 		want, whole := refChunks(string(in), int64(size), last)
-		c, _ := chop(in, step, Config{CommandsMax: -1, ErrorsMax: -1})
-		c.verb, c.inMessage, c.chunk, c.last = "BDAT", true, int64(size), last
+		c, _ := chop(in, step, Config{MaxCommands: -1, MaxErrors: -1})
+		c.verb, c.inMessage, c.chunkRemaining, c.lastChunk = "BDAT", true, int64(size), last
 		got, err := readAll(c.Begin())
 		if whole != (err == io.EOF) || whole && got != refClean(want) {
 			t.Fatalf("%q: got %q %v, want %q %v", in, got, err, refClean(want), whole)
@@ -194,8 +194,8 @@ func FuzzChunks(f *testing.F) {
 	})
 }
 
-// refCommands is a simple reference implementation of the framing of commands. It returns
-// the lines that go-smtp must get.
+// refCommands is a simple reference implementation of command framing. It
+// returns the lines that go-smtp should receive.
 func refCommands(in string) (lines []string) {
 	for {
 		line, rest, found := strings.Cut(in, "\n")
@@ -203,7 +203,7 @@ func refCommands(in string) (lines []string) {
 			return lines
 		}
 		in = rest
-		if len(line)+1 > lineMax {
+		if len(line)+1 > maxLine {
 			continue
 		}
 		line, crlf := strings.CutSuffix(line, "\r")
@@ -240,7 +240,7 @@ func FuzzCommands(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, in []byte, step int) {
 		want := refCommands(string(in))
-		c, _ := chop(in, step, Config{ErrorsMax: -1, CommandsMax: -1, EarlyTalkers: true})
+		c, _ := chop(in, step, Config{MaxErrors: -1, MaxCommands: -1, AllowEarlyTalkers: true})
 		var got []string
 		buf := make([]byte, 4096)
 		for {
@@ -264,13 +264,14 @@ func FuzzCommands(f *testing.F) {
 	})
 }
 
-// steps is a mechanism that needs the given number of responses, and records them.
-type steps struct {
+// fakeMechanism is a SASL mechanism that requires a fixed number of responses
+// and records them.
+type fakeMechanism struct {
 	left int
 	got  *[]string
 }
 
-func (x *steps) Next(response []byte) ([]byte, bool, error) {
+func (x *fakeMechanism) Next(response []byte) ([]byte, bool, error) {
 	if response == nil {
 		return []byte("?"), false, nil
 	}
@@ -283,14 +284,15 @@ func (x *steps) Next(response []byte) ([]byte, bool, error) {
 
 var responsesNeeded = map[string]int{"PLAIN": 1, "LOGIN": 2}
 
-// refAuth is a simple reference implementation of AUTH. It returns the responses that
-// mechanisms must get, and the lines that go-smtp must get.
+// refAuth is a simple reference implementation of AUTH. It returns the
+// responses that the mechanisms should receive and the lines that go-smtp
+// should receive.
 func refAuth(in string) (responses, lines []string) {
 	line := func() (text string, whole, ok bool) {
 		raw, rest, found := strings.Cut(in, "\n")
 		in = rest
 		text, crlf := strings.CutSuffix(raw, "\r")
-		long := len(raw)+1 > lineMax
+		long := len(raw)+1 > maxLine
 		return strings.TrimRight(text, " \t"), !long, found && (long || crlf && !strings.ContainsAny(text, "\r\x00"))
 	}
 	for done := false; ; {
@@ -343,9 +345,9 @@ func FuzzAuth(f *testing.F) {
 			}
 		}
 		var responses, lines []string
-		c, _ := chop(in, step, Config{ErrorsMax: -1, CommandsMax: -1, Mechanisms: []string{"PLAIN", "LOGIN"},
-			Auth: func(_ *Conn, name string) sasl.Server { return &steps{responsesNeeded[name], &responses} },
-			Refused: func(c *Conn, stage string, _ int, _ string) {
+		c, _ := chop(in, step, Config{MaxErrors: -1, MaxCommands: -1, Mechanisms: []string{"PLAIN", "LOGIN"},
+			Auth: func(_ *Conn, name string) sasl.Server { return &fakeMechanism{responsesNeeded[name], &responses} },
+			Rejected: func(c *Conn, stage string, _ int, _ string) {
 				if !slices.Contains([]string{"", "AUTH", "AUTH PLAIN", "AUTH LOGIN"}, c.Command()) &&
 					(stage == "auth" || strings.Contains(strings.ToUpper(c.Command()), "AUTH")) {
 					t.Fatalf("%q: the log has the command %q", in, c.Command())

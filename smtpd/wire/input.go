@@ -11,51 +11,52 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// This file reads the commands and messages of a client from the network. Every wait has a
-// deadline, so that a slow client cannot keep a connection for ever. Two events can end a wait
-// early: Config.Draining, when the server stops, and Revoke, when the server is full and gives the
-// connection's place (its share of the connection limit) to a new client.
+// This file implements buffered, interruptible reads from the client. Every
+// read has a deadline, so a slow client can't hold a connection forever. A read
+// can also be interrupted by Config.Draining during shutdown, or by Conn.Revoke
+// when a full server evicts the connection.
 
-// input buffers data from the network. An idle connection has only 2 KiB for commands, so
-// that thousands of connections are cheap. While a message is received, it uses a buffer of
-// 64 KiB from a pool.
+// input is a connection's read buffer. Commands use a 2 KiB buffer, which keeps
+// thousands of idle connections cheap. While receiving a message, we switch to
+// a pooled 64 KiB buffer.
 type input struct {
-	buf     []byte  // small or *big
+	buf     []byte  // current buffer: small or *large
 	r, w    int     // buf[r:w] is unread
 	small   []byte  // for commands
-	big     *[]byte // from bodyPool; nil while it is not in use
-	readErr error   // error of the network; further reads return it again
+	large   *[]byte // from largeBufferPool, or nil when not in use
+	readErr error   // sticky network error, returned by all later reads
 }
 
-var bodyPool = sync.Pool{New: func() any { b := make([]byte, bodyBuf); return &b }}
+var largeBufferPool = sync.Pool{New: func() any { b := make([]byte, largeBufferSize); return &b }}
 
 func (in *input) unread() []byte { return in.buf[in.r:in.w] }
 
 func (in *input) useLargeBuffer() {
-	if in.big != nil {
+	if in.large != nil {
 		return
 	}
-	in.big = bodyPool.Get().(*[]byte)
-	in.w = copy(*in.big, in.unread())
-	in.r, in.buf = 0, *in.big
+	in.large = largeBufferPool.Get().(*[]byte)
+	in.w = copy(*in.large, in.unread())
+	in.r, in.buf = 0, *in.large
 }
 
-// freeLargeBuffer returns to the small buffer if the unread data fits into it. If
-// forget is true, it does so in any case, and unread data can be lost.
-func (in *input) freeLargeBuffer(forget bool) {
+// freeLargeBuffer switches back to the small buffer if the unread data fits. If
+// force is set, it switches regardless, discarding whatever doesn't fit.
+func (in *input) freeLargeBuffer(force bool) {
 	fits := in.w-in.r < len(in.small)
-	if in.big == nil || !fits && !forget {
+	if in.large == nil || !fits && !force {
 		return
 	}
 	n := copy(in.small, in.unread())
-	bodyPool.Put(in.big)
-	in.big = nil
+	largeBufferPool.Put(in.large)
+	in.large = nil
 	in.buf = in.small
 	in.r, in.w = 0, n
 }
 
-// makeRoom makes space after the unread data.
-func (in *input) makeRoom() {
+// compact reclaims the space before the unread data if the buffer is empty or
+// has been filled to the end.
+func (in *input) compact() {
 	if in.r == in.w {
 		in.r, in.w = 0, 0
 	} else if in.w == len(in.buf) {
@@ -64,37 +65,38 @@ func (in *input) makeRoom() {
 	}
 }
 
-// phase says what the connection is waiting for, and thereby what can interrupt it.
+// phase indicates what a connection is waiting for, which determines what can
+// interrupt it.
 type phase int
 
 const (
-	serving     phase = iota // for nothing
-	receiving                // for a part of a message; Revoke interrupts it
-	connecting               // for a PROXY header or a TLS handshake; Revoke interrupts it
-	transaction              // for a command within a transaction; Revoke interrupts it
-	idle                     // for a command outside a transaction; Revoke and draining interrupt it
+	serving     phase = iota // not waiting for the client; can't be interrupted
+	receiving                // more of a message; interrupted by Revoke
+	connecting               // a PROXY header or TLS handshake; interrupted by Revoke
+	transaction              // a command within a transaction; interrupted by Revoke
+	idle                     // a command outside a transaction; interrupted by Revoke or draining
 )
 
-// Errors of an interrupted read. They are the replies that the client gets.
+// Errors returned by an interrupted read. Each is a *mail.Reply to send to the client.
 var (
 	errDrained error = reply.Stopping.Reply()
-	errRevoked error = reply.Replaced.Reply()
+	errRevoked error = reply.Evicted.Reply()
 )
 
-// fill sends outstanding replies, and reads once from the network. If the read is
-// interrupted, it returns errDrained or errRevoked.
+// fill flushes any buffered replies, then reads once from the network into the
+// input buffer. It returns errDrained or errRevoked if the read is interrupted.
 func (c *Conn) fill(deadline time.Time, waitingFor phase) error {
 	if c.readErr != nil {
 		return c.readErr
 	}
 
-	c.updatePlace(waitingFor) // first, so that the place is up to date when the client gets a reply
-	if err := c.flush(writeTime); err != nil {
+	c.updateSlot(waitingFor) // before flushing, so the slot is up to date by the time the client sees a reply
+	if err := c.flush(writeTimeout); err != nil {
 		c.readErr = err
 		return err
 	}
 
-	c.makeRoom()
+	c.compact()
 	if err := c.startWaiting(deadline, waitingFor); err != nil {
 		c.stopWaiting()
 		return err
@@ -105,7 +107,7 @@ func (c *Conn) fill(deadline time.Time, waitingFor phase) error {
 
 	switch {
 	case n > 0:
-		return nil // the next read returns the error again
+		return nil // any error will recur on the next read
 	case interrupted != nil && errors.Is(err, os.ErrDeadlineExceeded):
 		return interrupted
 	case err == nil:
@@ -115,20 +117,21 @@ func (c *Conn) fill(deadline time.Time, waitingFor phase) error {
 	return err
 }
 
-// updatePlace tells the connection limit what the connection waits for. The limit uses this
-// to choose the connection that it closes when the server is full.
-func (c *Conn) updatePlace(waitingFor phase) {
+// updateSlot reports what we're waiting for to the connection limiter, which
+// uses it to choose a connection to evict when the server is full.
+func (c *Conn) updateSlot(waitingFor phase) {
 	if waitingFor == receiving {
-		c.Place.SetReceiving()
+		c.Slot.SetReceiving()
 	} else {
-		c.Place.SetServing(false)
+		c.Slot.SetServing(false)
 	}
 }
 
-// startWaiting is called before a read. It returns an error if the connection must be
-// closed because of draining or Revoke.
+// startWaiting sets the deadline and phase for an upcoming read, making it
+// interruptible. It returns errDrained or errRevoked if the read would be
+// interrupted immediately.
 func (c *Conn) startWaiting(deadline time.Time, waitingFor phase) error {
-	c.updatePlace(waitingFor)
+	c.updateSlot(waitingFor)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.phase = waitingFor
@@ -137,10 +140,10 @@ func (c *Conn) startWaiting(deadline time.Time, waitingFor phase) error {
 	return c.interruption()
 }
 
-// stopWaiting is called after a read. It returns an error if draining or Revoke has interrupted
-// it.
+// stopWaiting returns the connection to the serving phase after a read. It
+// returns errDrained or errRevoked if either applied to the read.
 func (c *Conn) stopWaiting() error {
-	c.Place.SetServing(true)
+	c.Slot.SetServing(true)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	err := c.interruption()
@@ -148,10 +151,11 @@ func (c *Conn) stopWaiting() error {
 	return err
 }
 
-// interruption returns why the connection must be closed now, or nil. The caller holds mu.
+// interruption returns errDrained or errRevoked if the current phase should be
+// interrupted, and nil otherwise. c.mu must be held.
 func (c *Conn) interruption() error {
 	switch {
-	case c.phase == idle && c.drain:
+	case c.phase == idle && c.draining:
 		return errDrained
 	case c.phase != serving && c.revoked:
 		return errRevoked
@@ -159,32 +163,34 @@ func (c *Conn) interruption() error {
 	return nil
 }
 
-// interruptRead ends a read that may be interrupted. The caller holds mu.
+// interruptRead aborts the current or upcoming read if it should be
+// interrupted. c.mu must be held.
 func (c *Conn) interruptRead() {
 	if c.interruption() != nil {
-		c.raw.SetReadDeadline(time.Unix(1, 0)) // a deadline in the past ends the read at once
+		c.raw.SetReadDeadline(time.Unix(1, 0)) // a deadline in the past unblocks the read
 	}
 }
 
-var errLong = errors.New("line too long")
+var errLineTooLong = errors.New("line too long")
 
-// readLine returns a line with its LF. The line is valid until the next fill. It drops a
-// line that is too long, and returns errLong.
+// readLine returns the next line, including its LF. The result is only valid
+// until the next call to fill. A line longer than maxLine is discarded, and
+// errLineTooLong is returned.
 func (c *Conn) readLine(deadline time.Time, waitingFor phase) ([]byte, error) {
-	seen := 0 // unread bytes that are known to contain no LF
+	seen := 0 // number of unread bytes already searched for LF
 	long := false
 	for {
 		if i := bytes.IndexByte(c.unread()[seen:], '\n'); i >= 0 {
 			line := c.buf[c.r : c.r+seen+i+1]
 			c.r += len(line)
-			if long || len(line) > lineMax {
-				return nil, errLong
+			if long || len(line) > maxLine {
+				return nil, errLineTooLong
 			}
 			return line, nil
 		}
 
 		seen = c.w - c.r
-		if seen >= lineMax {
+		if seen >= maxLine {
 			long, seen = true, 0
 			c.r = c.w
 		}
@@ -195,42 +201,46 @@ func (c *Conn) readLine(deadline time.Time, waitingFor phase) ([]byte, error) {
 	}
 }
 
-// pace measures how fast a client sends a message. Only the time in which the server
-// waits for the client counts, because the client is not responsible for slow disks or
-// members.
+// pace tracks a message's transfer rate in order to enforce Config.MinRate.
+// Only time spent waiting for the client counts, so it isn't penalized for our
+// slow disks or replication.
 type pace struct {
-	end    time.Time     // deadline for the whole message
-	waited time.Duration // time spent waiting for the client
-	bytes  int64         // received in this time
+	deadline time.Time     // deadline for the whole message
+	waited   time.Duration // total time spent waiting for the client
+	bytes    int64         // total bytes received
 }
 
-func (c *Conn) newPace() pace { return pace{end: c.deadlineIn(c.cfg.Timeouts.Message)} }
+func (c *Conn) newPace() pace { return pace{deadline: c.deadlineIn(c.cfg.Timeouts.Message)} }
 
-// fillMessage is like fill, but for the content of a message. It applies the limits of
-// time, and returns ErrSlow, ErrLost or errRevoked.
+// fillMessage is like fill, but for message content. It enforces
+// Timeouts.Block, Config.MinRate and the message deadline, and fails with
+// ErrSlow, ErrLost or errRevoked.
 func (c *Conn) fillMessage(p *pace, waitingFor phase) error {
 	start := time.Now()
 	deadline := start.Add(c.cfg.Timeouts.Block)
-	if rate := c.cfg.RateMin; rate > 0 {
-		// The client starts with a credit of Timeouts.Block, and earns a second for each rate bytes.
-		due := c.cfg.Timeouts.Block + time.Duration(p.bytes/rate)*time.Second - p.waited
-		deadline = earlier(deadline, start.Add(due))
+	if rate := c.cfg.MinRate; rate > 0 {
+		// The client starts with Timeouts.Block of credit, and earns another
+		// second for every rate bytes it sends.
+		credit := c.cfg.Timeouts.Block + time.Duration(p.bytes/rate)*time.Second - p.waited
+		deadline = earlier(deadline, start.Add(credit))
 	}
 	before := c.w - c.r
-	err := c.fill(earlier(deadline, p.end), waitingFor)
+	err := c.fill(earlier(deadline, p.deadline), waitingFor)
 	n := c.w - c.r - before
 	if waitingFor == receiving {
-		c.Place.RecordInput(n)
+		c.Slot.RecordInput(n)
 	}
 	p.waited += time.Since(start)
 	p.bytes += int64(n)
 	return messageReadError(err)
 }
 
-// messageReadError converts the error of a read inside a message. io.EOF must not get
-// through, because it would mean that the message is complete. The client can close the
-// connection in an orderly way before the end of the message, even with close_notify in
-// TLS.
+// messageReadError maps a read error in the middle of a message to ErrSlow or
+// ErrLost. nil and errRevoked are returned unchanged.
+//
+// io.EOF must never get through, because callers take it to mean that the
+// message is complete. A client can close the connection cleanly, even with a
+// TLS close_notify, before it has sent the whole message.
 func messageReadError(err error) error {
 	switch {
 	case err == nil || err == errRevoked:

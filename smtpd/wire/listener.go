@@ -8,21 +8,23 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Listener is the net.Listener that go-smtp gets. It wraps each connection in a *Conn, and
-// rejects connections that exceed a limit before go-smtp starts a goroutine for them.
+// Listener is a [net.Listener] for go-smtp that wraps each connection in a
+// [Conn]. Connections that exceed a limit are rejected in Accept, before
+// go-smtp starts a goroutine for them.
 type Listener struct {
 	net.Listener
-	cfg      *Config
-	implicit bool // connections begin with TLS
+	cfg         *Config
+	implicitTLS bool
 }
 
-// Listen returns a Listener for the connections of l. If implicit is true, they begin
-// with TLS.
-func (cfg Config) Listen(l net.Listener, implicit bool) *Listener {
-	return &Listener{Listener: l, cfg: &cfg, implicit: implicit}
+// Listen returns a Listener that wraps l and applies cfg to its connections. If
+// implicitTLS is set, connections start with a TLS handshake, as on port 465.
+func (cfg Config) Listen(l net.Listener, implicitTLS bool) *Listener {
+	return &Listener{Listener: l, cfg: &cfg, implicitTLS: implicitTLS}
 }
 
-// Accept implements net.Listener.
+// Accept implements net.Listener. It returns the next *Conn that passes
+// Config.Admit and, unless it's from a load balancer, Config.Identify.
 func (l *Listener) Accept() (net.Conn, error) {
 	for {
 		nc, err := l.Listener.Accept()
@@ -30,7 +32,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 
-		c := newConn(nc, l.cfg, l.implicit)
+		c := newConn(nc, l.cfg, l.implicitTLS)
 		if r := l.cfg.Admit(c); r != nil {
 			l.reject(nc, r)
 			nc.Close()
@@ -45,7 +47,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 			l.cfg.Closed(c)
 		}
 
-		if !c.proxied { // otherwise the client is known only after the PROXY header
+		if !c.expectProxyHeader { // otherwise, Identify has to wait for the PROXY header
 			if r := c.cfg.Identify(c); r != nil {
 				l.reject(nc, r)
 				c.Close()
@@ -56,12 +58,13 @@ func (l *Listener) Accept() (net.Conn, error) {
 	}
 }
 
-// reject sends the reply to a rejected connection. It does not need a goroutine, because
-// the reply fits into the empty send buffer of a new connection, so the write does not
-// block. With implicit TLS there is no reply, because it would need a handshake.
+// reject writes r to a connection that's about to be closed. It's safe to do
+// this in the accept loop, because the reply fits in a new socket's empty send
+// buffer and won't block. With implicit TLS we send nothing, since that would
+// require a handshake.
 func (l *Listener) reject(nc net.Conn, r *mail.Reply) {
-	if !l.implicit {
-		nc.SetWriteDeadline(time.Now().Add(closeTime))
-		_, _ = nc.Write([]byte(r.String() + "\r\n")) // the connection is closed anyway
+	if !l.implicitTLS {
+		nc.SetWriteDeadline(time.Now().Add(closeTimeout))
+		_, _ = nc.Write([]byte(r.String() + "\r\n")) // we're closing the connection anyway
 	}
 }

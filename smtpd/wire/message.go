@@ -8,64 +8,73 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// Message reads the content of a message that is sent by DATA or BDAT, in pieces, so that
-// memory does not depend on its size. It keeps two promises: a message that was cut off never
-// looks complete (see Next), and content is never run as commands (see endMessage).
+// Message streams the content of a message sent with DATA or BDAT, so memory
+// use is independent of message size. It guarantees that a truncated message
+// never appears complete (see [Message.Next]), and that content is never
+// interpreted as commands (see Conn.endMessage).
 //
-// The library go-smtp, which parses the commands, never sees the content. It gets DATA in place of
-// the first BDAT, and later only the final dot. If the message ends in another way, go-smtp's reply
-// to that DATA must not reach the client, so Conn.dropReply is set.
+// go-smtp never sees the content. It receives DATA, which also stands in for
+// the first BDAT, and later just the final dot. If a BDAT message is aborted,
+// go-smtp still replies to that dot, so we set Conn.dropReply to hide the reply
+// from the client.
 type Message struct {
 	c       *Conn
 	pace    pace
-	clean   Cleaner
-	sizeMax int64
-	size    int64 // bytes returned by Next
-	err     error // last error of Next; further calls return it again
-	ended   bool  // the whole message was read, or reading has failed
+	cleaner Cleaner
+	maxSize int64
+	size    int64 // bytes returned by Next so far
+	err     error // sticky error from Next
+	ended   bool  // we've reached the end of the message, or reading failed
 
-	dots dots // for DATA
+	dots dotDecoder // DATA only
 
-	chunked   bool  // by BDAT; the following fields are for BDAT only
-	chunkSize int64 // size of the present chunk
-	received  int64 // bytes of all chunks
+	chunked   bool  // sent with BDAT; the fields below only apply if set
+	chunkSize int64 // declared size of the current chunk
+	received  int64 // bytes read from all chunks so far
 }
 
-// Begin returns the message of the present command. The owner calls it when go-smtp calls
-// Session.Data. The reply 354, which lets the client send the content, is deferred until the
-// first call of Next. So if Session.Data fails before, its error is the reply to DATA.
+// Begin returns the message for the current DATA or BDAT command. Call it from
+// go-smtp's Session.Data.
+//
+// The 354 reply that tells the client to send its content is held back until
+// the first call to [Message.Next]. If Session.Data fails before then, its
+// error becomes the reply to DATA.
 func (c *Conn) Begin() *Message {
-	c.msg = &Message{c: c, pace: c.newPace(), sizeMax: c.cfg.SizeMax(), chunked: c.verb == "BDAT", chunkSize: c.chunk}
+	c.msg = &Message{c: c, pace: c.newPace(), maxSize: c.cfg.MaxSize(), chunked: c.verb == "BDAT", chunkSize: c.chunkRemaining}
 	return c.msg
 }
 
-// Size returns the number of bytes that Next has returned.
+// Size returns the number of content bytes that Next has read so far.
 func (m *Message) Size() int64 { return m.size }
 
-// Next returns the next part of the content, without the escaping of dots. It is valid
-// until the next call. The error is io.EOF only if the client has sent the complete
-// message. Any other error means that the message must not be accepted.
+// Next returns the next part of the content, with dot-stuffing removed and
+// sanitized by a [Cleaner]. The result is only valid until the next call.
+//
+// Next returns io.EOF only if the client has sent the complete message. After
+// any other error, the message must not be accepted. The possible errors are
+// [ErrTooLarge], [ErrSlow], [ErrLost], [ErrAborted], and a *mail.Reply if the
+// connection has been revoked.
 func (m *Message) Next() ([]byte, error) {
-	if m.c.goAhead != nil { // the first call sends the reply 354
-		m.c.out = append(m.c.out, m.c.goAhead...)
-		m.c.goAhead = nil
+	if m.c.pending354 != nil { // first call: tell the client to start sending
+		m.c.out = append(m.c.out, m.c.pending354...)
+		m.c.pending354 = nil
 	}
 
 	m.c.useLargeBuffer()
 	for m.err == nil {
-		p, err := m.readPiece()
+		p, err := m.readRaw()
 		if err == io.EOF {
-			p = m.clean.Finish()
+			p = m.cleaner.Finish()
 			err = m.flushReplies()
 		} else if err == nil {
-			p = m.clean.Add(p)
+			p = m.cleaner.Add(p)
 		}
 
 		m.err = err
 		m.size += int64(len(p))
 		switch {
-		case err != nil && err != io.EOF: // a read error takes precedence
-		case m.sizeMax > 0 && m.size > m.sizeMax:
+		case err != nil && err != io.EOF: // read errors take precedence over the size limit
+		case m.maxSize > 0 && m.size > m.maxSize:
 			m.err = ErrTooLarge
 		case len(p) > 0:
 			return p, nil
@@ -74,20 +83,20 @@ func (m *Message) Next() ([]byte, error) {
 	return nil, m.err
 }
 
-// flushReplies sends the outstanding replies, so that the client does not wait for them
-// until the message is committed. It returns io.EOF, the result of Next for a complete
-// message. If the client has disconnected, it returns ErrLost, and the message is not
-// accepted: the client will send it again.
+// flushReplies sends any buffered replies at the end of a message, so the
+// client doesn't have to wait for the commit to see them. It returns the final
+// error for Next: io.EOF on success, or ErrLost if the client has disconnected.
+// In that case the client will resend the message, so we shouldn't accept it.
 func (m *Message) flushReplies() error {
-	if m.c.flush(writeTime) != nil {
+	if m.c.flush(writeTimeout) != nil {
 		return ErrLost
 	}
 	return io.EOF
 }
 
-// readPiece returns the next part of the message as the client has sent it, without the
-// escaping of dots. At the end it returns io.EOF.
-func (m *Message) readPiece() (p []byte, err error) {
+// readRaw returns the next part of the content, with dot-stuffing removed but
+// not yet sanitized. It returns io.EOF at the end of the message.
+func (m *Message) readRaw() (p []byte, err error) {
 	if m.ended {
 		return nil, io.EOF
 	}
@@ -116,14 +125,14 @@ func (m *Message) readData() ([]byte, error) {
 	}
 }
 
-// readChunk returns the next bytes of a message sent by BDAT. When a chunk is complete, it
-// replies and waits for the next chunk.
+// readChunk returns the next bytes of a BDAT message. At the end of each chunk
+// but the last, it acknowledges the chunk and waits for the next one.
 func (m *Message) readChunk() ([]byte, error) {
-	for m.c.chunk == 0 || m.exceedsSizeMax() {
+	for m.c.chunkRemaining == 0 || m.exceedsMaxSize() {
 		switch {
-		case m.exceedsSizeMax():
+		case m.exceedsMaxSize():
 			return nil, ErrTooLarge
-		case m.c.last:
+		case m.c.lastChunk:
 			return nil, io.EOF
 		}
 		m.c.sendReply(reply.ChunkOk.Reply(m.chunkSize))
@@ -139,19 +148,23 @@ func (m *Message) readChunk() ([]byte, error) {
 	}
 
 	p := m.c.unread()
-	p = p[:min(int64(len(p)), m.c.chunk)]
+	p = p[:min(int64(len(p)), m.c.chunkRemaining)]
 	m.c.r += len(p)
-	m.c.chunk -= int64(len(p))
+	m.c.chunkRemaining -= int64(len(p))
 	m.received += int64(len(p))
 	return p, nil
 }
 
-// exceedsSizeMax reports whether the message is too large. It uses the announced size of
-// the chunk, so that a chunk that is too large is not stored.
-func (m *Message) exceedsSizeMax() bool { return m.sizeMax > 0 && m.c.chunk > m.sizeMax-m.received }
+// exceedsMaxSize reports whether the current chunk will take the message over
+// the size limit. Using the declared size lets us reject the chunk without
+// storing it.
+func (m *Message) exceedsMaxSize() bool {
+	return m.maxSize > 0 && m.c.chunkRemaining > m.maxSize-m.received
+}
 
-// awaitChunk reads commands until the next BDAT. RSET ends the message (RFC 3030 §2), and
-// so do the other commands that end a transaction.
+// awaitChunk handles commands between chunks until the next BDAT arrives. It
+// returns ErrAborted for RSET (RFC 3030 §2) or any other command that ends the
+// transaction.
 func (m *Message) awaitChunk() error {
 	c := m.c
 	for {
@@ -168,16 +181,16 @@ func (m *Message) awaitChunk() error {
 			if !ok {
 				return m.abandon(reply.ChunkSyntax.Reply())
 			}
-			c.chunk, c.last, m.chunkSize = size, last, size
+			c.chunkRemaining, c.lastChunk, m.chunkSize = size, last, size
 			return nil
 		case "RSET", "EHLO", "HELO", "QUIT":
-			c.pendingCommand = text // is run as a normal command after the message has ended
+			c.pendingCommand = text // handled normally once the message has been aborted
 			c.dropReply = true
 			return ErrAborted
 		case "NOOP":
-			c.answer(reply.Noop)
+			c.sendEntry(reply.Noop)
 		default:
-			c.answer(reply.ChunkSequence)
+			c.sendEntry(reply.ChunkSequence)
 		}
 
 		if c.countCommand() {
@@ -188,9 +201,9 @@ func (m *Message) awaitChunk() error {
 }
 
 func (m *Message) readCommand() (string, error) {
-	deadline := earlier(time.Now().Add(m.c.cfg.Timeouts.Command), m.pace.end)
+	deadline := earlier(time.Now().Add(m.c.cfg.Timeouts.Command), m.pace.deadline)
 	line, err := m.c.readLine(deadline, receiving)
-	if err == errLong {
+	if err == errLineTooLong {
 		return "", m.abandon(reply.CommandTooLong.Reply())
 	}
 	if err != nil {
@@ -203,16 +216,16 @@ func (m *Message) readCommand() (string, error) {
 	return text, nil
 }
 
-// abandon sends a last reply and closes the connection. The reply of go-smtp is dropped.
+// abandon hangs up with r in place of go-smtp's reply, and returns ErrAborted.
 func (m *Message) abandon(r *mail.Reply) error {
 	m.c.hangUp(r)
 	m.c.dropReply = true
 	return ErrAborted
 }
 
-// endMessage is called after Session.Data. It reads the part of the message that Data has
-// not read, because it must not be taken for commands. Then it passes the final dot to
-// go-smtp.
+// endMessage gives go-smtp the final dot after Session.Data has returned. Any
+// content that Session.Data left unread is discarded so that it can't be
+// interpreted as commands.
 func (c *Conn) endMessage() error {
 	m := c.msg
 	if m == nil {
@@ -220,19 +233,19 @@ func (c *Conn) endMessage() error {
 	}
 
 	c.inMessage, c.msg = false, nil
-	c.libraryInput = endLine
+	c.libraryInput = endOfData
 	c.inTransaction = false
-	if c.goAhead != nil { // the client has not got the 354, so it sends no content
-		c.goAhead = nil
+	if c.pending354 != nil { // 354 was never sent, so no content will follow
+		c.pending354 = nil
 		return nil
 	}
 
 	c.verb = verbMessage
-	if m.chunked { // skipChunk drops the rest of the chunk before the next command
+	if m.chunked { // skipChunk will discard the rest of the chunk before the next command
 		return nil
 	}
-	for !m.ended { // if the connection is lost, reading the next command fails
-		_, _ = m.readPiece()
+	for !m.ended { // read errors will recur when we read the next command
+		_, _ = m.readRaw()
 	}
 	return nil
 }

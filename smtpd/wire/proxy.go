@@ -11,38 +11,39 @@ import (
 	"strings"
 )
 
-// proxyHeader is the header of HAProxy's PROXY protocol, version 1 or 2. With it a load
-// balancer tells the server the address of the client. The right to relay and the limits
-// depend on that address, so the parser is strict.
+// proxyHeader is a parsed header of HAProxy's PROXY protocol, version 1 or 2,
+// which a load balancer sends to pass on the client's address. We parse it
+// strictly, because relay permission and limits depend on that address.
 type proxyHeader struct {
-	// local means that the load balancer itself is the client, for example for a health
-	// check.
+	// local is set if the load balancer is connecting on its own behalf, such
+	// as for a health check.
 	local bool
-	// client and server are the ends of the client's connection to the load balancer. They
-	// are invalid if the load balancer does not know them.
+	// client and server are the endpoints of the client's connection to the
+	// load balancer. They're zero if the load balancer didn't provide them.
 	client, server netip.AddrPort
 }
 
-// errProxyHeader means that a header is missing, invalid or incomplete. The rest of the
-// connection must not be used.
+// errProxyHeader indicates a missing, invalid or truncated header. The
+// connection can't be used afterward.
 var errProxyHeader = errors.New("malformed PROXY header")
 
 const (
-	proxySignature = "\r\n\r\n\x00\r\nQUIT\n" // of version 2
-	proxyLineMax   = 107                      // version 1, with its CRLF
-	proxyBodyMax   = 4096                     // version 2: addresses and further fields
+	proxySignature = "\r\n\r\n\x00\r\nQUIT\n" // starts a version 2 header
+	maxProxyLine   = 107                      // version 1 header length, including CRLF
+	maxProxyBody   = 4096                     // version 2 length of the addresses and extra fields (TLVs)
 
-	// Version 2: the byte with version and command.
+	// Values of the version 2 version and command byte.
 	proxyLocal, proxyProxied = 0x20, 0x21
-	// Version 2: the byte with address family and protocol.
+	// Values of the version 2 address family and protocol byte.
 	proxyUnspecified, proxyTCP4, proxyTCP6, proxyUnix = 0x00, 0x11, 0x21, 0x31
 	proxyTCP4Size, proxyTCP6Size                      = 12, 36
 )
 
-// readProxyHeader reads a header, and no byte after it. It returns errProxyHeader if the
-// header is malformed, and io.EOF if the connection has ended before its first byte.
+// readProxyHeader reads a PROXY header from r without reading past its end. It
+// returns an error wrapping errProxyHeader if the header is malformed, or
+// io.EOF if the connection was closed before the first byte.
 func readProxyHeader(r io.Reader) (proxyHeader, error) {
-	var start [len(proxySignature)]byte // both versions are longer
+	var start [len(proxySignature)]byte // a header of either version is longer than this
 	if _, err := io.ReadFull(r, start[:1]); err != nil {
 		return proxyHeader{}, err
 	}
@@ -58,7 +59,7 @@ func readProxyHeader(r io.Reader) (proxyHeader, error) {
 	return readProxyLine(r, start[:])
 }
 
-// readProxyBytes fills b. It returns errProxyHeader if the connection ends before.
+// readProxyBytes is like io.ReadFull, but reports EOF as errProxyHeader.
 func readProxyBytes(r io.Reader, b []byte) error {
 	_, err := io.ReadFull(r, b)
 	if err == io.EOF || err == io.ErrUnexpectedEOF {
@@ -67,12 +68,12 @@ func readProxyBytes(r io.Reader, b []byte) error {
 	return err
 }
 
-// readProxyLine reads the rest of a version 1 header. It reads single bytes, because the
-// bytes after the header belong to the client.
+// readProxyLine reads the rest of a version 1 header that starts with line. It
+// reads one byte at a time to avoid consuming the client's data.
 func readProxyLine(r io.Reader, line []byte) (proxyHeader, error) {
 	for !bytes.HasSuffix(line, []byte("\r\n")) {
-		if len(line) == proxyLineMax {
-			return proxyHeader{}, fmt.Errorf("%w: longer than %d bytes", errProxyHeader, proxyLineMax)
+		if len(line) == maxProxyLine {
+			return proxyHeader{}, fmt.Errorf("%w: longer than %d bytes", errProxyHeader, maxProxyLine)
 		}
 		var b [1]byte
 		if err := readProxyBytes(r, b[:]); err != nil {
@@ -119,16 +120,17 @@ func parseProxyAddr(addr, port string, ipv4 bool) (netip.AddrPort, bool) {
 	return netip.AddrPortFrom(a, uint16(n)), true
 }
 
-// readProxyBinary reads a version 2 header after its signature. It ignores all fields
-// except the addresses, which come in this order: client, server, client port, server port.
+// readProxyBinary reads the rest of a version 2 header, after the signature.
+// The body starts with the client address, server address, client port and
+// server port, in that order. Any further fields are ignored.
 func readProxyBinary(r io.Reader) (h proxyHeader, err error) {
 	var head [4]byte
 	if err := readProxyBytes(r, head[:]); err != nil {
 		return h, err
 	}
 	size := int(binary.BigEndian.Uint16(head[2:]))
-	if size > proxyBodyMax {
-		return h, fmt.Errorf("%w: longer than %d bytes", errProxyHeader, proxyBodyMax)
+	if size > maxProxyBody {
+		return h, fmt.Errorf("%w: longer than %d bytes", errProxyHeader, maxProxyBody)
 	}
 
 	body := make([]byte, size)
@@ -157,6 +159,6 @@ func readProxyBinary(r io.Reader) (h proxyHeader, err error) {
 }
 
 func decodeProxyAddr(addr, port []byte) netip.AddrPort {
-	a, _ := netip.AddrFromSlice(addr) // valid, because addr has 4 or 16 bytes
+	a, _ := netip.AddrFromSlice(addr) // can't fail: addr is 4 or 16 bytes long
 	return netip.AddrPortFrom(a, binary.BigEndian.Uint16(port))
 }

@@ -14,7 +14,7 @@ func proxied(client, server string) proxyHeader {
 	return proxyHeader{client: netip.MustParseAddrPort(client), server: netip.MustParseAddrPort(server)}
 }
 
-// proxyV2 returns a version 2 header. head has the bytes for command and address family.
+// proxyV2 builds a version 2 header. head holds the command and address family bytes.
 func proxyV2(head string, size int, body string) string {
 	return proxySignature + head + string([]byte{byte(size >> 8), byte(size)}) + body
 }
@@ -95,7 +95,7 @@ func TestMalformedProxyHeader(t *testing.T) {
 	}
 }
 
-func TestConnectionErrorIsNoMalformedProxyHeader(t *testing.T) {
+func TestConnectionErrorIsNotMalformedProxyHeader(t *testing.T) {
 	if _, err := readProxyHeader(strings.NewReader("")); err != io.EOF {
 		t.Errorf("empty connection: got the error %v, want EOF", err)
 	}
@@ -105,8 +105,8 @@ func TestConnectionErrorIsNoMalformedProxyHeader(t *testing.T) {
 	}
 }
 
-// FuzzProxyHeader checks that the length of a header is limited, and that its addresses are
-// either both valid or both unknown.
+// FuzzProxyHeader checks that a header's length is bounded and that its
+// addresses are either both valid or both unknown.
 func FuzzProxyHeader(f *testing.F) {
 	for _, s := range []string{
 		"PROXY TCP4 192.0.2.1 198.51.100.2 1025 25\r\nx", "PROXY UNKNOWN\r\n", "PROXY TCP6 ::1 ::2 1 2\r\n",
@@ -120,7 +120,7 @@ func FuzzProxyHeader(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if used := len(in) - r.Len(); used > len(proxySignature)+4+proxyBodyMax {
+		if used := len(in) - r.Len(); used > len(proxySignature)+4+maxProxyBody {
 			t.Fatalf("%q: the header has %d bytes", in, used)
 		}
 		if h.client.IsValid() != h.server.IsValid() {

@@ -13,25 +13,26 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// Every reply to a client passes through this file, whether it comes from go-smtp or from this
-// package. go-smtp does not expose the state of the dialogue, so the Conn learns it from the
-// replies: 250 after MAIL, for example, means that a transaction is open. Rejections are
-// counted here, too, so that a client with too many errors is disconnected.
+// This file handles replies, both go-smtp's and our own. go-smtp doesn't expose
+// its session state, so we infer it from the replies. For example, a 250 in
+// reply to MAIL means that a transaction is open. We also count rejections
+// here, and disconnect clients that cause too many.
 
-// replies buffers replies to the client. They are sent together before the next network
-// read (RFC 2920 §3.2).
+// replies is a connection's output state. To support pipelining, replies are
+// buffered and flushed together before the next network read (RFC 2920 §3.2).
 type replies struct {
 	out        []byte
-	partial    []byte   // incomplete reply line of go-smtp
-	helloLines []string // lines of the reply to EHLO that go-smtp has written so far
-	goAhead    []byte   // the reply 354, which is sent only when the message is read
-	dropReply  bool     // drop the next reply of go-smtp
-	closing    bool     // the last reply was written; no more commands are read
+	partial    []byte   // incomplete line written by go-smtp
+	helloLines []string // lines of go-smtp's EHLO or HELO reply so far
+	pending354 []byte   // 354 reply, held back until Message.Next is called
+	dropReply  bool     // discard go-smtp's next reply
+	closing    bool     // the final reply has been queued; don't read any more commands
 }
 
-// Write receives the replies of go-smtp.
+// Write implements net.Conn. It takes go-smtp's replies and buffers them for
+// the client, replacing or dropping them where necessary.
 func (c *Conn) Write(p []byte) (int, error) {
-	if err := c.prepare(); err != nil {
+	if err := c.ensureSetup(); err != nil {
 		return 0, err
 	}
 	c.partial = append(c.partial, p...)
@@ -39,17 +40,17 @@ func (c *Conn) Write(p []byte) (int, error) {
 	for line := range bytes.Lines(c.partial[:complete]) {
 		c.handleReplyLine(line)
 	}
-	c.partial = bytes.Clone(c.partial[complete:]) // a copy, so that an idle connection keeps no long line
-	if len(c.out) > outMax {
-		if err := c.flush(writeTime); err != nil {
+	c.partial = bytes.Clone(c.partial[complete:]) // copy so that an idle connection doesn't retain a large buffer
+	if len(c.out) > flushThreshold {
+		if err := c.flush(writeTimeout); err != nil {
 			return 0, err
 		}
 	}
 	return len(p), nil
 }
 
-// handleReplyLine handles one line of a reply of go-smtp. Some replies are replaced by
-// our own, because they repeat text of the client or have a code that RFC 5321 does not allow.
+// handleReplyLine processes one reply line from go-smtp. We replace replies
+// that echo the client's input or use a code that RFC 5321 doesn't allow.
 func (c *Conn) handleReplyLine(line []byte) {
 	code, text, final := parseReplyLine(line)
 
@@ -59,11 +60,12 @@ func (c *Conn) handleReplyLine(line []byte) {
 	case !c.greeted:
 		c.sendGreeting(line)
 	case code == 354:
-		// After DATA, the reply is deferred until the owner reads the message. After BDAT, for which
-		// go-smtp has got DATA, it is dropped, because the client does not wait for it.
+		// For DATA, hold the reply back until the caller starts reading the
+		// message. For BDAT, drop it. go-smtp was given DATA instead, and the
+		// client isn't expecting a 354.
 		c.inMessage = true
 		if c.verb == "DATA" {
-			c.goAhead = []byte(reply.GoAhead.Reply().String() + "\r\n")
+			c.pending354 = []byte(reply.GoAhead.Reply().String() + "\r\n")
 		}
 	case code == 250 && (c.verb == "EHLO" || c.verb == "HELO"):
 		c.helloLines = append(c.helloLines, text)
@@ -73,15 +75,16 @@ func (c *Conn) handleReplyLine(line []byte) {
 		}
 	default:
 		_, text, _ := mail.CutEnhanced(code, text)
-		if own := reply.FindLibrary(code, text); own != nil {
-			c.answer(own)
+		if replacement := reply.ReplacementFor(code, text); replacement != nil {
+			c.sendEntry(replacement)
 			return
 		}
 		c.queueReply(code, final, line)
 	}
 }
 
-// parseReplyLine returns the code and the text of a reply line, and whether it is the last line of the reply.
+// parseReplyLine splits a reply line into its code and text. final is false if
+// more lines of the same reply follow.
 func parseReplyLine(line []byte) (code int, text string, final bool) {
 	if len(line) < 4 {
 		return 0, "", true
@@ -90,29 +93,29 @@ func parseReplyLine(line []byte) (code int, text string, final bool) {
 	return code, strings.TrimRight(string(line[4:]), "\r\n"), line[3] != '-'
 }
 
-// sendGreeting sends the greeting 220 of go-smtp, or a negative reply if the client is
-// rejected.
+// sendGreeting sends line, which is go-smtp's 220 greeting, unless the client
+// is rejected.
 func (c *Conn) sendGreeting(line []byte) {
 	c.greeted = true
 	c.setCommand(verbConnect, "")
-	if c.refusal != nil { // Config.Identify has rejected the client, and has already counted that
+	if c.rejection != nil { // bypass recordRejection, since Config.Identify has already counted this
 		c.closing = true
-		c.out = append(c.out, c.refusal.String()+"\r\n"...)
+		c.out = append(c.out, c.rejection.String()+"\r\n"...)
 		return
 	}
 	if r := c.cfg.Greet(c); r != nil {
 		c.hangUp(r)
 		return
 	}
-	if r := c.refuseEarlyTalker(); r != nil {
+	if r := c.checkEarlyTalker(); r != nil {
 		c.hangUp(r)
 		return
 	}
 	c.out = append(c.out, line...)
 }
 
-// sendHello replies to EHLO or HELO. The reply begins with our name (RFC 5321 §4.1.1.1),
-// and lists the extensions that are available on this connection.
+// sendHello replies to EHLO or HELO with our name (RFC 5321 §4.1.1.1). For
+// EHLO, it also lists the extensions available on this connection.
 func (c *Conn) sendHello() {
 	lines := []string{c.cfg.Domain}
 	if c.verb == "EHLO" {
@@ -128,8 +131,7 @@ func (c *Conn) sendHello() {
 	c.helloLines = nil
 }
 
-// ehloKeywords returns the extensions for the reply to EHLO. offered are those of
-// go-smtp.
+// ehloKeywords returns the extensions to advertise, given those offered by go-smtp.
 func (c *Conn) ehloKeywords(offered []string) (list []string) {
 	if c.tls == nil && c.cfg.tls() != nil {
 		list = append(list, "STARTTLS")
@@ -138,39 +140,45 @@ func (c *Conn) ehloKeywords(offered []string) (list []string) {
 		list = append(list, "AUTH "+strings.Join(c.cfg.Mechanisms, " "))
 	}
 	if c.cfg.MayForward(c.remote) {
-		// Postfix skips the command if it has none of these attributes. Mail from its program sendmail has only SOURCE.
+		// Postfix only sends XFORWARD if it has one of the listed attributes.
+		// We include SOURCE because it's the only one set for mail submitted
+		// with sendmail.
 		list = append(list, "XFORWARD ADDR IDENT SOURCE")
 	}
 	for _, k := range offered {
-		if n := c.cfg.SizeMax(); k == "SIZE" && n > 0 { // go-smtp knows no limit
+		if n := c.cfg.MaxSize(); k == "SIZE" && n > 0 { // go-smtp doesn't know our size limit
 			k = fmt.Sprintf("SIZE %d", n)
 		}
-		if k != "SMTPUTF8" || !c.cfg.ASCII {
+		if k != "SMTPUTF8" || !c.cfg.DisableSMTPUTF8 {
 			list = append(list, k)
 		}
 	}
 	return list
 }
 
-// sendReply replies to a command that go-smtp does not get.
+// sendReply queues a reply of our own. A 4xx or 5xx reply may set c.closing
+// (see recordRejection).
 func (c *Conn) sendReply(r *mail.Reply) { c.queueReply(r.Code, true, []byte(r.String()+"\r\n")) }
 
-// answer sends a reply from the catalogue that has no arguments. A negative reply may set c.closing; see countRejection.
-func (c *Conn) answer(e *reply.Entry) { c.sendReply(e.Reply()) }
+// sendEntry is like sendReply, for a reply table entry that takes no arguments.
+func (c *Conn) sendEntry(e *reply.Entry) { c.sendReply(e.Reply()) }
 
-// hangUp sends a last reply. The connection is closed after it.
+// hangUp queues a final reply and marks the connection to be closed before the
+// next command is read.
 func (c *Conn) hangUp(r *mail.Reply) {
 	c.closing = true
 	c.sendReply(r)
 }
 
-// endDialogue sends a last reply and closes the connection now. It returns io.EOF.
-func (c *Conn) endDialogue(r *mail.Reply) error {
+// endSession is like hangUp, but flushes the reply and shuts down the
+// connection immediately. It always returns io.EOF.
+func (c *Conn) endSession(r *mail.Reply) error {
 	c.hangUp(r)
 	return c.closeGracefully()
 }
 
-// queueReply adds a reply line to the buffer, and updates the state of the session.
+// queueReply buffers a reply line. If it's the reply's final line, it also
+// updates the session state.
 func (c *Conn) queueReply(code int, final bool, line []byte) {
 	c.out = append(c.out, line...)
 	if !final {
@@ -183,66 +191,68 @@ func (c *Conn) queueReply(code int, final bool, line []byte) {
 	case c.verb == "RSET":
 		c.inTransaction = false
 	case c.verb == verbMessage && code == 250:
-		c.errors, c.commands = 0, 0
-		c.Place.RecordProgress()
+		c.errorCount, c.commandCount = 0, 0
+		c.Slot.RecordProgress()
 	}
 	if code >= 400 {
-		c.countRejection(code, line)
+		c.recordRejection(code, line)
 	}
 }
 
-// countRejection reports a negative reply to the owner of the listener. It closes the connection if
-// the code is 421, if there were too many errors, or if input follows a rejected DATA.
-func (c *Conn) countRejection(code int, line []byte) {
+// recordRejection reports a 4xx or 5xx reply to Config.Rejected and counts it
+// toward Config.MaxErrors. It hangs up if the code is 421, the client has
+// caused too many errors, or more input follows a rejected DATA command.
+func (c *Conn) recordRejection(code int, line []byte) {
 	stage := strings.ToLower(cmp.Or(c.verb, "IDLE"))
-	c.cfg.Refused(c, stage, code, strings.TrimRight(string(line), "\r\n"))
-	if code == 421 { // the server must close the connection (RFC 5321 §3.8)
+	c.cfg.Rejected(c, stage, code, strings.TrimRight(string(line), "\r\n"))
+	if code == 421 { // 421 requires closing the connection (RFC 5321 §3.8)
 		c.closing = true
 	}
 	if c.closing {
 		return
 	}
 	if c.verb == "DATA" && len(c.unread()) > 0 {
-		// The client has sent the message without waiting for the reply to DATA. Its text must
-		// not be run as commands.
+		// The client sent its message without waiting for the reply to DATA.
+		// Hang up so that the content isn't interpreted as commands.
 		c.hangUp(reply.MessageBeforeReply.Reply())
 		return
 	}
-	if code != 452 { // too many recipients: the client sends the others in another transaction
-		c.errors++
+	if code != 452 { // "too many recipients" is routine; the client sends the rest in another transaction
+		c.errorCount++
 	}
-	if most := c.cfg.ErrorsMax; most >= 0 && c.errors > most {
+	if maxErrors := c.cfg.MaxErrors; maxErrors >= 0 && c.errorCount > maxErrors {
 		c.hangUp(reply.TooManyErrors.Reply())
 	}
 }
 
-// flush sends the buffered replies.
-func (c *Conn) flush(within time.Duration) error {
+// flush writes the buffered replies to the client.
+func (c *Conn) flush(timeout time.Duration) error {
 	if len(c.out) == 0 {
 		return nil
 	}
-	c.raw.SetWriteDeadline(time.Now().Add(within))
+	c.raw.SetWriteDeadline(time.Now().Add(timeout))
 	_, err := c.nc.Write(c.out)
 	c.out = c.out[:0]
-	if cap(c.out) > outKept {
+	if cap(c.out) > maxRetainedOutput {
 		c.out = nil
 	}
 	return err
 }
 
-// closeGracefully ends the dialogue after the last reply. It reads and drops further
-// input for a moment: if a connection is closed with unread input, TCP resets it, and the
-// client may not get the reply.
+// closeGracefully flushes the final replies, half-closes the connection and
+// briefly discards further input. Closing a socket with unread input would
+// trigger a TCP reset, which could keep the client from seeing the reply. It
+// always returns io.EOF, which prompts go-smtp to call Close.
 func (c *Conn) closeGracefully() error {
-	if c.flush(closeTime) != nil {
+	if c.flush(closeTimeout) != nil {
 		return io.EOF
 	}
 	if c.tls != nil {
 		_ = c.tls.CloseWrite() // the client may have disconnected
 	}
 	if half, ok := c.raw.(interface{ CloseWrite() error }); ok && half.CloseWrite() == nil {
-		c.raw.SetReadDeadline(time.Now().Add(lingerTime))
-		_, _ = io.CopyN(io.Discard, c.raw, lingerMax)
+		c.raw.SetReadDeadline(time.Now().Add(lingerTimeout))
+		_, _ = io.CopyN(io.Discard, c.raw, maxLinger)
 	}
 	return io.EOF
 }

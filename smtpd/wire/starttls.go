@@ -12,14 +12,14 @@ import (
 	"mailraft/internal/mail/reply"
 )
 
-// This file starts TLS on a connection, either at once (implicit TLS, as on port 465) or after
-// the command STARTTLS. go-smtp never sees TLS, because this package must read the commands
-// and the content in clear text.
+// This file implements STARTTLS and implicit TLS (as on port 465). We terminate
+// TLS here rather than in go-smtp, because this package needs to read commands
+// and message content as plaintext.
 
-// startImplicitTLS performs the handshake if the connection begins with TLS and the
-// handshake was not done yet.
+// startImplicitTLS performs the handshake for an implicit TLS connection,
+// unless it's already been done.
 func (c *Conn) startImplicitTLS() error {
-	if !c.implicit || c.tls != nil {
+	if !c.implicitTLS || c.tls != nil {
 		return nil
 	}
 	if c.readErr != nil {
@@ -28,8 +28,10 @@ func (c *Conn) startImplicitTLS() error {
 	return c.handshake(c.cfg.tls())
 }
 
-// handshake starts TLS. If it fails, the dialogue must not go on in clear text, so the connection
-// is closed, and go-smtp reads the end of the input.
+// handshake performs a TLS handshake and switches the connection over to TLS.
+// The session must not continue in plaintext, so a failed handshake closes the
+// connection. On any failure, including a nil cfg, it returns io.EOF and makes
+// all further reads fail.
 func (c *Conn) handshake(cfg *tls.Config) error {
 	if cfg == nil {
 		c.readErr = io.EOF
@@ -39,7 +41,7 @@ func (c *Conn) handshake(cfg *tls.Config) error {
 	tc := tls.Server(c.raw, cfg)
 	end := time.Now().Add(c.cfg.Timeouts.Handshake)
 	c.raw.SetWriteDeadline(end)
-	_ = c.startWaiting(end, connecting) // stopWaiting returns the error again
+	_ = c.startWaiting(end, connecting) // stopWaiting reports the same error
 	err := tc.Handshake()
 	if revoked := c.stopWaiting(); revoked != nil {
 		err = revoked
@@ -47,7 +49,7 @@ func (c *Conn) handshake(cfg *tls.Config) error {
 	c.raw.SetDeadline(time.Time{})
 
 	if err != nil {
-		if !c.refuseUnlistedProxy(err) {
+		if !c.rejectUnlistedProxy(err) {
 			c.reportFailedHandshake(tc, err)
 		}
 		c.raw.Close()
@@ -59,28 +61,30 @@ func (c *Conn) handshake(cfg *tls.Config) error {
 	return nil
 }
 
-// refuseUnlistedProxy replies in clear text if implicit TLS has failed because the connection began with a PROXY header.
-// Otherwise the proxy could not tell that it is missing in the configuration. The result reports whether it has replied.
-func (c *Conn) refuseUnlistedProxy(err error) bool {
-	record, isNoTLS := errors.AsType[tls.RecordHeaderError](err)
-	isProxy := c.implicit && isNoTLS && beginsProxyHeader(record.RecordHeader[:])
+// rejectUnlistedProxy sends a plaintext rejection if err shows that an implicit
+// TLS handshake failed because the peer sent a PROXY header. Without it, the
+// proxy would have no indication that it's missing from our configuration. It
+// reports whether it sent the rejection.
+func (c *Conn) rejectUnlistedProxy(err error) bool {
+	record, notTLS := errors.AsType[tls.RecordHeaderError](err)
+	isProxy := c.implicitTLS && notTLS && hasProxyPrefix(record.RecordHeader[:])
 	if !isProxy {
 		return false
 	}
 
 	r := reply.ProxyUnlisted.Reply()
-	c.cfg.Refused(c, "connect", r.Code, r.String())
-	c.raw.SetWriteDeadline(time.Now().Add(closeTime))
-	_, _ = io.WriteString(c.raw, r.String()+"\r\n") // the connection is closed anyway
+	c.cfg.Rejected(c, "connect", r.Code, r.String())
+	c.raw.SetWriteDeadline(time.Now().Add(closeTimeout))
+	_, _ = io.WriteString(c.raw, r.String()+"\r\n") // we're closing the connection anyway
 	return true
 }
 
-// reportFailedHandshake passes the reason to the owner, unless the server itself has closed
-// the connection, or the connection was a health check.
+// reportFailedHandshake calls Config.HandshakeFailed, unless we closed the
+// connection ourselves or it looks like a health check.
 func (c *Conn) reportFailedHandshake(tc *tls.Conn, err error) {
 	disconnected := err == io.EOF || errors.Is(err, syscall.ECONNRESET)
-	silent := tc.ConnectionState().Version == 0 // no ClientHello was read
-	isHealthCheck := disconnected && silent && c.implicit
+	silent := tc.ConnectionState().Version == 0 // no ClientHello was received
+	isHealthCheck := disconnected && silent && c.implicitTLS
 	closedByServer := errors.Is(err, net.ErrClosed) || err == errRevoked
 	if closedByServer || isHealthCheck {
 		return
@@ -91,31 +95,32 @@ func (c *Conn) reportFailedHandshake(tc *tls.Conn, err error) {
 	c.cfg.HandshakeFailed(c, err)
 }
 
-// startTLS handles STARTTLS (RFC 3207).
+// startTLS handles the STARTTLS command (RFC 3207).
 //
-// Everything that was sent in clear text must be forgotten, because an attacker on the path
-// may have inserted it (CVE-2011-0411). So commands that the client has sent after STARTTLS are
-// dropped, and go-smtp gets RSET to reset its session.
+// Nothing received in plaintext may carry over into the TLS session, because a
+// man-in-the-middle could have injected it (CVE-2011-0411). We discard any
+// commands pipelined after STARTTLS, and pass go-smtp an RSET to clear its
+// session state.
 func (c *Conn) startTLS(arg string) error {
 	cfg := c.cfg.tls()
 	switch {
 	case c.tls != nil:
-		c.answer(reply.TLSActive)
+		c.sendEntry(reply.TLSActive)
 		return nil
-	case cfg == nil && c.cfg.TLS != nil: // TLS is offered, but has no certificate now (RFC 3207 §4)
-		c.answer(reply.TLSUnavailable)
+	case cfg == nil && c.cfg.TLS != nil: // TLS is configured, but no certificate is available right now (RFC 3207 §4)
+		c.sendEntry(reply.TLSUnavailable)
 		return nil
 	case cfg == nil:
-		c.answer(reply.TLSNotOffered)
+		c.sendEntry(reply.TLSNotOffered)
 		return nil
 	case arg != "":
-		c.answer(reply.TLSArgument)
+		c.sendEntry(reply.TLSArgument)
 		return nil
 	}
 
-	c.r, c.w = 0, 0 // drop the unread input
-	c.answer(reply.TLSReady)
-	if err := c.flush(writeTime); err != nil {
+	c.r, c.w = 0, 0 // discard pipelined plaintext
+	c.sendEntry(reply.TLSReady)
+	if err := c.flush(writeTimeout); err != nil {
 		return err
 	}
 	if err := c.handshake(cfg); err != nil {
@@ -124,7 +129,7 @@ func (c *Conn) startTLS(arg string) error {
 
 	c.helloVerb = ""
 	c.inTransaction = false
-	c.dropReply = true // the client has not sent the RSET, so it must not get the reply
+	c.dropReply = true // the client didn't send this RSET, so hide the reply
 	c.passToLibrary("RSET")
 	return nil
 }

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func TestCommandsAreStandardized(t *testing.T) {
+func TestCommandsAreNormalized(t *testing.T) {
 	c, _ := chop(nil, 1, Config{DefaultDomain: "example.org"})
 	for _, tt := range []struct{ in, want string }{
 		{"RCPT TO:<postmaster>", "RCPT TO:<postmaster@example.org>"},
@@ -56,11 +56,11 @@ func TestCommandsAreStandardized(t *testing.T) {
 		if tt.want == "" {
 			tt.want = tt.in
 		}
-		got := c.standardize(tt.in[:4], tt.in)
+		got := c.normalizeCommand(tt.in[:4], tt.in)
 		if got != tt.want {
 			t.Errorf("%s: got %s, want %s", tt.in, got, tt.want)
 		}
-		if again := c.standardize(got[:4], got); again != got {
+		if again := c.normalizeCommand(got[:4], got); again != got {
 			t.Errorf("%s: %s became %s the second time", tt.in, got, again)
 		}
 	}
@@ -89,11 +89,12 @@ func TestSplitCommand(t *testing.T) {
 	}
 }
 
-// An idle connection only has its small buffer, even after a message and many replies.
+// An idle connection should keep only its small buffer, even after a message
+// and many replies.
 func TestIdleConnectionIsSmall(t *testing.T) {
 	c, _ := chop([]byte("NOOP\r\n"), 4096, Config{})
 	c.useLargeBuffer()
-	c.out = append(c.out, make([]byte, outMax)...)
+	c.out = append(c.out, make([]byte, flushThreshold)...)
 	buf := make([]byte, 4096)
 	if _, err := c.Read(buf); err != nil {
 		t.Fatal(err)
@@ -101,12 +102,12 @@ func TestIdleConnectionIsSmall(t *testing.T) {
 	if _, err := c.Read(buf); err == nil {
 		t.Fatal("want the end of the input")
 	}
-	if c.big != nil || cap(c.buf) != lineMax || cap(c.out) > 4<<10 {
+	if c.large != nil || cap(c.buf) != maxLine || cap(c.out) > 4<<10 {
 		t.Errorf("the buffers have %d and %d bytes", cap(c.buf), cap(c.out))
 	}
 }
 
-// The time that the server needs does not count for the speed of the client.
+// The server's processing time doesn't count against the client's transfer rate.
 func TestPaceCountsWaitingOnly(t *testing.T) {
 	c, ch := chop([]byte(strings.Repeat("x", 1000)), 10, Config{})
 	p := c.newPace()
@@ -122,7 +123,7 @@ func TestPaceCountsWaitingOnly(t *testing.T) {
 }
 
 func TestKeywords(t *testing.T) {
-	c, _ := chop(nil, 1, Config{ASCII: true, SizeMax: func() int64 { return 7 }})
+	c, _ := chop(nil, 1, Config{DisableSMTPUTF8: true, MaxSize: func() int64 { return 7 }})
 	got := strings.Join(c.ehloKeywords([]string{"PIPELINING", "SMTPUTF8", "SIZE", "LIMITS RCPTMAX=1"}), ",")
 	if got != "PIPELINING,SIZE 7,LIMITS RCPTMAX=1" {
 		t.Error(got)

@@ -16,7 +16,7 @@ func contentOf(n byte, b []byte) mail.Content {
 	return mail.Content{ID: mail.ContentID{15: n}, Size: int64(len(b)), Sum: xxhash.Sum64(b), NotAfter: 7}
 }
 
-// randomBytes returns n bytes that are always the same for n.
+// randomBytes returns n pseudorandom bytes, which are deterministic for a given n.
 func randomBytes(n int) []byte {
 	b := make([]byte, n)
 	r := rand.NewChaCha8([32]byte{byte(n)})
@@ -24,9 +24,9 @@ func randomBytes(n int) []byte {
 	return b
 }
 
-var sizes = []int{0, 1, 1000, pieceMax, pieceMax + 1, 3*pieceMax + 17}
+var sizes = []int{0, 1, 1000, maxPayloadSize, maxPayloadSize + 1, 3*maxPayloadSize + 17}
 
-// broken returns an error instead of io.EOF.
+// broken is a reader that returns errBroken instead of io.EOF.
 type broken struct{ r io.Reader }
 
 var errBroken = errors.New("broken")
@@ -42,43 +42,44 @@ func (b *broken) Read(p []byte) (int, error) {
 func sample(t testing.TB) []byte {
 	t.Helper()
 	var out bytes.Buffer
-	w := NewWriter(&out, Head{Boundary: "b", Name: "test", Index: 7, Time: 12})
-	if _, err := w.Write(randomBytes(2*pieceMax + 5)); err != nil {
+	w := NewWriter(&out, Header{Boundary: "b", Name: "test", Index: 7, Time: 12})
+	if _, err := w.Write(randomBytes(2*maxPayloadSize + 5)); err != nil {
 		t.Fatal(err)
 	}
 	for i, n := range sizes {
 		b := randomBytes(n)
 		if i == 3 {
-			if err := w.Content(contentOf(byte(i), b), &broken{bytes.NewReader(b[:n/2])}); !errors.Is(err, errBroken) {
+			if err := w.WriteContent(contentOf(byte(i), b), &broken{bytes.NewReader(b[:n/2])}); !errors.Is(err, errBroken) {
 				t.Fatal(err)
 			}
 		}
-		if err := w.Content(contentOf(byte(i), b), bytes.NewReader(b)); err != nil {
+		if err := w.WriteContent(contentOf(byte(i), b), bytes.NewReader(b)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	w.Absent(mail.ContentID{1})
+	w.RecordAbsent(mail.ContentID{1})
 	if err := w.Close(Counts{Messages: 9, Databases: []Database{{Name: "DB1", Pending: 3}}}); err != nil {
 		t.Fatal(err)
 	}
 	return out.Bytes()
 }
 
-// One content was incomplete when it was first written.
+// The sample includes one message whose content was only partly written on the
+// first attempt.
 func TestBackupContainsWhatWasWritten(t *testing.T) {
 	r, err := NewReader(bytes.NewReader(sample(t)))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r.Head.Index != 7 || r.Head.Boundary != "b" {
-		t.Errorf("head %+v", r.Head)
+	if r.Header.Index != 7 || r.Header.Boundary != "b" {
+		t.Errorf("head %+v", r.Header)
 	}
-	if state, err := io.ReadAll(r.State()); err != nil || !bytes.Equal(state, randomBytes(2*pieceMax+5)) {
+	if state, err := io.ReadAll(r.State()); err != nil || !bytes.Equal(state, randomBytes(2*maxPayloadSize+5)) {
 		t.Errorf("state of %d bytes, %v", len(state), err)
 	}
 	got := map[mail.ContentID][]byte{}
 	dropped := 0
-	err = r.Contents(func(c mail.Content, p []byte) error {
+	err = r.ReadContents(func(c mail.Content, p []byte) error {
 		got[c.ID] = append(got[c.ID], p...)
 		return nil
 	}, func(c mail.Content, whole bool) error {
@@ -101,8 +102,8 @@ func TestBackupContainsWhatWasWritten(t *testing.T) {
 			t.Errorf("content of %d bytes differs", n)
 		}
 	}
-	if dropped != 1 || r.Tail.Contents != int64(len(sizes)) || r.Tail.Absent != 1 || r.Tail.Counts.Databases[0].Pending != 3 {
-		t.Errorf("%d contents were dropped, want 1; tail %+v", dropped, r.Tail)
+	if dropped != 1 || r.Trailer.Contents != int64(len(sizes)) || r.Trailer.Absent != 1 || r.Trailer.Counts.Databases[0].Pending != 3 {
+		t.Errorf("%d contents were dropped, want 1; tail %+v", dropped, r.Trailer)
 	}
 }
 

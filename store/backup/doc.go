@@ -1,8 +1,11 @@
-// Package backup reads and writes backup files of a boundary. A backup contains the replicated state at one log entry,
-// and the content that this state refers to.
+// Package backup implements the file format for cluster backups. A backup
+// contains the replicated state as of one log entry, and the message content
+// that the state refers to.
 //
-// The package detects damaged and incomplete files. It does not know the meaning of the
-// state. Package member/recovery makes backups, and creates a boundary from a backup.
+// [Writer] produces a backup as a stream, [Reader] reads one back, and [Check]
+// verifies one. The package detects corrupt and truncated files, but treats the
+// state as opaque bytes. Package member/recovery decides what goes into a
+// backup and restores a cluster from it.
 package backup
 
 import (
@@ -11,84 +14,97 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A file begins with magic, followed by records. A record consists of its kind (one byte),
-// the length of its payload (four bytes), the payload, and a CRC-32C of everything before.
-// Numbers are big endian. The records are:
+// magic is the signature at the start of every backup file.
 //
-//	head                             JSON, Head
-//	state …                          the rows, as in a snapshot, in pieces
-//	(content, data …, [drop])…       CBOR, mail.Content; its bytes in pieces
-//	tail                             JSON, Tail
+// It's followed by a sequence of records. Each consists of a 1-byte kind, a
+// 4-byte payload length, the payload, and a CRC-32C of those three fields.
+// Integers are big-endian. The records appear in this order:
 //
-// The tail contains the SHA-256 of everything before it. So missing, repeated or reordered
-// records are detected.
+//	header     Header, as JSON
+//	state...   the state's rows in snapshot format, split into chunks
+//	for each message's content:
+//	  content  mail.Content, as CBOR
+//	  data...  the content itself, split into chunks
+//	  drop     only if the data is incomplete
+//	trailer    Trailer, as JSON
+//
+// The trailer includes the SHA-256 of everything before it, which catches
+// missing, duplicated and reordered records.
 const magic = "mailraft backup 1\n"
 
-// pieceMax limits a payload in bytes, and so the memory that a damaged file can use.
-const pieceMax = 256 << 10
+// maxPayloadSize is the maximum size of a record's payload in bytes. It bounds
+// the memory that a corrupt file can make a Reader use.
+const maxPayloadSize = 256 << 10
 
 type kind byte
 
 const (
-	kindHead    kind = 'H'
+	kindHeader  kind = 'H'
 	kindState   kind = 'S'
 	kindContent kind = 'C'
 	kindData    kind = 'D'
-	kindDrop    kind = 'X' // the content before it is incomplete; a complete one may follow
-	kindTail    kind = 'T'
+	kindDrop    kind = 'X' // the preceding content is incomplete; a complete copy may follow
+	kindTrailer kind = 'T'
 )
 
-// ErrDamaged means that a file is damaged, incomplete or not a backup.
+// ErrDamaged indicates that a file is corrupt, truncated or not a backup.
 var ErrDamaged = errors.New("the backup is corrupt or incomplete")
 
-// Head describes the origin of a backup.
-type Head struct {
-	Boundary   string    `json:"boundary"` // identity of the boundary
+// Header is the first record of a backup. It describes where and when the
+// backup was taken. Contents and Bytes are the expected totals; see Trailer for
+// what was actually written.
+type Header struct {
+	Boundary   string    `json:"boundary"` // cluster ID
 	Name       string    `json:"name"`
-	Generation uint64    `json:"generation"` // grows when the boundary is recovered without a majority
-	Member     string    `json:"member"`     // the member that wrote it
-	Version    string    `json:"version"`    // of the member
-	Index      uint64    `json:"index"`      // the state contains exactly the entries up to this one
+	Generation uint64    `json:"generation"` // incremented by each recovery from a lost majority
+	Member     string    `json:"member"`     // name of the member that wrote the backup
+	Version    string    `json:"version"`    // that member's mailraft version
+	Index      uint64    `json:"index"`      // last log entry reflected in the state
 	Term       uint64    `json:"term"`
-	Time       mail.Time `json:"time"` // common time of the boundary at that entry
+	Time       mail.Time `json:"time"` // cluster time at that entry
 	Contents   int64     `json:"contents"`
 	Bytes      int64     `json:"content_bytes"`
-	// WithoutSafetyNet means that the content of delivered mail was left out, because the boundary has several shards.
+	// WithoutSafetyNet is set if the content of delivered mail was omitted,
+	// which happens when the cluster has multiple shards.
 	WithoutSafetyNet bool `json:"without_safetynet,omitempty"`
 }
 
-// Tail describes the contents of a backup.
-type Tail struct {
+// Trailer is the last record of a backup. It summarizes what was written.
+type Trailer struct {
 	Contents int64 `json:"contents"`
 	Bytes    int64 `json:"content_bytes"`
 	State    int64 `json:"state_bytes"`
-	// Expired counts contents that were deleted during the backup, because their messages had expired.
+	// Expired is the number of content items omitted because their messages
+	// expired during the backup.
 	Expired int64 `json:"expired,omitempty"`
-	// Absent counts contents that are still needed, but that no member could send.
+	// Absent is the number of content items that are still needed, but that no
+	// member could supply.
 	Absent      int64            `json:"absent"`
-	AbsentFirst []mail.ContentID `json:"absent_first,omitempty"` // ids of the first absent contents
+	AbsentFirst []mail.ContentID `json:"absent_first,omitempty"` // IDs of the first 100 absent items
 	Counts      Counts           `json:"counts"`
-	SHA256      string           `json:"sha256"` // of everything before the tail
+	SHA256      string           `json:"sha256"` // hex digest of everything before the trailer
 }
 
-// Counts describes the messages in the state. The Safety Net keeps messages for a time after their delivery,
-// so that they can be sent again if a mailbox server loses them.
+// Counts summarizes the messages in a backup. This includes the Safety Net,
+// where delivered messages are retained so that they can be resubmitted if a
+// mailbox server loses them.
 type Counts struct {
 	Messages  int64      `json:"messages"`
-	Active    int64      `json:"active"`                 // not delivered yet
+	Active    int64      `json:"active"`                 // not yet delivered
 	Finished  int64      `json:"safetynet"`              // in the Safety Net
-	Lost      int64      `json:"content_lost,omitempty"` // their content was given up as lost
-	Oldest    mail.Time  `json:"oldest,omitzero"`        // time of acceptance
+	Lost      int64      `json:"content_lost,omitempty"` // messages whose content has been declared lost
+	Oldest    mail.Time  `json:"oldest,omitzero"`        // Oldest and Newest are acceptance times
 	Newest    mail.Time  `json:"newest,omitzero"`
 	Databases []Database `json:"databases"`
 }
 
-// Database describes the messages for one mailbox database.
+// Database summarizes the messages for one mailbox database. Oldest and Newest
+// are the times of the first and last deliveries in the Safety Net.
 type Database struct {
 	Name      string    `json:"name"`
-	Pending   int64     `json:"pending"`   // recipients that are not delivered yet
+	Pending   int64     `json:"pending"`   // recipients awaiting delivery
 	Delivered int64     `json:"delivered"` // deliveries in the Safety Net
-	Bytes     int64     `json:"bytes"`     // size of both; a content counts once for each delivery
+	Bytes     int64     `json:"bytes"`     // pending and delivered content, counted once per recipient
 	Oldest    mail.Time `json:"oldest,omitzero"`
 	Newest    mail.Time `json:"newest,omitzero"`
 }

@@ -18,18 +18,21 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// Reader reads a backup from beginning to end, to restore or check it. Call State, Contents and Close
-// in this order. The results must not be used before Close has returned nil, because only the tail, the
-// last record of the file, shows that no record is missing.
+// Reader reads a backup sequentially, in order to restore or verify it. Read
+// State to the end, then call ReadContents, then Close.
+//
+// Don't rely on any of the data until Close has returned nil. Missing records
+// can only be detected from the trailer at the end of the file. Errors caused
+// by a corrupt or truncated file wrap ErrDamaged.
 type Reader struct {
-	Head Head
-	Tail Tail // valid after Close
+	Header  Header
+	Trailer Trailer // complete only after Close
 
 	in   *bufio.Reader
-	sum  hash.Hash // SHA-256 of everything before the tail
-	next record    // read from the file, but not handled yet
+	sum  hash.Hash // running SHA-256 of everything before the trailer
+	next record    // lookahead: read but not yet consumed
 	buf  []byte
-	err  error // the first failure; nothing is read after it
+	err  error // first error; nothing more is read once it's set
 }
 
 type record struct {
@@ -37,19 +40,19 @@ type record struct {
 	payload []byte
 }
 
-// NewReader reads the head of a backup.
+// NewReader checks the file signature and reads the backup's header from in.
 func NewReader(in io.Reader) (*Reader, error) {
-	r := &Reader{in: bufio.NewReaderSize(in, pieceMax), sum: sha256.New(), buf: make([]byte, pieceMax)}
+	r := &Reader{in: bufio.NewReaderSize(in, maxPayloadSize), sum: sha256.New(), buf: make([]byte, maxPayloadSize)}
 	m := make([]byte, len(magic))
 	if _, err := io.ReadFull(r.in, m); err != nil || string(m) != magic {
 		return nil, fmt.Errorf("%w: missing backup file signature", ErrDamaged)
 	}
 	r.sum.Write(m)
 	r.readRecord()
-	if r.err == nil && r.next.kind != kindHead {
+	if r.err == nil && r.next.kind != kindHeader {
 		r.fail("the first record is not a header")
 	}
-	r.decodeJSON(&r.Head)
+	r.decodeJSON(&r.Header)
 	r.readRecord()
 	return r, r.err
 }
@@ -60,26 +63,27 @@ func (r *Reader) fail(format string, a ...any) {
 	}
 }
 
-// readRecord reads the next record. It overwrites the payload of the previous one.
+// readRecord reads the next record into r.next, overwriting the previous
+// payload. On failure, it sets r.err.
 func (r *Reader) readRecord() {
 	r.next = record{}
 	if r.err != nil {
 		return
 	}
 
-	// A record begins with its kind and its length.
+	// Read the kind and length.
 	var head [5]byte
 	if _, err := io.ReadFull(r.in, head[:]); err != nil {
 		r.failRead(err)
 		return
 	}
 	n := binary.BigEndian.Uint32(head[1:])
-	if n > pieceMax {
-		r.fail("record too large: %d bytes, limit is %d", n, pieceMax)
+	if n > maxPayloadSize {
+		r.fail("record too large: %d bytes, limit is %d", n, maxPayloadSize)
 		return
 	}
 
-	// The payload and the checksum follow.
+	// Read the payload and checksum.
 	var sum [4]byte
 	_, err := io.ReadFull(r.in, r.buf[:n])
 	if err == nil {
@@ -97,14 +101,15 @@ func (r *Reader) readRecord() {
 	}
 
 	r.next = record{kind: kind(head[0]), payload: r.buf[:n]}
-	if r.next.kind != kindTail {
+	if r.next.kind != kindTrailer {
 		r.sum.Write(head[:])
 		r.sum.Write(r.buf[:n])
 		r.sum.Write(sum[:])
 	}
 }
 
-// failRead reports an error of the underlying reader. The end of the file means damage.
+// failRead records an error from the underlying reader. EOF means that the file
+// is truncated, so it's reported as ErrDamaged.
 func (r *Reader) failRead(err error) {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		r.fail("the file is truncated")
@@ -121,23 +126,25 @@ func (r *Reader) decodeJSON(v any) {
 	}
 }
 
-// State returns the rows of the state. They must be read before anything else.
+// State returns a reader for the state's rows. It must be read to EOF before
+// calling ReadContents or Close.
 func (r *Reader) State() io.Reader { return &recordStream{reader: r, kind: kindState} }
 
-// recordStream reads consecutive records of one kind as a stream.
+// recordStream presents the payloads of consecutive records of one kind as an
+// io.Reader.
 type recordStream struct {
-	reader *Reader
-	kind   kind
-	begun  bool   // Read has taken a record, so the next call must advance to the next record
-	rest   []byte // of the current record
+	reader  *Reader
+	kind    kind
+	started bool   // reader.next has been consumed, so advance before using it again
+	rest    []byte // unread part of the current payload
 }
 
 func (s *recordStream) Read(to []byte) (int, error) {
 	for len(s.rest) == 0 {
-		if s.begun && s.reader.next.kind == s.kind {
+		if s.started && s.reader.next.kind == s.kind {
 			s.reader.readRecord()
 		}
-		s.begun = true
+		s.started = true
 		switch {
 		case s.reader.err != nil:
 			return 0, s.reader.err
@@ -151,17 +158,21 @@ func (s *recordStream) Read(to []byte) (int, error) {
 	return n, nil
 }
 
-// Contents reads all contents. It calls take with the bytes of a content in order, and then
-// done. whole reports whether the content is complete, with the right size and checksum. If
-// it is false, the content must not be used. An error of take or done ends the call.
-func (r *Reader) Contents(take func(mail.Content, []byte) error, done func(c mail.Content, whole bool) error) error {
+// ReadContents reads all the message content in the backup. For each item, it
+// calls write with successive chunks of data, then calls done. A chunk is only
+// valid until write returns.
+//
+// The complete argument reports whether all the data was present, with the
+// right size and checksum. If it's false, the caller must discard the item.
+// ReadContents stops and returns the error if either callback fails.
+func (r *Reader) ReadContents(write func(mail.Content, []byte) error, done func(c mail.Content, complete bool) error) error {
 	for r.err == nil && r.next.kind == kindContent {
 		var c mail.Content
 		if err := cbor.Unmarshal(r.next.payload, &c); err != nil {
 			r.fail("%v", err)
 			break
 		}
-		if err := r.readContent(c, take, done); err != nil {
+		if err := r.readContent(c, write, done); err != nil {
 			return err
 		}
 	}
@@ -169,47 +180,49 @@ func (r *Reader) Contents(take func(mail.Content, []byte) error, done func(c mai
 }
 
 func (r *Reader) readContent(
-	c mail.Content, take func(mail.Content, []byte) error, done func(mail.Content, bool) error,
+	c mail.Content, write func(mail.Content, []byte) error, done func(mail.Content, bool) error,
 ) error {
 	size, sum := int64(0), xxhash.New()
 	for r.readRecord(); r.next.kind == kindData; r.readRecord() {
 		size += int64(len(r.next.payload))
 		_, _ = sum.Write(r.next.payload)
-		if err := take(c, r.next.payload); err != nil {
+		if err := write(c, r.next.payload); err != nil {
 			return err
 		}
 	}
-	// With a drop record, the writer has marked a content that it could not read to the end. The file is intact.
-	whole := r.err == nil && r.next.kind != kindDrop
-	if whole && (size != c.Size || sum.Sum64() != c.Sum) {
+	// A drop record means that the writer couldn't read all of this content. It
+	// doesn't mean that the file is corrupt.
+	complete := r.err == nil && r.next.kind != kindDrop
+	if complete && (size != c.Size || sum.Sum64() != c.Sum) {
 		r.fail("size or checksum mismatch for content %s", c.ID)
-		whole = false
+		complete = false
 	}
-	if err := done(c, whole); err != nil {
+	if err := done(c, complete); err != nil {
 		return err
 	}
-	if whole {
-		r.Tail.Contents++
-		r.Tail.Bytes += size
+	if complete {
+		r.Trailer.Contents++
+		r.Trailer.Bytes += size
 	} else if r.err == nil {
 		r.readRecord() // skip the drop record
 	}
 	return r.err
 }
 
-// Close reads the tail, and verifies that the file was complete and unchanged.
+// Close reads the trailer and verifies that the file is complete and
+// unmodified. It doesn't close the underlying reader.
 func (r *Reader) Close() error {
-	if r.err == nil && r.next.kind != kindTail {
+	if r.err == nil && r.next.kind != kindTrailer {
 		r.fail("expected a trailer, got a record of kind %q", r.next.kind)
 	}
-	seen := r.Tail // so far it has what readContent has counted
-	r.decodeJSON(&r.Tail)
+	seen := r.Trailer // the totals counted by readContent
+	r.decodeJSON(&r.Trailer)
 	switch {
 	case r.err != nil:
-	case r.Tail.SHA256 != hex.EncodeToString(r.sum.Sum(nil)):
+	case r.Trailer.SHA256 != hex.EncodeToString(r.sum.Sum(nil)):
 		r.fail("file checksum mismatch")
-	case r.Tail.Contents != seen.Contents || r.Tail.Bytes != seen.Bytes:
-		r.fail("content count or total size mismatch (found %d items, expected %d)", seen.Contents, r.Tail.Contents)
+	case r.Trailer.Contents != seen.Contents || r.Trailer.Bytes != seen.Bytes:
+		r.fail("content count or total size mismatch (found %d items, expected %d)", seen.Contents, r.Trailer.Contents)
 	default:
 		if _, err := r.in.ReadByte(); !errors.Is(err, io.EOF) {
 			r.fail("unexpected data after the trailer")
@@ -218,25 +231,25 @@ func (r *Reader) Close() error {
 	return r.err
 }
 
-// Check reads a complete backup and returns its head and tail. It calls progress after each
-// content, unless progress is nil.
-func Check(in io.Reader, progress func(h Head, contents, bytes int64)) (h Head, t Tail, err error) {
+// Check reads and verifies an entire backup, and returns its header and
+// trailer. If progress isn't nil, it's called after each content item.
+func Check(in io.Reader, progress func(h Header, contents, bytes int64)) (h Header, t Trailer, err error) {
 	r, err := NewReader(in)
 	if err != nil {
 		return h, t, err
 	}
 	if _, err := io.Copy(io.Discard, r.State()); err != nil {
-		return r.Head, t, err
+		return r.Header, t, err
 	}
 	ignore := func(mail.Content, []byte) error { return nil }
-	err = r.Contents(ignore, func(mail.Content, bool) error {
+	err = r.ReadContents(ignore, func(mail.Content, bool) error {
 		if progress != nil {
-			progress(r.Head, r.Tail.Contents, r.Tail.Bytes)
+			progress(r.Header, r.Trailer.Contents, r.Trailer.Bytes)
 		}
 		return nil
 	})
 	if err == nil {
 		err = r.Close()
 	}
-	return r.Head, r.Tail, err
+	return r.Header, r.Trailer, err
 }

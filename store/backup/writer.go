@@ -18,21 +18,24 @@ import (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Writer writes a backup as one stream, so that a member can send it without storing it first. Call Write
-// for the rows of the state, then Content for the bytes of each message, then Close. Close writes the
-// tail, a last record with a checksum of the whole file. After an error, the Writer writes nothing more.
+// Writer writes a backup as a stream, so that a member can send one without
+// storing it first. Call Write with the state's rows, then WriteContent for
+// each message's content, then Close.
+//
+// Errors are sticky: once a write has failed, nothing more is written. See Err.
 type Writer struct {
-	out  io.Writer
-	sum  hash.Hash
-	tail Tail
-	err  error
+	out     io.Writer
+	sum     hash.Hash
+	trailer Trailer
+	err     error
 }
 
-// NewWriter writes the head of a backup.
-func NewWriter(out io.Writer, h Head) *Writer {
+// NewWriter returns a Writer for out, and writes the file signature and header.
+// Any error is reported by Err and Close.
+func NewWriter(out io.Writer, h Header) *Writer {
 	w := &Writer{out: out, sum: sha256.New()}
 	w.write([]byte(magic))
-	w.writeJSON(kindHead, h)
+	w.writeJSON(kindHeader, h)
 	return w
 }
 
@@ -53,7 +56,7 @@ func (w *Writer) writeRecord(k kind, payload []byte) {
 
 func (w *Writer) writeJSON(k kind, v any) {
 	p, err := json.Marshal(v)
-	if err == nil && len(p) > pieceMax {
+	if err == nil && len(p) > maxPayloadSize {
 		err = fmt.Errorf("%d bytes", len(p))
 	}
 	if err != nil && w.err == nil {
@@ -62,10 +65,10 @@ func (w *Writer) writeJSON(k kind, v any) {
 	w.writeRecord(k, p)
 }
 
-// writePieces writes a stream as records of one kind. It returns errors of r; errors of the
-// backup are in w.err.
-func (w *Writer) writePieces(k kind, r io.Reader) (n int64, readErr error) {
-	buf := make([]byte, pieceMax)
+// writeChunks copies r into records of kind k and returns the number of bytes
+// copied. It only returns errors from r. Write errors are stored in w.err.
+func (w *Writer) writeChunks(k kind, r io.Reader) (n int64, readErr error) {
+	buf := make([]byte, maxPayloadSize)
 	for w.err == nil {
 		m, err := io.ReadFull(r, buf)
 		if m > 0 {
@@ -83,24 +86,28 @@ func (w *Writer) writePieces(k kind, r io.Reader) (n int64, readErr error) {
 	return n, nil
 }
 
-// Write implements io.Writer for the rows of the state.
+// Write appends p to the backup's state section. It implements io.Writer.
 func (w *Writer) Write(p []byte) (int, error) {
-	for piece := range slices.Chunk(p, pieceMax) {
-		w.writeRecord(kindState, piece)
+	for chunk := range slices.Chunk(p, maxPayloadSize) {
+		w.writeRecord(kindState, chunk)
 	}
-	w.tail.State += int64(len(p))
+	w.trailer.State += int64(len(p))
 	return len(p), w.err
 }
 
-// Content writes a content. If r fails, Content returns the error and marks the content as
-// incomplete, and the backup can continue. Errors of the backup itself are returned by Err.
-func (w *Writer) Content(c mail.Content, r io.Reader) error {
+// WriteContent writes the content described by c, reading its data from r. If r
+// fails or yields the wrong number of bytes, WriteContent marks the item as
+// incomplete and returns an error. The backup is still usable, and the caller
+// may retry.
+//
+// Errors writing the backup itself aren't returned here, so check Err as well.
+func (w *Writer) WriteContent(c mail.Content, r io.Reader) error {
 	p, err := cbor.Marshal(c)
 	if err != nil {
 		return fmt.Errorf("write backup: %w", err)
 	}
 	w.writeRecord(kindContent, p)
-	n, err := w.writePieces(kindData, r)
+	n, err := w.writeChunks(kindData, r)
 	if err == nil && n != c.Size && w.err == nil {
 		err = fmt.Errorf("content %s is %d bytes, expected %d", c.ID, n, c.Size)
 	}
@@ -108,32 +115,36 @@ func (w *Writer) Content(c mail.Content, r io.Reader) error {
 		w.writeRecord(kindDrop, nil)
 		return err
 	}
-	w.tail.Contents++
-	w.tail.Bytes += c.Size
+	w.trailer.Contents++
+	w.trailer.Bytes += c.Size
 	return nil
 }
 
-// absentListed limits the number of ids in Tail.AbsentFirst.
-const absentListed = 100
+// maxAbsentIDs is the maximum length of Trailer.AbsentFirst.
+const maxAbsentIDs = 100
 
-// Absent counts a content that is needed, but that no member could send.
-func (w *Writer) Absent(id mail.ContentID) {
-	w.tail.Absent++
-	if len(w.tail.AbsentFirst) < absentListed {
-		w.tail.AbsentFirst = append(w.tail.AbsentFirst, id)
+// RecordAbsent records in the trailer that content is still needed but that no
+// member could supply it.
+func (w *Writer) RecordAbsent(id mail.ContentID) {
+	w.trailer.Absent++
+	if len(w.trailer.AbsentFirst) < maxAbsentIDs {
+		w.trailer.AbsentFirst = append(w.trailer.AbsentFirst, id)
 	}
 }
 
-// Expired counts a content that was deleted meanwhile and is no longer needed.
-func (w *Writer) Expired() { w.tail.Expired++ }
+// RecordExpired records in the trailer that content was omitted because it
+// expired during the backup.
+func (w *Writer) RecordExpired() { w.trailer.Expired++ }
 
-// Err returns the first error of the backup.
+// Err returns the first error that occurred while writing the backup.
 func (w *Writer) Err() error { return w.err }
 
-// Close writes the tail. Without it, a Reader rejects the file.
+// Close writes the trailer, which includes c and a checksum of the file. A
+// Reader rejects a backup without one. Close doesn't close the underlying
+// writer.
 func (w *Writer) Close(c Counts) error {
-	w.tail.Counts = c
-	w.tail.SHA256 = hex.EncodeToString(w.sum.Sum(nil))
-	w.writeJSON(kindTail, w.tail)
+	w.trailer.Counts = c
+	w.trailer.SHA256 = hex.EncodeToString(w.sum.Sum(nil))
+	w.writeJSON(kindTrailer, w.trailer)
 	return w.err
 }

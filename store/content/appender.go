@@ -3,37 +3,39 @@ package content
 import "fmt"
 
 const (
-	coalesceMax = 1 << 20   // bytes of small records that are written together
-	directMin   = 64 << 10  // records of at least this size are written directly
-	entriesMax  = 128 << 10 // contents in one segment; limits the memory for the open one
+	maxCoalesce = 1 << 20   // maximum bytes of small records combined into one write
+	minDirect   = 64 << 10  // records of this many bytes or more bypass the write buffer
+	maxEntries  = 128 << 10 // blobs per segment; bounds the open segment's in-memory index
 )
 
-// appender writes the records of all uploads to the open segment, the file that is being filled. It
-// takes all waiting requests, writes them, and syncs once. So many messages share the cost of a sync.
-// An upload learns of its success only after that sync.
+// appender implements group commit. It takes every queued request, appends the
+// records to the open segment and syncs once, so that concurrent uploads share
+// the cost of the sync. An upload is only acknowledged after that sync.
 //
-// A small content is one record (kindSmall). A large content is several chunk records and an end record, which
-// lists the positions (extents) of the chunks. Only the last record of a content has a request.done, and
-// gets an entry in the index. To "roll" is to close the open segment, so that the next record begins a new one.
+// A large blob arrives as several requests, one per chunk and one for the end
+// record. Only a blob's last request has a done callback and produces an index
+// entry.
 //
-// The appender runs in one goroutine, which owns its fields.
+// The appender runs in a single goroutine, which owns its fields.
 type appender struct {
 	*Store
-	file    *file // nil if no segment is open
-	entries int   // contents in the open segment
+	file    *segmentFile // the open segment, or nil
+	entries int          // number of blobs in the open segment
 
-	gather   []byte     // small records that are written next, at file.end
-	gathered []appended // the requests of these records
-	pending  []appended // contents that are written completely but not synced
+	writeBuf []byte           // small records waiting to be written at file.end
+	buffered []appendedRecord // requests covered by the next write
+	pending  []appendedRecord // blobs that are fully written but not yet synced
 }
 
-// appended is a request whose record has got its offset in the segment. The index entry is valid only
-// for the last record of a content.
-type appended struct {
+// appendedRecord is a request whose record has been assigned an offset in the
+// segment. entry is only meaningful for a blob's last record.
+type appendedRecord struct {
 	request *request
 	entry   entry
 }
 
+// run processes requests until the queue is closed and drained, then seals the
+// open segment.
 func (a *appender) run() {
 	defer close(a.stopped)
 	for batch := a.queue.take(nil); len(batch) > 0; batch = a.queue.take(batch) {
@@ -42,7 +44,8 @@ func (a *appender) run() {
 	a.rollSegment()
 }
 
-// writeBatch writes the records of the requests, and syncs once.
+// writeBatch writes the records in batch and commits the completed blobs with a
+// shared sync.
 func (a *appender) writeBatch(batch []*request) {
 	if a.Stopwatch != nil {
 		a.Stopwatch.Start()
@@ -57,48 +60,51 @@ func (a *appender) writeBatch(batch []*request) {
 		}
 		batch[i] = nil
 	}
-	a.flushGathered()
+	a.flushWriteBuf()
 	if len(a.pending) > 0 {
 		a.syncPending()
 	}
 }
 
-// appendRecord writes the record of r. Small records are gathered and written together.
+// appendRecord adds r's record to the open segment. Small records are buffered
+// so that they can be written together.
 func (a *appender) appendRecord(r *request) {
 	n := r.recordLen()
-	direct := n >= directMin
-	if direct || len(a.gather)+n > coalesceMax {
-		a.flushGathered()
+	direct := n >= minDirect
+	if direct || len(a.writeBuf)+n > maxCoalesce {
+		a.flushWriteBuf()
 	}
 	if err := a.prepareFile(r, int64(n)); err != nil {
 		a.failRequest(r, err)
 		return
 	}
 	b, e := a.encodeRecord(r)
-	a.gathered = append(a.gathered, appended{request: r, entry: e})
+	a.buffered = append(a.buffered, appendedRecord{request: r, entry: e})
 	if direct {
 		a.writeRecords(b.b)
 	} else {
-		a.gather = append(a.gather, b.b...)
+		a.writeBuf = append(a.writeBuf, b.b...)
 	}
 	if r.header.kind == kindEnd {
-		// encodeRecord has allocated this buffer. The buffers of other records are freed with their requests.
+		// This buffer came from encodeRecord, so it isn't freed along with the request.
 		b.free()
 	}
 }
 
-// prepareFile opens a new segment if the record of r, with n bytes, does not fit into the
-// open one. It returns an error if the upload has failed or was aborted.
+// prepareFile ensures that a segment is open and has space for r's n-byte
+// record, starting a new one if necessary. It also returns an error if the
+// store or the upload has failed, or the upload was aborted.
 func (a *appender) prepareFile(r *request, n int64) error {
 	if a.file != nil {
-		end := a.file.end + int64(len(a.gather))
-		isFull := end+n > a.SegmentSize && end > segmentHeaderLen // an empty segment takes any record
-		if isFull || a.entries >= entriesMax || a.isRollWanted() {
+		end := a.file.end + int64(len(a.writeBuf))
+		isFull := end+n > a.SegmentSize && end > segmentHeaderLen // an empty segment accepts a record of any size
+		if isFull || a.entries >= maxEntries || a.isRollWanted() {
 			a.rollSegment()
 		}
 	}
 
-	// rollSegment may have failed to write an earlier chunk of this content.
+	// Check for failures after rolling, because its flush may have failed to
+	// write an earlier chunk of this blob.
 	if err := a.failed(); err != nil {
 		return err
 	}
@@ -122,9 +128,11 @@ func (a *appender) prepareFile(r *request, n int64) error {
 	return nil
 }
 
-// encodeRecord returns the record of r for the end of the file, and its index entry.
+// encodeRecord encodes r's record for the next free offset in the segment, and
+// returns it with its index entry. For a chunk, it also saves the location in
+// the Writer so that the end record can list it.
 func (a *appender) encodeRecord(r *request) (*buffer, entry) {
-	off := uint32(a.file.end) + uint32(len(a.gather))
+	off := uint32(a.file.end) + uint32(len(a.writeBuf))
 	e := entry{Content: r.header.content, off: off}
 	b := r.buf
 	switch r.header.kind {
@@ -135,11 +143,11 @@ func (a *appender) encodeRecord(r *request) (*buffer, entry) {
 	case kindEnd:
 		b = newBuffer(len(r.writer.extents) * extentLen)
 		b.b = appendExtents(b.b, r.writer.extents)
-		e.span = a.file.number - r.writer.extents[0].segment // how many segments earlier the content begins
+		e.span = a.file.number - r.writer.extents[0].segment
 	}
 	r.header.length = uint32(len(b.data()))
 	r.header.dataSum = checksum(b.data())
-	r.header.synced = uint32(a.file.synced) // lets recovery tell damage from an interrupted write
+	r.header.synced = uint32(a.file.synced) // lets recovery distinguish corruption from a torn write
 	r.header.encode(b.b, a.file.marker, off)
 	if r.done != nil {
 		a.entries++
@@ -147,22 +155,22 @@ func (a *appender) encodeRecord(r *request) (*buffer, entry) {
 	return b, e
 }
 
-func (a *appender) flushGathered() {
-	if len(a.gather) > 0 {
-		a.writeRecords(a.gather)
-		a.gather = a.gather[:0]
+func (a *appender) flushWriteBuf() {
+	if len(a.writeBuf) > 0 {
+		a.writeRecords(a.writeBuf)
+		a.writeBuf = a.writeBuf[:0]
 	}
 }
 
-// writeRecords writes b, the records of all gathered requests, to the end of the file. If
-// the disk is full, only these requests fail, and the next records are written to the same
-// place. Any other error stops the store.
+// writeRecords appends b, which holds the records for a.buffered, to the open
+// segment. If the disk is full, only those requests fail and the next write
+// reuses the offset. Any other error stops the store.
 func (a *appender) writeRecords(b []byte) {
 	err := a.failed()
 	if err == nil {
 		err = a.failUnlessFull(a.file.write(b))
 	}
-	for _, p := range a.gathered {
+	for _, p := range a.buffered {
 		if err != nil {
 			a.failRequest(p.request, err)
 			continue
@@ -174,12 +182,13 @@ func (a *appender) writeRecords(b []byte) {
 			a.pending = append(a.pending, p)
 		}
 	}
-	clear(a.gathered)
-	a.gathered = a.gathered[:0]
+	clear(a.buffered)
+	a.buffered = a.buffered[:0]
 }
 
-// syncPending syncs the segment, and then tells the uploads of all pending contents the result. This
-// sync is their commit point: after it, they survive a power failure.
+// syncPending syncs the segment and reports the result to each pending upload.
+// This is the commit point: after a successful sync, the blobs will survive a
+// power failure.
 func (a *appender) syncPending() {
 	err := a.failed()
 	if err == nil {
@@ -202,8 +211,9 @@ func (a *appender) syncPending() {
 	a.pending = a.pending[:0]
 }
 
-// failRequest reports that a record was not stored. The failure of a chunk is noted in its Writer,
-// which returns the error later.
+// failRequest reports that r's record wasn't stored. Chunks have no callback,
+// so their error is saved in the Writer and returned by a later Write or
+// Commit.
 func (a *appender) failRequest(r *request, err error) {
 	a.queue.free(r)
 	if r.done == nil {
@@ -214,13 +224,14 @@ func (a *appender) failRequest(r *request, err error) {
 	r.done(fmt.Errorf("content %s: %w", r.writer.id, err))
 }
 
-// rollSegment closes the open segment. Everything in it is synced before the next segment
-// begins, so that only the newest segment can end with incomplete records.
+// rollSegment seals and closes the open segment, so that the next record starts
+// a new one. It syncs the segment first, because recovery assumes that only the
+// newest segment can end in a torn write.
 func (a *appender) rollSegment() {
 	if a.file == nil {
 		return
 	}
-	a.flushGathered()
+	a.flushWriteBuf()
 	if a.file.synced < a.file.end || len(a.pending) > 0 {
 		a.syncPending()
 	}

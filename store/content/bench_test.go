@@ -14,7 +14,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// BenchmarkCommit stores contents on the disk of TMPDIR.
+// BenchmarkCommit stores content on the real disk, under TMPDIR.
 func BenchmarkCommit(b *testing.B) {
 	for _, size := range []int{10 << 10, 75 << 10, 1 << 20} {
 		for _, writers := range []int{1, 50} {
@@ -72,8 +72,8 @@ func benchCommit(b *testing.B, size, writers int) {
 	b.ReportMetric(float64(st.Records)/float64(max(1, st.Syncs)), "records/sync")
 }
 
-// writtenToDisk returns how many bytes the kernel has sent to disks for this process, or 0
-// if that is unknown.
+// writtenToDisk returns the number of bytes that the kernel has written to disk
+// for this process, or 0 if unknown.
 func writtenToDisk() int64 {
 	b, _ := os.ReadFile("/proc/self/io")
 	_, after, _ := strings.Cut(string(b), "\nwrite_bytes: ")
@@ -82,7 +82,7 @@ func writtenToDisk() int64 {
 	return n
 }
 
-// BenchmarkFind looks up contents in a store of many segments.
+// BenchmarkFind looks up content in a store with many segments.
 func BenchmarkFind(b *testing.B) {
 	s := mustOpen(b, Options{FS: vfs.Default, Dir: b.TempDir(), SegmentSize: 256 << 10})
 	const contents = 20000
@@ -115,8 +115,8 @@ func BenchmarkFind(b *testing.B) {
 	})
 }
 
-// BenchmarkSweep sweeps a million needed contents. It does not include the cost of asking
-// the state whether they are needed.
+// BenchmarkSweep sweeps a million live blobs. It excludes the cost of querying
+// the state to find out whether they're live.
 func BenchmarkSweep(b *testing.B) {
 	s := mustOpen(b, Options{FS: vfs.Default, Dir: b.TempDir()})
 	const contents = 1_000_000

@@ -2,33 +2,36 @@ package content
 
 import "sync"
 
-// buffer holds one record of a segment file: space for the header, then the data. Buffers are reused,
-// because each message that is written or read needs one.
+// buffer holds one record: space for the header, followed by the data. Buffers
+// are pooled because every read or write of a message needs one.
 type buffer struct {
-	b     []byte // headerLen bytes, then the data
-	class int    // index in classes
+	b     []byte // headerLen bytes of header, then the data
+	class int    // index into sizeClasses
 }
 
-// classes are the sizes of buffers. There are four, so that thousands of slow sessions with small
-// messages do not need 256 KiB each.
-var classes = [...]int{4 << 10, 16 << 10, 64 << 10, chunkMax}
+// sizeClasses lists the data capacities of pooled buffers. The smaller classes
+// keep thousands of slow sessions with small messages from holding 256 KiB
+// each.
+var sizeClasses = [...]int{4 << 10, 16 << 10, 64 << 10, maxChunk}
 
-// pools has the free buffers of each size.
-var pools [len(classes)]sync.Pool
+// pools holds the free buffers for each size class.
+var pools [len(sizeClasses)]sync.Pool
 
-// newBuffer returns an empty buffer for at least n bytes of data.
+// newBuffer returns an empty buffer with capacity for at least n bytes of data.
+// n must not exceed maxChunk.
 func newBuffer(n int) *buffer {
 	class := 0
-	for n > classes[class] {
+	for n > sizeClasses[class] {
 		class++
 	}
 	if b, ok := pools[class].Get().(*buffer); ok {
 		b.b = b.b[:headerLen]
 		return b
 	}
-	return &buffer{b: make([]byte, headerLen, headerLen+classes[class]), class: class}
+	return &buffer{b: make([]byte, headerLen, headerLen+sizeClasses[class]), class: class}
 }
 
+// free returns b to its pool. It does nothing if b is nil.
 func (b *buffer) free() {
 	if b != nil {
 		pools[b.class].Put(b)
@@ -37,9 +40,10 @@ func (b *buffer) free() {
 
 func (b *buffer) data() []byte { return b.b[headerLen:] }
 
-// grow moves the data to a larger buffer for at least n bytes, and frees b.
+// grow returns a larger buffer containing b's data, with capacity for at least
+// n bytes. It frees b.
 func (b *buffer) grow(n int) *buffer {
-	larger := newBuffer(max(n, classes[b.class]+1))
+	larger := newBuffer(max(n, sizeClasses[b.class]+1))
 	larger.b = append(larger.b, b.data()...)
 	b.free()
 	return larger

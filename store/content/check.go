@@ -14,20 +14,19 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file searches for damaged contents, so that a member can replace them while other members still
-// have the content intact. A running member uses ReadThrough, and the check of a stopped member uses Check.
-//
-// Contents are stored in large files, the segments. Only sealed segments are checked, which get no more
-// records and have an index with an entry for each content.
+// This file implements scrubbing: reading stored blobs to detect corruption
+// while other members still have an intact copy. A running member calls
+// VerifySegment. Check is the offline equivalent for a stopped member.
 
-// ReadThrough verifies the contents of one segment file: the first sealed segment whose number is at
-// least number. It calls bad for each damaged content. It returns the number for the next call, or 0
-// if there is no such segment. An error means that some contents were not verified. The number is valid
-// then too, so that the caller can go on with the other segments.
+// VerifySegment verifies the blobs in the first sealed segment numbered number
+// or higher, and calls bad for each corrupt one. It returns the number to pass
+// to the next call, or 0 if there is no such segment. An error means that some
+// blobs weren't verified, but next is still valid and the caller can continue.
 //
-// wait lets the caller limit the load on the disk. It is called with the size of each content before
-// the content is read. If wait returns false, ReadThrough ends with ErrClosed.
-func (s *Store) ReadThrough(
+// wait lets the caller throttle disk reads. It is called with each blob's size
+// in bytes before the blob is read. If it returns false, VerifySegment stops
+// with ErrClosed.
+func (s *Store) VerifySegment(
 	number uint32, wait func(size int64) bool, bad func(mail.Content, error),
 ) (next uint32, err error) {
 	s.mu.RLock()
@@ -39,15 +38,15 @@ func (s *Store) ReadThrough(
 	}
 	seg := sealed.segments[i]
 	cache := blockCache{}
-	b := make([]byte, headerLen+chunkMax)
+	b := make([]byte, headerLen+maxChunk)
 	f, err := s.FS.Open(s.path(seg.segmentID, segmentSuffix))
 	if err == nil {
 		defer f.Close()
 	} else {
-		f = nil // opening the content returns the reason
+		f = nil // the slow path below will report the error
 	}
 
-	var skipped error // why the first content was neither found intact nor damaged
+	var skipped error // first error that kept a blob from being verified
 	err = s.eachEntry(seg, cache, func(e entry) error {
 		if !wait(e.Size) {
 			return ErrClosed
@@ -55,15 +54,16 @@ func (s *Store) ReadThrough(
 		if f != nil && isIntact(f, seg.segmentID, e, b) {
 			return nil
 		}
-		// Damage matters only in the instance that readers get. An older instance in this segment is no longer used.
+		// Only verify the instance that readers would get. Corruption in a
+		// superseded one is harmless.
 		ok, err := s.isNewestInstance(e, seg.number, cache)
 		if err == nil && ok {
-			err = s.readThrough(e.ID, b)
+			err = s.verifyWithBuffer(e.ID, b)
 		}
 		switch {
 		case errors.Is(err, ErrDamaged):
 			bad(e.Content, err)
-		case !errors.Is(err, ErrNotFound): // ErrNotFound: deleted meanwhile
+		case !errors.Is(err, ErrNotFound): // ignore blobs that were deleted concurrently
 			skipped = cmp.Or(skipped, err)
 		}
 		return nil
@@ -74,9 +74,10 @@ func (s *Store) ReadThrough(
 	return seg.number + 1, nil
 }
 
-// isIntact reports whether the only record of a small content is valid. This is faster than
-// Open, which must look up the content and open a file. If the result is false, the caller
-// must use Open.
+// isIntact reports whether e is a small blob with a valid record in f, using b
+// as scratch space. This fast path avoids the lookup and file open that
+// Store.Open needs. A false result is inconclusive, so the caller must fall
+// back to Store.Open.
 func isIntact(f vfs.File, at segmentID, e entry, b []byte) bool {
 	if e.isLarge() {
 		return false
@@ -87,28 +88,32 @@ func isIntact(f vfs.File, at segmentID, e entry, b []byte) bool {
 	return err == nil && isExpected && xxhash.Sum64(b[headerLen:]) == e.Sum
 }
 
-// Verify reads a complete content, and returns an error if it cannot be read.
-func (s *Store) Verify(id mail.ContentID) error { return s.readThrough(id, make([]byte, chunkMax)) }
+// Verify reads the whole blob and verifies its checksums. It returns the same
+// errors as Store.Open and Reader.Read.
+func (s *Store) Verify(id mail.ContentID) error {
+	return s.verifyWithBuffer(id, make([]byte, maxChunk))
+}
 
-func (s *Store) readThrough(id mail.ContentID, b []byte) error {
+func (s *Store) verifyWithBuffer(id mail.ContentID, b []byte) error {
 	r, err := s.Open(id)
 	if err != nil {
 		return err
 	}
 	defer r.Close()
-	if err := r.loadPiece(0); err != nil { // an empty content has a record, too
+	if err := r.loadPart(0); err != nil { // even an empty blob has a record to verify
 		return err
 	}
 	_, err = io.CopyBuffer(io.Discard, struct{ io.Reader }{r}, b)
 	return err
 }
 
-// Check reads everything that is stored in dir. It changes nothing, and ignores incomplete
-// records at the end, which the next Open removes. It calls each for each intact content
-// and bad for each damage. The result counts only intact contents. The store must not be
-// open.
+// Check verifies everything stored in dir without modifying it. The store must
+// not be open. Check calls each for every intact blob and bad for any
+// corruption it finds. Torn writes at the end of a segment are ignored, because
+// the next Open discards them. The returned Stats.Contents counts only intact
+// blobs.
 func Check(fsys vfs.FS, dir string, each func(mail.Content), bad func(error)) (Stats, error) {
-	logger := damageLogger{Logger: hclog.NewNullLogger(), bad: bad}
+	logger := corruptionLogger{Logger: hclog.NewNullLogger(), bad: bad}
 	s, err := Open(Options{FS: fsys, Dir: dir, ReadOnly: true, Logger: logger})
 	if err != nil {
 		return Stats{}, fmt.Errorf("check content: %w", err)
@@ -117,7 +122,7 @@ func Check(fsys vfs.FS, dir string, each func(mail.Content), bad func(error)) (S
 
 	damaged := map[mail.ContentID]bool{}
 	for next := uint32(1); next != 0; {
-		next, err = s.ReadThrough(next, func(int64) bool { return true }, func(c mail.Content, err error) {
+		next, err = s.VerifySegment(next, func(int64) bool { return true }, func(c mail.Content, err error) {
 			damaged[c.ID] = true
 			bad(err)
 		})
@@ -137,15 +142,15 @@ func Check(fsys vfs.FS, dir string, each func(mail.Content), bad func(error)) (S
 	return stats, nil
 }
 
-// damageLogger reports the errors that a store logs, which are about damaged segments and
-// indexes.
-type damageLogger struct {
+// corruptionLogger passes logged errors to bad. The store reports corrupt
+// segments and indexes only by logging them, so this is how Check finds out.
+type corruptionLogger struct {
 	hclog.Logger
 	bad func(error)
 }
 
 // Error implements hclog.Logger.
-func (l damageLogger) Error(msg string, kv ...any) {
+func (l corruptionLogger) Error(msg string, kv ...any) {
 	for i := 0; i+1 < len(kv); i += 2 {
 		msg += fmt.Sprintf(", %v %v", kv[i], kv[i+1])
 	}

@@ -10,8 +10,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// newCheckDir returns a file system with a segment and its index. An empty index name means
-// that there is no index.
+// newCheckDir returns a file system containing a segment and its index. If
+// index is empty, the index is omitted.
 func newCheckDir(t *testing.T, segment string, seg []byte, index string, idx []byte) vfs.FS {
 	t.Helper()
 	fs := vfs.NewMem()
@@ -90,7 +90,7 @@ func TestCheckAllowsAnIncompleteLastRecord(t *testing.T) {
 	}
 }
 
-func TestReadThroughFindsDamage(t *testing.T) {
+func TestVerifySegmentDetectsCorruption(t *testing.T) {
 	mem := vfs.NewMem()
 	s := mustOpen(t, Options{FS: mem, SegmentSize: 8 << 10})
 	for n := range 20 {
@@ -112,7 +112,7 @@ func TestReadThroughFindsDamage(t *testing.T) {
 	wait := func(n int64) bool { read += n; return true }
 	for next := uint32(0); ; segmentsRead++ {
 		var err error
-		next, err = s.ReadThrough(next, wait, func(c mail.Content, err error) { bad[c.ID] = true })
+		next, err = s.VerifySegment(next, wait, func(c mail.Content, err error) { bad[c.ID] = true })
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -123,13 +123,13 @@ func TestReadThroughFindsDamage(t *testing.T) {
 	if read != 20*3000 || segmentsRead != len(segments) || len(bad) != 2 {
 		t.Errorf("read %d bytes in %d of %d segments, found %v", read, segmentsRead, len(segments), bad)
 	}
-	if _, err := s.ReadThrough(0, func(int64) bool { return false }, nil); err == nil {
+	if _, err := s.VerifySegment(0, func(int64) bool { return false }, nil); err == nil {
 		t.Error("ReadThrough continued after wait had returned false")
 	}
 }
 
-// Damage to a chunk in an earlier segment must be found. After the content was stored
-// again, the damage must not be reported.
+// Corruption in a chunk stored in an earlier segment must be detected, but no
+// longer reported once the content has been rewritten.
 func TestCheckReadsChunksInOtherSegments(t *testing.T) {
 	mem := vfs.NewMem()
 	s := mustOpen(t, Options{FS: mem, SegmentSize: 300 << 10})

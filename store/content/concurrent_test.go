@@ -13,7 +13,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// The race detector makes this test useful.
+// This test relies on the race detector.
 func TestConcurrentUse(t *testing.T) {
 	s := mustOpen(t, Options{FS: vfs.NewMem(), SegmentSize: 200 << 10})
 	l := newLedger()
@@ -86,12 +86,12 @@ func TestConcurrentUse(t *testing.T) {
 	close(stop)
 	others.Wait()
 	compare(t, s, l)
-	if d := s.Stats().Damages; d != 0 {
+	if d := s.Stats().Corruptions; d != 0 {
 		t.Errorf("%d damages", d)
 	}
 }
 
-// All contents that wait during a sync must share the next one.
+// All commits that queue up during a sync must share the next one.
 func TestGroupCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := newFaultyFS(vfs.NewMem())
@@ -125,7 +125,7 @@ func TestGroupCommit(t *testing.T) {
 	})
 }
 
-// When the disk hangs, writers wait, and the memory in use is limited. Close ends the wait.
+// When the disk hangs, writers block and memory use stays bounded. Close unblocks them.
 func TestBackPressure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := newFaultyFS(vfs.NewMem())
@@ -150,7 +150,7 @@ func TestBackPressure(t *testing.T) {
 			result <- err
 		}()
 		synctest.Wait()
-		if q := queuedBytes(s); q <= queuedMax || q > queuedMax+chunkMax+headerLen || w.Size() > queuedMax+2<<20 {
+		if q := queuedBytes(s); q <= maxQueued || q > maxQueued+maxChunk+headerLen || w.Size() > maxQueued+2<<20 {
 			t.Errorf("%d bytes queued, %d written", q, w.Size())
 		}
 		go s.Close()
@@ -166,7 +166,7 @@ func TestBackPressure(t *testing.T) {
 func TestSmallMessagesUseSmallBuffers(t *testing.T) {
 	s := mustOpen(t, Options{FS: vfs.NewMem()})
 	for _, c := range []struct{ size, held int }{
-		{1, 4 << 10}, {4 << 10, 4 << 10}, {5000, 16 << 10}, {60 << 10, 64 << 10}, {200 << 10, chunkMax}, {1 << 20, chunkMax},
+		{1, 4 << 10}, {4 << 10, 4 << 10}, {5000, 16 << 10}, {60 << 10, 64 << 10}, {200 << 10, maxChunk}, {1 << 20, maxChunk},
 	} {
 		u := begin(s, newLedger(), c.size, c.size)
 		for u.done < c.size {
@@ -206,18 +206,18 @@ func TestClosedStoreReturnsErrClosed(t *testing.T) {
 	}
 }
 
-// A chunk cannot be written, but all later ones can.
+// One chunk fails to be written, but all later ones succeed.
 func TestFailedChunkFailsTheContent(t *testing.T) {
 	fs := newFaultyFS(vfs.NewMem())
 	s := mustOpen(t, Options{FS: fs})
 	mustPut(t, s, 0, 10)
-	fs.setRoom(100 << 10)
+	fs.setFreeSpace(100 << 10)
 	u := begin(s, newLedger(), 1, 900<<10)
 	u.write(600 << 10)
 	for queuedBytes(s) > 0 {
 		runtime.Gosched()
 	}
-	fs.setRoom(-1)
+	fs.setFreeSpace(-1)
 	if err := commit(u.w, 1); !isDiskFull(err) {
 		t.Errorf("commit: %v", err)
 	}
@@ -228,7 +228,7 @@ func TestFailedChunkFailsTheContent(t *testing.T) {
 	mustGet(t, s, 1, 900<<10)
 }
 
-// queuedBytes returns the size of the records that wait for the disk.
+// queuedBytes returns the total size of the records waiting to be written to disk.
 func queuedBytes(s *Store) int64 {
 	s.queue.mu.Lock()
 	defer s.queue.mu.Unlock()

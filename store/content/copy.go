@@ -6,21 +6,22 @@ import (
 	"mailraft/internal/mail"
 )
 
-// copier lets a sweep delete segment files that are mostly unused: it copies the few contents that are
-// still needed to a new segment. That segment is not the one for new mail, so old contents stay
-// together, and new mail does not wait. The copied contents are invisible until the segment is synced and has
-// an index.
+// copier compacts sparse segments for a sweep by copying their live blobs to a
+// new segment. It doesn't use the appender's segment, so old blobs stay
+// together and incoming mail isn't delayed. Lookups don't see the copies until
+// seal succeeds.
 type copier struct {
 	*Store
-	file    *file // nil until the first copy
+	file    *segmentFile // destination segment; nil until the first copy
 	entries []entry
-	copied  map[mail.ContentID]bool // contents that were copied
+	copied  map[mail.ContentID]bool // blobs already in file
 }
 
 func newCopier(s *Store) *copier { return &copier{Store: s, copied: map[mail.ContentID]bool{}} }
 
-// copyContent copies one content, record by record. The reader verifies each record (a piece). A large content
-// consists of chunks, so it also gets a new end record, which lists the new positions (extents) of the chunks.
+// copyContent copies a blob one record at a time, verifying each as it's read.
+// A large blob also gets a new end record listing the new locations of its
+// chunks.
 func (c *copier) copyContent(id mail.ContentID) error {
 	if c.copied[id] {
 		return nil
@@ -38,15 +39,15 @@ func (c *copier) copyContent(id mail.ContentID) error {
 	}
 
 	e := entry{Content: r.content, off: uint32(c.file.end)}
-	extents := make([]extent, 0, len(r.pieces))
-	for i, p := range r.pieces {
-		if err := r.loadPiece(i); err != nil {
+	extents := make([]extent, 0, len(r.parts))
+	for i, p := range r.parts {
+		if err := r.loadPart(i); err != nil {
 			return err
 		}
-		r.loaded = noPiece // writeRecord overwrites the header in the buffer of the reader
+		r.loaded = noPart // writeRecord overwrites the header in the reader's buffer
 		h := header{kind: p.kind, chunk: p.number, content: r.content}
 		if p.kind == kindChunk {
-			h.content = mail.Content{ID: id, Size: p.start} // in a chunk, Size is its offset in the content
+			h.content = mail.Content{ID: id, Size: p.start} // a chunk's Size is its offset within the blob
 		}
 		extents = append(extents, extent{segment: c.file.number, off: uint32(c.file.end), length: p.length})
 		if err := c.writeRecord(h, r.buf); err != nil {
@@ -76,7 +77,8 @@ func (c *copier) writeRecord(h header, b *buffer) error {
 	return c.failUnlessFull(c.file.write(b.b))
 }
 
-// seal syncs the copied contents and makes look-ups use them. Only then may the old segments be deleted.
+// seal syncs and indexes the new segment, and makes it visible to lookups. The
+// source segments must not be deleted until it succeeds.
 func (c *copier) seal() error {
 	if c.file == nil || len(c.entries) == 0 {
 		return c.discard()
@@ -97,7 +99,7 @@ func (c *copier) seal() error {
 	return nil
 }
 
-// discard deletes the unfinished segment.
+// discard deletes the unfinished segment, if there is one.
 func (c *copier) discard() error {
 	if c.file == nil {
 		return nil

@@ -16,8 +16,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// ledger records the sizes of all contents, which of them were acknowledged, and which are
-// no longer needed.
+// ledger records each blob's size, whether it was acknowledged, and whether
+// it's still needed.
 type ledger struct {
 	mu    sync.Mutex
 	sizes map[int]int // of all uploads that were begun
@@ -57,7 +57,7 @@ func (l *ledger) kill(ns ...int) {
 	}
 }
 
-// unack marks a content as forgotten, so that it may exist or not.
+// unack marks content n as forgotten, so the store may or may not have it.
 func (l *ledger) unack(n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -95,7 +95,8 @@ func (u *upload) write(k int) {
 	}
 }
 
-// finish commits the upload and returns a channel that is closed when done was called.
+// finish commits the upload and returns a channel that is closed once the
+// commit callback has run.
 func (u *upload) finish(l *ledger) <-chan struct{} {
 	c := make(chan struct{})
 	if u.w == nil {
@@ -117,8 +118,8 @@ func store(s *Store, l *ledger, n, size int) {
 
 const crashSegment = 40 << 10
 
-// script uses all operations that write. It ignores errors, because the ledger shows what
-// succeeded.
+// script exercises every write operation. It ignores errors, because the ledger
+// records what succeeded.
 func script(s *Store, l *ledger) {
 	for n := range 8 {
 		store(s, l, n, 3000+n)
@@ -159,7 +160,7 @@ func script(s *Store, l *ledger) {
 	store(s, l, 60, 2000)
 }
 
-// checkAfterCrash opens the files that a crash left and compares them with the ledger.
+// checkAfterCrash opens the files left by a crash and compares them with the ledger.
 func checkAfterCrash(t *testing.T, fs vfs.FS, l *ledger) {
 	t.Helper()
 	for range 2 {
@@ -168,7 +169,7 @@ func checkAfterCrash(t *testing.T, fs vfs.FS, l *ledger) {
 			t.Fatalf("open after the crash: %v", err)
 		}
 		compare(t, s, l)
-		if d := s.Stats().Damages; d != 0 {
+		if d := s.Stats().Corruptions; d != 0 {
 			t.Errorf("%d damages after a crash", d)
 		}
 		if _, err := s.Sweep(l.live, func() error { return nil }); err != nil {
@@ -201,8 +202,8 @@ func compare(t *testing.T, s *Store, l *ledger) {
 	}
 }
 
-// The process crashes before each file operation of the script, and a part of the unsynced
-// data is lost.
+// Simulate a crash before each of the script's file operations, losing some of
+// the unsynced data.
 func TestCrashEverywhere(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
@@ -242,8 +243,8 @@ func TestCrashEverywhere(t *testing.T) {
 	}
 }
 
-// Each file operation of the script fails once, with or without effect. Then the process
-// crashes.
+// Fail each of the script's file operations in turn, both with and without the
+// operation taking effect, and then simulate a crash.
 func TestFailEverywhere(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
@@ -263,8 +264,8 @@ func TestFailEverywhere(t *testing.T) {
 	}
 }
 
-// failAt runs the script with a failure of operation k. It returns false if there are fewer
-// operations.
+// failAt runs the script, making operation k fail. It returns false if the
+// script never reaches that operation.
 func failAt(t *testing.T, k int64, stored bool) bool {
 	mem := vfs.NewCrashableMem()
 	fs := newFaultyFS(mem)

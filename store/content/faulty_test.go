@@ -7,20 +7,20 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// faultyFS is a file system whose operations can fail, and whose size can be limited.
+// faultyFS is a file system with injectable errors and an optional size limit.
 type faultyFS struct {
 	vfs.FS
 	before  func(op string) error   // an error means that the operation has failed without effect
 	after   func(op string) error   // an error means that the operation has taken effect, but reports an error
 	opening func(name string) error // called before a file is opened for reading; may be nil
 
-	mu   sync.Mutex
-	room int64 // bytes by which files can still grow; -1 is no limit
+	mu        sync.Mutex
+	freeSpace int64 // bytes by which files can still grow; -1 is no limit
 }
 
 func newFaultyFS(fs vfs.FS) *faultyFS {
 	ok := func(string) error { return nil }
-	return &faultyFS{FS: fs, before: ok, after: ok, room: -1}
+	return &faultyFS{FS: fs, before: ok, after: ok, freeSpace: -1}
 }
 
 func (f *faultyFS) do(op string, run func() error) error {
@@ -81,10 +81,10 @@ func (f *faultyFS) Remove(name string) error {
 	return f.do("remove", func() error { return f.FS.Remove(name) })
 }
 
-func (f *faultyFS) setRoom(n int64) {
+func (f *faultyFS) setFreeSpace(n int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.room = n
+	f.freeSpace = n
 }
 
 // grow reserves space for a write of n bytes at off, and returns how many of them fit.
@@ -92,16 +92,16 @@ func (f *faultyFS) grow(file vfs.File, off int64, n int) (int, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	st, err := file.Stat()
-	if err != nil || f.room < 0 {
+	if err != nil || f.freeSpace < 0 {
 		return n, err
 	}
 	more := max(0, off+int64(n)-st.Size())
-	if more <= f.room {
-		f.room -= more
+	if more <= f.freeSpace {
+		f.freeSpace -= more
 		return n, nil
 	}
-	short := more - f.room
-	f.room = 0
+	short := more - f.freeSpace
+	f.freeSpace = 0
 	return n - int(short), syscall.ENOSPC
 }
 
@@ -111,8 +111,8 @@ type faultyFile struct {
 	pos int64
 }
 
-// writeAt appends if possible, because WriteAt of the memory file system grows a file byte
-// by byte.
+// writeAt appends where possible, because the in-memory file system's WriteAt
+// grows a file one byte at a time.
 func (f *faultyFile) writeAt(b []byte, off int64) (n int, err error) {
 	if off != f.pos {
 		return f.File.WriteAt(b, off)

@@ -9,10 +9,10 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-func TestCreateFailsBelowSpaceMin(t *testing.T) {
+func TestCreateFailsBelowMinSpace(t *testing.T) {
 	fs := vfs.NewMem()
 	fs.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 1 << 20, TotalBytes: 1 << 30, UsedBytes: 1 << 29})
-	s := mustOpen(t, Options{FS: fs, SpaceMin: 1 << 20})
+	s := mustOpen(t, Options{FS: fs, MinSpace: 1 << 20})
 	mustPut(t, s, 1, 100)
 	u := begin(s, newLedger(), 2, 5000)
 	fs.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: 1<<20 - 1, TotalBytes: 1 << 30, UsedBytes: 1 << 29})
@@ -28,9 +28,8 @@ func TestCreateFailsBelowSpaceMin(t *testing.T) {
 	}
 }
 
-// The disk becomes full at many points of the script. Only contents that were not
-// acknowledged may be missing. When there is space again, the store must accept new
-// contents.
+// Fill the disk at many points in the script. Only unacknowledged content may
+// be lost, and the store must accept new content once space is available again.
 func TestFullDisk(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
@@ -41,7 +40,7 @@ func TestFullDisk(t *testing.T) {
 		fs := newFaultyFS(mem)
 		l := newLedger()
 		s := mustOpen(t, Options{FS: fs, SegmentSize: crashSegment})
-		fs.setRoom(room)
+		fs.setFreeSpace(room)
 		script(s, l)
 		l.begin(70, 8)
 		if err := put(s, 70, 8); err != nil && !errors.Is(err, syscall.ENOSPC) {
@@ -59,7 +58,7 @@ func TestFullDisk(t *testing.T) {
 		if room%4 == 0 {
 			crashed()
 		}
-		fs.setRoom(-1)
+		fs.setFreeSpace(-1)
 		store(s, l, 71, 90<<10)
 		store(s, l, 72, 600<<10)
 		if !l.acked[71] || !l.acked[72] {
@@ -78,7 +77,7 @@ func TestFullDiskFailsOnlyContentsThatDoNotFit(t *testing.T) {
 	fs := newFaultyFS(vfs.NewMem())
 	s := mustOpen(t, Options{FS: fs})
 	mustPut(t, s, 0, 70<<10)
-	fs.setRoom(150 << 10)
+	fs.setFreeSpace(150 << 10)
 	l := newLedger()
 	var waits []<-chan struct{}
 	for n := 1; n < 10; n++ {
@@ -94,7 +93,8 @@ func TestFullDiskFailsOnlyContentsThatDoNotFit(t *testing.T) {
 	compare(t, s, l)
 }
 
-// The disk is full when the store recovers a segment without contents, so the segment gets no index file.
+// An empty segment that is recovered while the disk is full is left without an
+// index file.
 func TestSweepDeletesAnEmptySegmentWithoutAnIndex(t *testing.T) {
 	fs := newFaultyFS(vfs.NewMem())
 	s := mustOpen(t, Options{FS: fs})
@@ -106,7 +106,7 @@ func TestSweepDeletesAnEmptySegmentWithoutAnIndex(t *testing.T) {
 	mustPut(t, s, 2, 1000)
 	s.Close()
 
-	fs.setRoom(0)
+	fs.setFreeSpace(0)
 	mustSweep(t, mustOpen(t, Options{FS: fs}), liveOnly())
 	if left := fileNames(t, fs, segmentSuffix); len(left) > 0 {
 		t.Errorf("the sweep has left the segments %v", left)

@@ -13,8 +13,8 @@ import (
 func FuzzHeader(f *testing.F) {
 	for _, h := range []header{
 		{kind: kindSmall, length: 10, content: mail.Content{ID: testID(1), Size: 10, Sum: 5, NotAfter: 7}},
-		{kind: kindChunk, chunk: 3, length: chunkMax, synced: 100, content: mail.Content{ID: testID(2), Size: 3 * chunkMax}},
-		{kind: kindEnd, chunk: 2, length: 2 * extentLen, content: mail.Content{ID: testID(2), Size: chunkMax + 1}},
+		{kind: kindChunk, chunk: 3, length: maxChunk, synced: 100, content: mail.Content{ID: testID(2), Size: 3 * maxChunk}},
+		{kind: kindEnd, chunk: 2, length: 2 * extentLen, content: mail.Content{ID: testID(2), Size: maxChunk + 1}},
 	} {
 		b := make([]byte, headerLen)
 		h.encode(b, 99, 4096)
@@ -33,7 +33,7 @@ func FuzzHeader(f *testing.F) {
 		}
 		again := make([]byte, headerLen)
 		h.encode(again, marker, off)
-		if !bytes.Equal(again[12:64], b[12:64]) || h.length > chunkMax {
+		if !bytes.Equal(again[12:64], b[12:64]) || h.length > maxChunk {
 			t.Errorf("header %+v from %x", h, b[:headerLen])
 		}
 	})
@@ -47,7 +47,7 @@ func putSum(b []byte, marker uint64, off uint32) {
 }
 
 func FuzzExtents(f *testing.F) {
-	f.Add(appendExtents(nil, []extent{{1, 32, chunkMax}, {2, 32, 5}}), int64(chunkMax+5))
+	f.Add(appendExtents(nil, []extent{{1, 32, maxChunk}, {2, 32, 5}}), int64(maxChunk+5))
 	f.Add([]byte{}, int64(0))
 	f.Fuzz(func(t *testing.T, b []byte, size int64) {
 		es, err := decodeExtents(b, size)
@@ -74,8 +74,8 @@ func FuzzSegmentHeader(f *testing.F) {
 	})
 }
 
-// FuzzIndex opens a valid segment with any bytes as its index. No wrong contents may be
-// returned.
+// FuzzIndex opens a valid segment with an arbitrary index. The store must never
+// return the wrong content.
 func FuzzIndex(f *testing.F) {
 	contents := map[int]int{1: 50, 2: 0, 3: 70, 4: 300 << 10}
 	segment, index, seg, idx := newSegmentFile(f, true, contents, []int{1, 2, 3, 4})
@@ -99,7 +99,7 @@ func FuzzIndex(f *testing.F) {
 	})
 }
 
-// FuzzSegment opens a segment with any bytes.
+// FuzzSegment opens a segment containing arbitrary bytes.
 func FuzzSegment(f *testing.F) {
 	contents := map[int]int{1: 50, 2: 0, 3: 70}
 	segment, _, seg, _ := newSegmentFile(f, false, contents, []int{1, 2, 3})

@@ -13,43 +13,46 @@ import (
 	"mailraft/internal/mail"
 )
 
-// An index finds a content in a segment, a file with many contents, without reading the segment. The
-// index is a separate file, which is written when the segment is sealed, that is, gets no more records.
+// Each sealed segment has an index file, so that a blob can be located without
+// scanning the segment. The file contains:
 //
-// The file contains blocks of entries sorted by id, the first id of each block (the fences), and a
-// trailer. Only fences and trailer are kept in memory, which takes a quarter of a byte per content.
-// A look-up finds the right block among the fences, and reads only that block.
+//   - Blocks of entries, sorted by ID. An entry holds a blob's ID, size and
+//     checksum, and the location of its last record.
+//   - The fence pointers, or fences, which are the first ID of each block.
+//   - A trailer (see decodeTrailer).
 //
-// An entry describes one content: its id, size and checksum, and the offset (off) of its last record in the
-// segment. A large content consists of several records, and can begin in an earlier segment. The span of the
-// entry says how many segments earlier.
+// Only the fences and the trailer are kept in memory, at a quarter of a byte
+// per blob. A lookup does a binary search on the fences and reads a single
+// block.
 //
-// An index has nothing that the records do not have. So a damaged index is built again (see rebuildIndex).
+// An index is derived entirely from the segment's records, so a corrupt one can
+// be rebuilt (see rebuildIndex).
 const (
 	entryLen     = contentLen + 8
 	blockEntries = 64
-	blockLen     = blockEntries*entryLen + 4 // a block ends with its checksum, which covers the number of the segment
+	blockLen     = blockEntries*entryLen + 4 // entries, then a checksum that also covers the segment number
 	fenceLen     = len(mail.ContentID{})
 	trailerLen   = 64
 )
 
 var indexMagic = [8]byte{'m', 'r', 'i', 'n', 'd', 'e', 'x', '\n'}
 
-var errRead = errors.New("read index")
+var errIndexRead = errors.New("read index")
 
-// segment is the index of a sealed segment. It never changes.
+// segment is the in-memory part of a sealed segment's index. It is immutable
+// once it has been added to a table.
 type segment struct {
 	segmentID
-	end        int64            // end of the last record
-	count      int              // number of contents
-	max        mail.ContentID   // the highest id
-	fences     []mail.ContentID // the first id of each block
-	entries    []entry          // set if the index is not on disk, because the disk is full or readFailed is true
-	readFailed bool             // a part of the segment could not be read; the next attempt may succeed
+	end        int64            // offset just past the last record
+	count      int              // number of blobs
+	max        mail.ContentID   // highest ID
+	fences     []mail.ContentID // first ID of each block
+	entries    []entry          // nil if the index is on disk; see saveIndex and rebuildIndex
+	readFailed bool             // part of the segment was unreadable, possibly only temporarily
 }
 
-// newSegment returns the index for entries, which it sorts. If a content occurs twice, the
-// later instance counts.
+// newSegment builds an in-memory index from entries, which it sorts and
+// deduplicates in place. If a blob appears more than once, the last entry wins.
 func newSegment(segID segmentID, end int64, entries []entry) *segment {
 	sortEntries(entries)
 	kept := entries[:0]
@@ -81,12 +84,12 @@ func appendEntry(b []byte, e entry) []byte {
 	return append(b, c[:]...)
 }
 
-// decodeBlock decodes a block of the index of segment number.
+// decodeBlock verifies and decodes one index block. number is the segment's number.
 func decodeBlock(b []byte, number uint32) ([]entry, error) {
 	n := (len(b) - 4) / entryLen
 	if n <= 0 || len(b) != n*entryLen+4 ||
 		binary.LittleEndian.Uint32(b[n*entryLen:]) != checksumAt(b[:n*entryLen], number) {
-		return nil, fmt.Errorf("index block: %w", errRecord)
+		return nil, fmt.Errorf("index block: %w", errMalformed)
 	}
 	entries := make([]entry, n)
 	for i := range entries {
@@ -96,15 +99,16 @@ func decodeBlock(b []byte, number uint32) ([]entry, error) {
 			off:     binary.LittleEndian.Uint32(c[contentLen:]),
 			span:    binary.LittleEndian.Uint32(c[contentLen+4:]),
 		}
-		// A span greater than number would mean that the content begins before the first segment.
-		if entries[i].Size < 0 || entries[i].Size > contentMax || entries[i].span > number {
-			return nil, fmt.Errorf("index entry: %w", errRecord)
+		// A span greater than number would put the first chunk before the first
+		// segment.
+		if entries[i].Size < 0 || entries[i].Size > maxContent || entries[i].span > number {
+			return nil, fmt.Errorf("index entry: %w", errMalformed)
 		}
 	}
 	return entries, nil
 }
 
-// encodeIndex returns the complete index file of seg.
+// encodeIndex returns the contents of seg's index file.
 func encodeIndex(seg *segment) []byte {
 	var b []byte
 	for block := range slices.Chunk(seg.entries, blockEntries) {
@@ -132,18 +136,24 @@ func encodeIndex(seg *segment) []byte {
 	return append(b, trailer...)
 }
 
-// decodeTrailer decodes the trailer of an index file. It returns the segment without its fences, and
-// the checksum that the fences must have. The fields of the trailer begin at these offsets:
+// decodeTrailer decodes an index file's trailer. It returns the segment,
+// without its fences, and the expected checksum of the fences. The fields are
+// at these byte offsets:
 //
-//	 0  indexMagic           24  end of the last record    40  highest id
-//	 8  version              32  number of entries         60  checksum of the trailer
-//	12  segment number       36  checksum of the fences
+//	 0  indexMagic
+//	 8  version
+//	12  segment number
 //	16  segment marker
+//	24  end of the last record
+//	32  number of entries
+//	36  checksum of the fences
+//	40  highest ID
+//	60  checksum of the trailer
 func decodeTrailer(trailer []byte) (seg *segment, fencesSum uint32, err error) {
 	le := binary.LittleEndian
 	if len(trailer) != trailerLen || [8]byte(trailer[:8]) != indexMagic ||
 		le.Uint32(trailer[60:]) != checksum(trailer[:60]) {
-		return nil, 0, fmt.Errorf("index trailer: %w", errRecord)
+		return nil, 0, fmt.Errorf("index trailer: %w", errMalformed)
 	}
 	if v := le.Uint32(trailer[8:]); v != version {
 		return nil, 0, fmt.Errorf("index trailer: %w %d", errVersion, v)
@@ -154,21 +164,22 @@ func decodeTrailer(trailer []byte) (seg *segment, fencesSum uint32, err error) {
 		count:     int(le.Uint32(trailer[32:])),
 		max:       mail.ContentID(trailer[40:56]),
 	}
-	if seg.end < segmentHeaderLen || seg.end > 2*contentMax || int64(seg.count)*headerLen > seg.end {
-		return nil, 0, fmt.Errorf("index trailer: %w", errRecord)
+	if seg.end < segmentHeaderLen || seg.end > 2*maxContent || int64(seg.count)*headerLen > seg.end {
+		return nil, 0, fmt.Errorf("index trailer: %w", errMalformed)
 	}
 	return seg, le.Uint32(trailer[36:]), nil
 }
 
 func (s *segment) blockCount() int { return (s.count + blockEntries - 1) / blockEntries }
 
-// blockPosition returns offset and length of block i in the index file.
+// blockPosition returns the offset and length of block i in the index file.
 func (s *segment) blockPosition(i int) (off int64, n int) {
 	n = min(blockEntries, s.count-i*blockEntries)
 	return int64(i) * blockLen, n*entryLen + 4
 }
 
-// loadIndex reads the trailer and the fences of an index.
+// loadIndex reads and verifies an index's trailer and fences. Blocks are read
+// later, on demand.
 func (s *Store) loadIndex(segID segmentID) (*segment, error) {
 	f, err := s.FS.Open(s.path(segID, indexSuffix))
 	if err != nil {
@@ -176,7 +187,7 @@ func (s *Store) loadIndex(segID segmentID) (*segment, error) {
 	}
 	defer f.Close()
 
-	// The trailer is at the end of the file.
+	// Read the trailer first, since it determines the layout of the rest.
 	st, err := f.Stat()
 	if err != nil {
 		return nil, fmt.Errorf("index %s: %w", segID, err)
@@ -190,7 +201,7 @@ func (s *Store) loadIndex(segID segmentID) (*segment, error) {
 		return nil, fmt.Errorf("index %s: %w", segID, err)
 	}
 
-	// The fences, the first id of each block, lie between the blocks and the trailer.
+	// The fences are between the last block and the trailer.
 	blocksLen := int64(0)
 	if seg.count > 0 {
 		off, k := seg.blockPosition(seg.blockCount() - 1)
@@ -198,13 +209,13 @@ func (s *Store) loadIndex(segID segmentID) (*segment, error) {
 	}
 	b := make([]byte, seg.blockCount()*fenceLen)
 	if seg.segmentID != segID || st.Size() != blocksLen+int64(len(b))+trailerLen {
-		return nil, fmt.Errorf("index %s: %w", segID, errRecord)
+		return nil, fmt.Errorf("index %s: %w", segID, errMalformed)
 	}
 	if _, err := f.ReadAt(b, blocksLen); err != nil && len(b) > 0 {
 		return nil, fmt.Errorf("read index %s: %w", segID, err)
 	}
 	if checksum(b) != sum {
-		return nil, fmt.Errorf("index %s: fences: %w", segID, errRecord)
+		return nil, fmt.Errorf("index %s: fences: %w", segID, errMalformed)
 	}
 
 	for ; len(b) > 0; b = b[fenceLen:] {
@@ -213,12 +224,12 @@ func (s *Store) loadIndex(segID segmentID) (*segment, error) {
 	return seg, nil
 }
 
-// writeIndex writes and syncs an index, and frees its entries from memory. The file gets
-// its final name only when it is complete. So an invalid index is damaged, and never the
-// result of a crash.
+// writeIndex writes and syncs seg's index, then drops the in-memory entries.
+// The file is renamed into place atomically, so an invalid index always
+// indicates corruption rather than a crash.
 func (s *Store) writeIndex(seg *segment) error {
-	unnamed := s.path(seg.segmentID, newSuffix)
-	f, err := s.FS.Create(unnamed, vfs.WriteCategoryUnspecified)
+	tmpPath := s.path(seg.segmentID, newSuffix)
+	f, err := s.FS.Create(tmpPath, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return fmt.Errorf("create index %s: %w", seg.segmentID, err)
 	}
@@ -227,33 +238,34 @@ func (s *Store) writeIndex(seg *segment) error {
 	}
 	err = cmp.Or(err, f.Close())
 	if err == nil {
-		err = s.FS.Rename(unnamed, s.path(seg.segmentID, indexSuffix))
+		err = s.FS.Rename(tmpPath, s.path(seg.segmentID, indexSuffix))
 	}
 	if err == nil {
 		err = s.syncDir(s.Dir)
 	}
 	if err != nil {
-		s.FS.Remove(unnamed) // to free the space; otherwise the next start removes it
+		s.FS.Remove(tmpPath) // best effort; the next startup also removes it
 		return fmt.Errorf("write index %s: %w", seg.segmentID, err)
 	}
 	seg.entries = nil
 	return nil
 }
 
-// blockCache keeps the index blocks that were read. This saves many reads, because the id of a content begins
-// with its time, so contents that were stored at about the same time are in the same blocks.
-type blockCache map[blockAt][]entry
+// blockCache caches decoded index blocks. It is effective because IDs start
+// with a timestamp, so blobs stored at about the same time share blocks. It
+// isn't safe for concurrent use.
+type blockCache map[blockKey][]entry
 
-type blockAt struct {
+type blockKey struct {
 	segment *segment
 	number  int
 }
 
-// blocksMax limits a cache to a few MB. When it is full, it is emptied.
-const blocksMax = 1000
+// maxCachedBlocks limits a blockCache to a few MB. A full cache is simply cleared.
+const maxCachedBlocks = 1000
 
-// findInSegment searches for an id in one segment. It returns an error if the index cannot
-// be read.
+// findInSegment searches seg's index for id and reports whether it was found.
+// It returns an error if the index can't be read.
 func (s *Store) findInSegment(seg *segment, id mail.ContentID, cache blockCache) (entry, bool, error) {
 	i := sort.Search(len(seg.fences), func(i int) bool { return seg.fences[i].Compare(id) > 0 }) - 1
 	if i < 0 || id.Compare(seg.max) > 0 {
@@ -272,13 +284,13 @@ func (s *Store) findInSegment(seg *segment, id mail.ContentID, cache blockCache)
 	return entries[k], true, nil
 }
 
-// readBlock returns the entries of block i: from memory if the index is not on disk, and otherwise from
-// the cache, which may be nil, or from the file.
+// readBlock returns the entries in block i of seg's index, reading the file
+// only if they aren't in memory or cached. cache may be nil.
 func (s *Store) readBlock(seg *segment, i int, cache blockCache) ([]entry, error) {
 	if seg.entries != nil {
 		return seg.entries[i*blockEntries : min((i+1)*blockEntries, seg.count)], nil
 	}
-	at := blockAt{segment: seg, number: i}
+	at := blockKey{segment: seg, number: i}
 	if entries, ok := cache[at]; ok {
 		return entries, nil
 	}
@@ -291,14 +303,14 @@ func (s *Store) readBlock(seg *segment, i int, cache blockCache) ([]entry, error
 	off, n := seg.blockPosition(i)
 	b := make([]byte, n)
 	if _, err := f.ReadAt(b, off); err != nil {
-		return nil, fmt.Errorf("%w %s: %w", errRead, seg.segmentID, err)
+		return nil, fmt.Errorf("%w %s: %w", errIndexRead, seg.segmentID, err)
 	}
 	entries, err := decodeBlock(b, seg.number)
 	if err != nil {
 		return nil, fmt.Errorf("index %s block %d: %w", seg.segmentID, i, err)
 	}
 
-	if len(cache) >= blocksMax {
+	if len(cache) >= maxCachedBlocks {
 		clear(cache)
 	}
 	if cache != nil {

@@ -2,26 +2,24 @@ package content
 
 import "sync"
 
-// This file has the queue between the uploads, which run in many goroutines, and the appender, the one
-// goroutine that writes their records to the disk. The queue slows uploads down if the disk is slow.
-//
-// A small content is one record. A large content is several records, its chunks, and then an end record
-// with the position (extent) of each chunk. Records are appended to a file, the open segment.
+// This file implements the queue between concurrent uploads and the appender,
+// the single goroutine that writes their records to disk. The queue applies
+// backpressure to uploads when the disk can't keep up.
 
-// queuedMax limits the bytes of chunks that wait for the disk. Writer.Write waits when they
-// reach it. Commit never waits, because its last buffer is in memory anyway.
-const queuedMax = 32 << 20
+// maxQueued is the number of queued bytes above which Writer.Write blocks.
+// Commit never blocks, because its final buffer is already in memory.
+const maxQueued = 32 << 20
 
-// request asks the appender to write a record, or to close the open segment.
+// request tells the appender to write a record or to seal the open segment.
 type request struct {
 	writer *Writer
-	buf    *buffer // nil for an end record, which the appender creates
+	buf    *buffer // nil for an end record, which the appender builds itself
 	header header
-	done   func(error) // gets the result of the whole content; nil for a chunk, which is only a part
-	roll   bool        // close the open segment; there is no record
+	done   func(error) // called with the result for the whole blob; nil for a chunk
+	roll   bool        // seal the open segment instead of writing a record
 }
 
-// recordLen returns the length of the record with its header.
+// recordLen returns the record's length in bytes, including its header.
 func (r *request) recordLen() int {
 	if r.header.kind == kindEnd {
 		return headerLen + int(r.header.chunk)*extentLen
@@ -29,6 +27,7 @@ func (r *request) recordLen() int {
 	return len(r.buf.b)
 }
 
+// size returns the number of bytes that r counts toward maxQueued.
 func (r *request) size() int64 {
 	if r.buf == nil {
 		return 0
@@ -36,34 +35,35 @@ func (r *request) size() int64 {
 	return int64(len(r.buf.b))
 }
 
-// queue passes requests from the uploads to the appender.
+// queue passes requests from uploads to the appender. Call init before using it.
 type queue struct {
-	mu     sync.Mutex
-	filled sync.Cond // signalled when there is a request or err is set
-	room   sync.Cond // signalled when bytes has decreased or err is set
-	items  []*request
-	bytes  int64 // in the buffers of all requests that are not written yet
-	err    error // set when the store has failed or is closed
+	mu       sync.Mutex
+	notEmpty sync.Cond // signaled when a request is added or err is set
+	notFull  sync.Cond // signaled when bytes decreases or err is set
+	items    []*request
+	bytes    int64 // total size of unwritten requests, including those already taken
+	err      error // set once the store has failed or been closed
 }
 
 func (q *queue) init() {
-	q.filled.L = &q.mu
-	q.room.L = &q.mu
+	q.notEmpty.L = &q.mu
+	q.notFull.L = &q.mu
 }
 
-// The values for the argument wait of put.
+// Values for put's wait argument.
 const (
-	waitForRoom = true
-	neverWait   = false
+	waitIfFull = true
+	neverWait  = false
 )
 
-// put adds r. If wait is set, put first waits until at most queuedMax bytes are queued. If put returns
-// an error, it has freed the buffer of r.
+// put adds r to the queue. If wait is true, it first blocks until no more than
+// maxQueued bytes are queued. If the queue is closed, put frees r's buffer and
+// returns an error.
 func (q *queue) put(wait bool, r *request) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for wait && q.bytes > queuedMax && q.err == nil {
-		q.room.Wait()
+	for wait && q.bytes > maxQueued && q.err == nil {
+		q.notFull.Wait()
 	}
 	if q.err != nil {
 		r.buf.free()
@@ -71,24 +71,26 @@ func (q *queue) put(wait bool, r *request) error {
 	}
 	q.items = append(q.items, r)
 	q.bytes += r.size()
-	q.filled.Signal()
+	q.notEmpty.Signal()
 	return nil
 }
 
-// take waits for requests, and removes and returns all of them. It returns none when the queue is closed and empty.
-// To avoid allocations, the queue reuses spare for the next requests.
+// take blocks until there are requests, then removes and returns all of them.
+// It returns an empty slice once the queue is closed and drained. To avoid
+// allocating, the queue reuses spare's backing array for future requests.
 func (q *queue) take(spare []*request) []*request {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for len(q.items) == 0 && q.err == nil {
-		q.filled.Wait()
+		q.notEmpty.Wait()
 	}
 	items := q.items
 	q.items = spare[:0]
 	return items
 }
 
-// free returns the buffer of r after the record was written or has failed.
+// free releases r's buffer and wakes any blocked writers. Call it once the
+// record has been written or has failed.
 func (q *queue) free(r *request) {
 	n := r.size()
 	r.buf.free()
@@ -96,15 +98,17 @@ func (q *queue) free(r *request) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.bytes -= n
-	q.room.Broadcast()
+	q.notFull.Broadcast()
 }
 
+// close makes blocked and future calls to put fail with err. Requests that are
+// already queued can still be taken.
 func (q *queue) close(err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.err == nil {
 		q.err = err
 	}
-	q.filled.Broadcast()
-	q.room.Broadcast()
+	q.notEmpty.Broadcast()
+	q.notFull.Broadcast()
 }

@@ -15,43 +15,43 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Reader reads one content. It verifies each record before it returns any of its bytes, so that damaged mail is never
-// delivered. It keeps at most one record in memory.
+// Reader reads a stored blob. It verifies each record before returning any of
+// its bytes, so that corrupt mail is never delivered, and holds at most one
+// record in memory.
 //
-// A small content is one record in a segment file. A large content is several records, its chunks, and an
-// end record that lists their positions (extents). The store can have several instances of a content, because a
-// sweep, which frees disk space, moves contents to new segments. A Reader reads the newest instance.
-//
-// The Reader keeps its segment files open, so it continues to work if a sweep deletes them. Its
-// methods are safe for concurrent use.
+// A Reader reads the instance of the blob that was newest when it was opened.
+// It keeps its segment files open, so it continues to work if a sweep deletes
+// them. It is safe for concurrent use.
 type Reader struct {
 	content  mail.Content
-	instance position // of the instance that is being read
-	pieces   []piece
+	instance position // identifies the instance being read
+	parts    []part
 
 	mu     sync.Mutex
-	files  map[uint32]vfs.File // by the number of the segment
-	buf    *buffer             // the record of pieces[loaded]
-	loaded int                 // index in pieces, or noPiece
-	pos    int64               // offset in the content for the next Read
-	sum    xxhash.Digest       // of the first summed bytes
+	files  map[uint32]vfs.File // keyed by segment number
+	buf    *buffer             // the record for parts[loaded]
+	loaded int                 // index into parts, or noPart
+	pos    int64               // offset of the next Read within the blob
+	sum    xxhash.Digest       // running checksum of the blob's first summed bytes
 	summed int64
 	closed bool
 }
 
-const noPiece = -1
+const noPart = -1
 
-// piece is a record with bytes of the content: a chunk, or the only record of a small content.
-type piece struct {
+// part describes a record that holds blob data: either a chunk or a small
+// blob's only record.
+type part struct {
 	extent
 	at     segmentID
 	kind   kind
 	number uint32
-	start  int64 // offset in the content
+	start  int64 // offset within the blob
 }
 
-// Open opens a content for reading. The error is ErrNotFound if the content is missing, and ErrDamaged
-// if it is damaged. After any other error, the content may still be intact.
+// Open opens a blob for reading. The error wraps ErrNotFound if the blob
+// doesn't exist, and a *Damage (which matches ErrDamaged) if it's corrupt.
+// After any other error, the blob may still be intact.
 func (s *Store) Open(id mail.ContentID) (*Reader, error) {
 	for {
 		e, at, err := s.find(id)
@@ -63,8 +63,9 @@ func (s *Store) Open(id mail.ContentID) (*Reader, error) {
 			return r, nil
 		}
 		if errors.Is(err, fs.ErrNotExist) {
-			// A sweep may have moved or deleted the content since find. Only if find still names the same
-			// segment is the missing file damage.
+			// A sweep may have moved or deleted the blob since the lookup. The
+			// missing file only indicates data loss if the lookup still points
+			// to the same segment.
 			if _, now, again := s.find(id); again != nil || now != at {
 				continue
 			}
@@ -78,7 +79,7 @@ func (s *Store) openEntry(e entry, at segmentID) (*Reader, error) {
 		content:  e.Content,
 		instance: position{segment: at.number, offset: e.off},
 		files:    map[uint32]vfs.File{},
-		loaded:   noPiece,
+		loaded:   noPart,
 	}
 	r.sum.Reset()
 
@@ -87,16 +88,17 @@ func (s *Store) openEntry(e entry, at segmentID) (*Reader, error) {
 		return nil, err
 	}
 
-	// Open all segments that have a part of the content.
+	// Open every segment that holds part of the blob now, so that a later sweep
+	// can't affect the reader.
 	v := s.newView(e.ID)
-	p := piece{kind: kindChunk}
+	p := part{kind: kindChunk}
 	if !e.isLarge() {
 		p.kind = kindSmall
 	}
 	for i, x := range extents {
-		segID, ok := v.findSegment(x.segment)
+		segID, ok := v.lookupSegment(x.segment)
 		if !ok {
-			segID = segmentID{number: x.segment} // opening this file returns fs.ErrNotExist
+			segID = segmentID{number: x.segment} // makes openSegment fail with fs.ErrNotExist
 		}
 		if r.files[x.segment] == nil {
 			f, err := s.openSegment(segID, e.ID, r.instance)
@@ -110,14 +112,14 @@ func (s *Store) openEntry(e entry, at segmentID) (*Reader, error) {
 		p.extent = x
 		p.at = segID
 		p.number = uint32(i)
-		r.pieces = append(r.pieces, p)
+		r.parts = append(r.parts, p)
 		p.start += int64(x.length)
 	}
 	return r, nil
 }
 
-// readExtents returns the positions of the chunks of e. For a large content, it reads the
-// end record.
+// readExtents returns the locations of the records that hold e's data. For a
+// large blob, it reads them from the end record in segment at.
 func (s *Store) readExtents(at segmentID, e entry) ([]extent, error) {
 	if !e.isLarge() {
 		return []extent{{segment: at.number, off: e.off, length: uint32(e.Size)}}, nil
@@ -131,24 +133,25 @@ func (s *Store) readExtents(at segmentID, e entry) ([]extent, error) {
 	b := make([]byte, e.recordLen())
 	h, err := readRecord(f, at, e.off, b)
 	if err == nil && (h.kind != kindEnd || h.content != e.Content) {
-		err = errRecord
+		err = errMalformed
 	}
 	var extents []extent
 	if err == nil {
 		extents, err = decodeExtents(b[headerLen:], e.Size)
 	}
 	if err != nil {
-		return nil, &Damage{ID: e.ID, instance: endRecord, at: endRecord, why: err}
+		return nil, &Damage{ID: e.ID, instance: endRecord, at: endRecord, cause: err}
 	}
 	return extents, nil
 }
 
-// openSegment opens a segment to read an instance of a content. A missing or unreadable file is damage. Other
-// errors, such as too many open files, are not.
+// openSegment opens a segment file on behalf of the given blob instance. A
+// missing or unreadable file is reported as a *Damage. Other errors, such as
+// too many open files, are not.
 func (s *Store) openSegment(segID segmentID, id mail.ContentID, instance position) (vfs.File, error) {
 	f, err := s.FS.Open(s.path(segID, segmentSuffix))
 	if errors.Is(err, fs.ErrNotExist) || isUnreadable(err) {
-		err = &Damage{ID: id, instance: instance, at: position{segment: segID.number}, why: err}
+		err = &Damage{ID: id, instance: instance, at: position{segment: segID.number}, cause: err}
 	}
 	if err != nil {
 		return nil, fmt.Errorf("segment %s: %w", segID, err)
@@ -156,24 +159,26 @@ func (s *Store) openSegment(segID segmentID, id mail.ContentID, instance positio
 	return f, nil
 }
 
-// Damage is an ErrDamaged that names the damaged instance of a content, so that Store.Forget discards
-// this instance and not a newer one.
+// Damage is the error returned for a corrupt blob. It matches ErrDamaged and
+// identifies the corrupt instance, so that Store.Forget doesn't invalidate a
+// newer one.
 type Damage struct {
 	ID       mail.ContentID
-	instance position // the last record of the instance
-	at       position // the damaged record
-	why      error
+	instance position // position of the instance's last record
+	at       position // position of the corrupt record
+	cause    error
 }
 
 // Error implements error.
 func (d *Damage) Error() string {
-	return fmt.Sprintf("content %s: segment %08x offset %d: %v: %v", d.ID, d.at.segment, d.at.offset, ErrDamaged, d.why)
+	return fmt.Sprintf("content %s: segment %08x offset %d: %v: %v", d.ID, d.at.segment, d.at.offset, ErrDamaged, d.cause)
 }
 
-// Unwrap returns ErrDamaged and the reason.
-func (d *Damage) Unwrap() []error { return []error{ErrDamaged, d.why} }
+// Unwrap returns ErrDamaged and the underlying cause.
+func (d *Damage) Unwrap() []error { return []error{ErrDamaged, d.cause} }
 
-// readRecord reads the record at off, which must have the length of b, and verifies it.
+// readRecord reads the record at off into b and verifies it. The record,
+// including its header, must be exactly len(b) bytes long.
 func readRecord(f vfs.File, at segmentID, off uint32, b []byte) (header, error) {
 	if _, err := f.ReadAt(b, int64(off)); err != nil {
 		return header{}, err
@@ -183,23 +188,23 @@ func readRecord(f vfs.File, at segmentID, off uint32, b []byte) (header, error) 
 		return header{}, err
 	}
 	if int(h.length) != len(b)-headerLen || checksum(b[headerLen:]) != h.dataSum {
-		return header{}, errRecord
+		return header{}, errMalformed
 	}
 	return h, nil
 }
 
-// loadPiece reads record i into the buffer and verifies it.
-func (r *Reader) loadPiece(i int) error {
+// loadPart reads r.parts[i] into r.buf and verifies it.
+func (r *Reader) loadPart(i int) error {
 	if r.loaded == i {
 		return nil
 	}
 
-	p := r.pieces[i]
+	p := r.parts[i]
 	if r.buf == nil || cap(r.buf.b) < headerLen+int(p.length) {
 		r.buf.free()
 		r.buf = newBuffer(int(p.length))
 	}
-	r.loaded = noPiece
+	r.loaded = noPart
 	r.buf.b = r.buf.b[:headerLen+int(p.length)]
 	h, err := readRecord(r.files[p.segment], p.at, p.off, r.buf.b)
 
@@ -207,49 +212,51 @@ func (r *Reader) loadPiece(i int) error {
 	switch {
 	case err != nil:
 	case h.kind != p.kind || h.chunk != p.number || h.content.ID != c.ID:
-		err = errRecord
+		err = errMalformed
 	case p.kind == kindSmall && (h.content != c || xxhash.Sum64(r.buf.data()) != c.Sum):
-		err = errRecord
+		err = errMalformed
 	}
 	if err != nil {
-		return &Damage{ID: c.ID, instance: r.instance, at: p.position(), why: err}
+		return &Damage{ID: c.ID, instance: r.instance, at: p.position(), cause: err}
 	}
 	r.loaded = i
 
-	// The checksum of the whole content can be computed only while the records are read in order.
+	// The whole-blob checksum can only be computed when the records are read in order.
 	if p.start == r.summed {
 		r.sum.Write(r.buf.data())
 		r.summed += int64(p.length)
 		if r.summed == c.Size && r.sum.Sum64() != c.Sum {
-			r.loaded = noPiece
+			r.loaded = noPart
 			why := errors.New("checksum mismatch for the complete content")
-			return &Damage{ID: c.ID, instance: r.instance, at: p.position(), why: why}
+			return &Damage{ID: c.ID, instance: r.instance, at: p.position(), cause: why}
 		}
 	}
 	return nil
 }
 
-// readPiece reads from the record that contains offset off.
-func (r *Reader) readPiece(p []byte, off int64) (int, error) {
+// readPart copies data into p, starting at blob offset off and stopping at the
+// end of that record. r.mu must be held.
+func (r *Reader) readPart(p []byte, off int64) (int, error) {
 	if r.closed {
 		return 0, ErrClosed
 	}
 	if off >= r.content.Size {
 		return 0, io.EOF
 	}
-	i := sort.Search(len(r.pieces), func(i int) bool { return r.pieces[i].start > off }) - 1
-	if err := r.loadPiece(i); err != nil {
+	i := sort.Search(len(r.parts), func(i int) bool { return r.parts[i].start > off }) - 1
+	if err := r.loadPart(i); err != nil {
 		return 0, err
 	}
-	return copy(p, r.buf.data()[off-r.pieces[i].start:]), nil
+	return copy(p, r.buf.data()[off-r.parts[i].start:]), nil
 }
 
-// Read implements io.Reader. If a content is read from the beginning, its size and checksum
-// are verified before the last record is returned.
+// Read implements io.Reader. It returns a *Damage if the data is corrupt or
+// unreadable. When a blob is read sequentially from the start, its overall size
+// and checksum are verified before any data from the last record is returned.
 func (r *Reader) Read(p []byte) (int, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	n, err := r.readPiece(p, r.pos)
+	n, err := r.readPart(p, r.pos)
 	r.pos += int64(n)
 	return n, err
 }
@@ -271,7 +278,7 @@ func (r *Reader) Seek(offset int64, whence int) (int64, error) {
 	return offset, nil
 }
 
-// Content returns the id, size and checksum of the content.
+// Content returns the blob's ID, size and checksum.
 func (r *Reader) Content() mail.Content { return r.content }
 
 // Close implements io.Closer.
@@ -285,7 +292,7 @@ func (r *Reader) Close() error {
 	r.buf.free()
 	r.buf = nil
 	var err error
-	for _, f := range r.files { // in any order
+	for _, f := range r.files { // order doesn't matter
 		err = cmp.Or(err, f.Close())
 	}
 	return err

@@ -9,23 +9,24 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file defines the format of segments, the files that store the bytes of messages. Each record
-// can be verified on its own, so that a crash or a damaged place costs only the records that it hits.
+// This file defines the on-disk format of segments. A segment is a header
+// followed by contiguous records, and a record is a header followed by data.
+// Each record starts with the segment's secret marker (see markerFor) and can
+// be verified on its own, so a crash or bad sector only affects the records it
+// touches.
 //
-// A segment consists of a header and records without gaps. A record consists of a header and data,
-// and begins with the marker of its segment, a secret number (see markerFor).
+// A small blob is stored as one record. A large one is split into chunk
+// records, followed by an end record that lists their locations (extents).
 //
-// A content is one record if it is small. A larger content is split into chunks, each in a record of its own, and ends
-// with a record that lists the positions (extents) of the chunks.
-//
-// These values are part of the format on disk. Changing any of them requires a new version.
+// These constants are part of the format. Changing any of them requires a new
+// version.
 const (
 	segmentHeaderLen = 32
 	headerLen        = 72
 	version          = 1
 
-	chunkMax   = 256 << 10 // bytes of content in one record
-	contentMax = 2 << 30   // largest content; offsets in a segment must fit into 32 bits, even after a copy
+	maxChunk   = 256 << 10 // maximum bytes of data per record
+	maxContent = 2 << 30   // maximum blob size; segment offsets must fit in 32 bits, even after a copy
 )
 
 var segmentMagic = [8]byte{'m', 'r', 'c', 'o', 'n', 't', 's', '\n'}
@@ -34,30 +35,30 @@ var segmentMagic = [8]byte{'m', 'r', 'c', 'o', 'n', 't', 's', '\n'}
 type kind uint8
 
 const (
-	kindSmall kind = 1 // a complete content of at most chunkMax bytes
-	kindChunk kind = 2 // a part of a larger content: chunkMax bytes, the last one may be shorter
-	kindEnd   kind = 3 // the end of a larger content, with the positions of its chunks
+	kindSmall kind = 1 // an entire blob of at most maxChunk bytes
+	kindChunk kind = 2 // maxChunk bytes of a large blob; the last chunk may be shorter
+	kindEnd   kind = 3 // completes a large blob and lists its extents
 )
 
-var errRecord = errors.New("malformed record")
+var errMalformed = errors.New("malformed record")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 func checksum(b []byte) uint32 { return crc32.Checksum(b, castagnoli) }
 
-// header precedes the data of each record.
+// header is the header at the start of every record.
 type header struct {
 	kind    kind
-	chunk   uint32       // number of the chunk, from 0; in an end record, the number of chunks
-	length  uint32       // of the data, in bytes
-	synced  uint32       // the segment was synced up to here when the record was written; tells damage from a crash
-	content mail.Content // in a chunk, only ID is set, and Size is the offset of the chunk in the content
+	chunk   uint32       // zero-based chunk number; in an end record, the number of chunks
+	length  uint32       // data length in bytes
+	synced  uint32       // segment's synced offset when the record was written; see recover.go
+	content mail.Content // in a chunk, only ID and Size are set, and Size is the offset within the blob
 	dataSum uint32       // CRC-32C of the data
 }
 
-// encode writes the header of a record at offset off. The checksum includes the offset,
-// although the record does not contain it. So a record that the disk has stored at a wrong
-// place is detected.
+// encode writes h to b, for a record that will be stored at offset off. The
+// offset is covered by the checksum but not stored, which lets us detect
+// misdirected disk writes.
 func (h *header) encode(b []byte, marker uint64, off uint32) {
 	le := binary.LittleEndian
 	le.PutUint64(b[0:], marker)
@@ -70,19 +71,20 @@ func (h *header) encode(b []byte, marker uint64, off uint32) {
 	le.PutUint32(b[68:], checksumAt(b[:68], off))
 }
 
-// checksumAt returns a checksum that also covers the place of b, so that it is wrong at any other place.
-func checksumAt(b []byte, place uint32) uint32 {
+// checksumAt returns a checksum of b and its location (an offset or segment
+// number), so that the same bytes fail verification anywhere else.
+func checksumAt(b []byte, location uint32) uint32 {
 	var at [4]byte
-	binary.LittleEndian.PutUint32(at[:], place)
+	binary.LittleEndian.PutUint32(at[:], location)
 	return crc32.Update(checksum(b), castagnoli, at[:])
 }
 
-// decodeHeader decodes and verifies the header at offset off of the segment with this
-// marker.
+// decodeHeader decodes and validates a record header that was read from offset
+// off in the segment with the given marker.
 func decodeHeader(b []byte, marker uint64, off uint32) (header, error) {
 	le := binary.LittleEndian
 	if len(b) < headerLen || le.Uint64(b) != marker || le.Uint32(b[68:]) != checksumAt(b[:68], off) {
-		return header{}, errRecord
+		return header{}, errMalformed
 	}
 
 	h := header{
@@ -95,9 +97,9 @@ func decodeHeader(b []byte, marker uint64, off uint32) (header, error) {
 	}
 
 	size := h.content.Size
-	isSizeValid := size >= 0 && size <= contentMax
-	if !isSizeValid || h.length > chunkMax || h.synced > off {
-		return header{}, errRecord
+	isSizeValid := size >= 0 && size <= maxContent
+	if !isSizeValid || h.length > maxChunk || h.synced > off {
+		return header{}, errMalformed
 	}
 
 	ok := false
@@ -105,18 +107,18 @@ func decodeHeader(b []byte, marker uint64, off uint32) (header, error) {
 	case kindSmall:
 		ok = int64(h.length) == size && h.chunk == 0
 	case kindChunk:
-		ok = h.length > 0 && h.chunk < contentMax/chunkMax
+		ok = h.length > 0 && h.chunk < maxContent/maxChunk
 	case kindEnd:
-		ok = size > chunkMax && h.chunk == countChunks(size) && h.length == h.chunk*extentLen
+		ok = size > maxChunk && h.chunk == countChunks(size) && h.length == h.chunk*extentLen
 	}
 	if !ok {
-		return header{}, errRecord
+		return header{}, errMalformed
 	}
 	return h, nil
 }
 
-// countChunks returns the number of chunks of a content with this size.
-func countChunks(size int64) uint32 { return uint32((size + chunkMax - 1) / chunkMax) }
+// countChunks returns the number of chunks needed for a blob of size bytes.
+func countChunks(size int64) uint32 { return uint32((size + maxChunk - 1) / maxChunk) }
 
 // contentLen is the length of an encoded mail.Content.
 const contentLen = 40
@@ -137,11 +139,11 @@ func getContent(b []byte) mail.Content {
 	}
 }
 
-// extent is the position of a chunk.
+// extent is the location of a chunk.
 type extent struct {
 	segment uint32
-	off     uint32 // offset of the record
-	length  uint32 // of the data, in bytes
+	off     uint32 // offset of the record within the segment
+	length  uint32 // data length in bytes
 }
 
 func (x extent) position() position { return position{segment: x.segment, offset: x.off} }
@@ -157,10 +159,11 @@ func appendExtents(b []byte, extents []extent) []byte {
 	return b
 }
 
-// decodeExtents decodes the data of an end record for a content with this size.
+// decodeExtents decodes the data in an end record, and checks that it's
+// consistent with a blob of size bytes.
 func decodeExtents(b []byte, size int64) ([]extent, error) {
-	if size <= chunkMax || size > contentMax || len(b) != int(countChunks(size))*extentLen {
-		return nil, fmt.Errorf("extents: %w", errRecord)
+	if size <= maxChunk || size > maxContent || len(b) != int(countChunks(size))*extentLen {
+		return nil, fmt.Errorf("extents: %w", errMalformed)
 	}
 	extents := make([]extent, 0, len(b)/extentLen)
 	for ; len(b) > 0; b = b[extentLen:] {
@@ -169,8 +172,8 @@ func decodeExtents(b []byte, size int64) ([]extent, error) {
 			off:     binary.LittleEndian.Uint32(b[4:]),
 			length:  binary.LittleEndian.Uint32(b[8:]),
 		}
-		if int64(e.length) != min(size, chunkMax) {
-			return nil, fmt.Errorf("extents: %w", errRecord)
+		if int64(e.length) != min(size, maxChunk) {
+			return nil, fmt.Errorf("extents: %w", errMalformed)
 		}
 		size -= int64(e.length)
 		extents = append(extents, e)
@@ -194,7 +197,7 @@ var errVersion = errors.New("unknown format version")
 func decodeSegmentHeader(b []byte) (number uint32, marker uint64, err error) {
 	le := binary.LittleEndian
 	if len(b) < segmentHeaderLen || [8]byte(b[:8]) != segmentMagic || le.Uint32(b[28:]) != checksum(b[:28]) {
-		return 0, 0, fmt.Errorf("segment header: %w", errRecord)
+		return 0, 0, fmt.Errorf("segment header: %w", errMalformed)
 	}
 	if v := le.Uint32(b[8:]); v != version {
 		return 0, 0, fmt.Errorf("segment header: %w %d", errVersion, v)
@@ -202,10 +205,10 @@ func decodeSegmentHeader(b []byte) (number uint32, marker uint64, err error) {
 	return le.Uint32(b[12:]), le.Uint64(b[16:]), nil
 }
 
-// markerFor returns the marker of a segment, which begins each of its records. When a scan
-// searches for the next record after a damaged place, it also searches in the bytes of
-// mail. Senders of mail cannot forge a record, because the marker depends on the random
-// part of a content id, which they do not know.
+// markerFor returns the marker that starts every record in a segment. Recovery
+// searches for it to resynchronize after corruption, and that search can run
+// through message data. The marker is derived from the random half of a content
+// ID, so mail senders can't predict it and forge a record.
 func markerFor(id mail.ContentID, number uint32) uint64 {
 	return binary.BigEndian.Uint64(id[8:]) ^ 0x6d7263_9e3779b97f ^ uint64(number)*0x9e3779b97f4a7c15
 }

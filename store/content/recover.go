@@ -14,27 +14,22 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file opens the store after a stop or a crash, and repairs damaged indexes. Both read the records
-// of a segment to find out which contents, the bytes of messages, are intact.
+// This file implements crash recovery and index rebuilds. Both scan a segment's
+// records (see record.go) to determine which blobs are intact.
 //
-// A segment is a file to which records are appended (record.go has the format):
+// An invalid record has two possible causes. It may be a torn write from a
+// crash, which is harmless because the blob was never acknowledged. Or it may
+// be corruption, in which case the blob has to be fetched from another member.
 //
-//	segment:  header | record | record | ...
-//	record:   marker, checksums, synced offset | data
-//
-// A small content is one record. A large content is several chunk records, which may lie in several segments, and an
-// end record with their positions. When a segment is full, it is sealed: it gets no more records, and an index file
-// is written with one entry for each content.
-//
-// An invalid record has one of two causes. A crash may have interrupted its write. That is harmless,
-// because the content was never acknowledged. Or the disk has damaged it, and the content must be
-// fetched from another member. To tell the causes apart, each record stores how far the segment was
-// synced when the record was written. The highest of these offsets is called the proof: an invalid
-// record before the proof was durable once, so it is damage.
+// To distinguish them, each record stores how far the segment had been synced
+// when the record was written. The highest such offset in a segment is called
+// its proof. Everything before the proof was once durable, so an invalid record
+// there must be corruption.
 
-// loadSegments opens the directory, and makes all its segments known as sealed. Of a segment with an index, it reads
-// only the end of the index. A segment without an index was being written when the process ended. Its records are
-// recovered and synced, and it gets an index. Nothing is appended to it.
+// loadSegments loads every segment in the directory as a sealed segment, and
+// removes leftover index files. For an indexed segment, it only reads the end
+// of the index. A segment without an index was still open when the last process
+// exited, so it's recovered, synced and indexed. It is never appended to again.
 func (s *Store) loadSegments() error {
 	if !s.ReadOnly {
 		if err := s.prepareDir(); err != nil {
@@ -62,7 +57,7 @@ func (s *Store) loadSegments() error {
 		isOrphanedIndex := suffix == indexSuffix && !hasSegment[segID]
 
 		switch {
-		case !ok: // not a file of a segment
+		case !ok: // unrelated file
 		case suffix == segmentSuffix:
 			seg, err := s.loadSegment(segID)
 			if err != nil {
@@ -70,10 +65,10 @@ func (s *Store) loadSegments() error {
 			}
 			s.newest = segID.number
 			segments = append(segments, seg)
-		case s.ReadOnly: // nothing may be removed
+		case s.ReadOnly: // don't remove anything
 		case isUnfinishedIndex || isOrphanedIndex:
 			if isOrphanedIndex {
-				s.reportDamage("content segment is missing, but its index exists", "segment", segID.number)
+				s.reportCorruption("content segment is missing, but its index exists", "segment", segID.number)
 			}
 			if err := s.FS.Remove(s.FS.PathJoin(s.Dir, f)); err != nil {
 				return err
@@ -98,17 +93,18 @@ func (s *Store) prepareDir() (err error) {
 	return nil
 }
 
-// loadSegment loads the index of a segment. If the index is missing or damaged, it is created from the records.
+// loadSegment loads a segment's index, rebuilding it from the records if it's
+// missing or corrupt.
 func (s *Store) loadSegment(segID segmentID) (*segment, error) {
 	seg, indexErr := s.loadIndex(segID)
 
-	// An index is only valid if the segment is as long as the index says.
+	// Don't trust the index if the segment has been truncated.
 	if indexErr == nil {
 		info, err := s.FS.Stat(s.path(segID, segmentSuffix))
 		switch {
 		case isUnreadable(err):
-			s.reportDamage("content segment is unreadable", "segment", segID.number, "error", err)
-			return seg, nil // the index tells which contents are damaged
+			s.reportCorruption("content segment is unreadable", "segment", segID.number, "error", err)
+			return seg, nil // keep the index so that we know which blobs are affected
 		case err != nil:
 			return nil, err
 		case info.Size() >= seg.end:
@@ -118,11 +114,11 @@ func (s *Store) loadSegment(segID segmentID) (*segment, error) {
 	}
 
 	switch {
-	case errors.Is(indexErr, errVersion): // another version of the program has written the index, so it must stay
+	case errors.Is(indexErr, errVersion): // don't overwrite an index written by another version
 		return nil, indexErr
-	case errors.Is(indexErr, fs.ErrNotExist): // no damage: the segment was still open when the process ended
+	case errors.Is(indexErr, fs.ErrNotExist): // expected if the segment was open when the last process exited
 	default:
-		s.reportDamage("content segment index is corrupt, scanning the records instead",
+		s.reportCorruption("content segment index is corrupt, scanning the records instead",
 			"segment", segID.number, "error", indexErr)
 	}
 
@@ -133,10 +129,10 @@ func (s *Store) loadSegment(segID segmentID) (*segment, error) {
 	return seg, s.saveIndex(seg)
 }
 
-// rebuildIndex creates the index of a segment again from its records, after reading the index has
-// failed with the error cause. It returns the segment with the new index, or nil if the segment was
-// deleted meanwhile. It returns cause if this error does not indicate damage, for example if there are
-// too many open files.
+// rebuildIndex rebuilds bad's index from its records after an index read failed
+// with cause. It returns the replacement segment, or nil if the segment has
+// since been deleted. If cause doesn't indicate corruption (too many open
+// files, for example), rebuildIndex just returns cause.
 func (s *Store) rebuildIndex(bad *segment, cause error) (*segment, error) {
 	s.rebuilding.Lock()
 	defer s.rebuilding.Unlock()
@@ -145,11 +141,11 @@ func (s *Store) rebuildIndex(bad *segment, cause error) (*segment, error) {
 	current := s.sealed.segment(bad.number)
 	s.mu.RUnlock()
 	if current != bad {
-		return current, nil // another goroutine has rebuilt the index, or a sweep has deleted the segment
+		return current, nil // already rebuilt by another goroutine, or deleted by a sweep
 	}
 
 	cannotBeOpened := errors.Is(cause, fs.ErrNotExist) || isUnreadable(cause)
-	isDamage := cannotBeOpened || errors.Is(cause, errRecord) || errors.Is(cause, errRead)
+	isDamage := cannotBeOpened || errors.Is(cause, errMalformed) || errors.Is(cause, errIndexRead)
 	if !isDamage {
 		return nil, cause
 	}
@@ -157,41 +153,43 @@ func (s *Store) rebuildIndex(bad *segment, cause error) (*segment, error) {
 		"segment", bad.number, "error", cause)
 
 	seg, err := s.recoverSegment(bad.segmentID)
-	if errors.Is(err, fs.ErrNotExist) { // the segment is gone too, and all its contents are missing
+	if errors.Is(err, fs.ErrNotExist) { // the segment file is gone too, along with all its blobs
 		seg, err = newSegment(bad.segmentID, segmentHeaderLen, nil), nil
 	}
 	if err != nil {
 		return nil, err
 	}
 
-	// A higher Stats.Damages makes the member search for missing contents. That search must see the
-	// new index, so the count rises last. The new index is not written to disk: if the process ends
-	// before the search, the damage must be found again.
-	defer s.damages.Add(1)
+	// An increase in Stats.Corruptions makes the member scan for missing blobs.
+	// That scan must see the new index, so increment the counter last. We
+	// deliberately don't save the index: if the process exits before the scan,
+	// the corruption has to be detected again.
+	defer s.corruptions.Add(1)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.sealed.segment(bad.number) != bad { // a sweep has deleted the segment meanwhile
+	if s.sealed.segment(bad.number) != bad { // deleted by a sweep during the rebuild
 		return nil, nil
 	}
 	s.sealed = s.sealed.with(seg)
 	return seg, nil
 }
 
-// gap is a part of a segment without a valid record.
+// gap is a byte range in a segment that contains no valid record.
 type gap struct{ from, to int64 }
 
-// scan is the result of reading a complete segment.
+// scan is the result of scanning an entire segment.
 type scan struct {
-	entries []entry // the index of the intact contents
+	entries []entry // index entries for the intact blobs
 	gaps    []gap
-	size    int64            // of the file
-	end     int64            // end of the last valid record
-	proof   int64            // everything before this offset was synced once
-	lost    []mail.ContentID // contents with missing or damaged chunks
+	size    int64            // file size in bytes
+	end     int64            // offset just past the last valid record
+	proof   int64            // everything before this offset is known to have been synced
+	lost    []mail.ContentID // blobs with missing or corrupt chunks
 }
 
-// recoverSegment reads all records of a segment, reports damage, and syncs the valid
-// records.
+// recoverSegment scans a segment, reports any corruption and returns an
+// in-memory index. Unless the store is read-only, it also makes the valid
+// records durable.
 func (s *Store) recoverSegment(segID segmentID) (*segment, error) {
 	open := s.FS.OpenReadWrite
 	if s.ReadOnly {
@@ -200,8 +198,8 @@ func (s *Store) recoverSegment(segID segmentID) (*segment, error) {
 		}
 	}
 	f, err := open(s.path(segID, segmentSuffix), vfs.WriteCategoryUnspecified)
-	if isUnreadable(err) { // all its contents are missing, but the file stays, because the next start may read it
-		s.reportDamage("content segment is unreadable", "segment", segID.number, "error", err)
+	if isUnreadable(err) { // treat its blobs as missing, but keep the file in case it's readable after a restart
+		s.reportCorruption("content segment is unreadable", "segment", segID.number, "error", err)
 		seg := newSegment(segID, segmentHeaderLen, nil)
 		seg.readFailed = true
 		return seg, nil
@@ -211,7 +209,8 @@ func (s *Store) recoverSegment(segID segmentID) (*segment, error) {
 	}
 	defer f.Close()
 
-	// A read error may be temporary, and makes contents look missing. readFailed keeps such a segment from being deleted.
+	// A transient read error makes blobs look missing. Watch for errors so that
+	// we can set readFailed, which stops sweeps from deleting the segment.
 	watched := &readWatcher{File: f}
 	scanned, err := scanSegment(watched, segID)
 	if err != nil {
@@ -219,10 +218,10 @@ func (s *Store) recoverSegment(segID segmentID) (*segment, error) {
 	}
 
 	for _, gap := range scanned.gaps {
-		// Before the proof, everything was durable, so a gap is damage. After it, a write
-		// was interrupted by a crash, and was never acknowledged.
+		// A gap before the proof was once durable, so it's corruption. A later
+		// one is a torn write that was never acknowledged.
 		if gap.from < scanned.proof {
-			s.reportDamage("content segment is corrupt", "segment", segID.number, "from", gap.from, "to", gap.to)
+			s.reportCorruption("content segment is corrupt", "segment", segID.number, "from", gap.from, "to", gap.to)
 		} else {
 			s.Logger.Info("content segment ends with an incomplete, unacknowledged record",
 				"segment", segID.number, "from", gap.from, "to", gap.to)
@@ -245,7 +244,7 @@ func (s *Store) recoverSegment(segID segmentID) (*segment, error) {
 	return seg, nil
 }
 
-// readWatcher notes whether a read has failed.
+// readWatcher wraps a file and records whether any ReadAt call has failed.
 type readWatcher struct {
 	vfs.File
 	failed bool
@@ -259,20 +258,21 @@ func (f *readWatcher) ReadAt(b []byte, off int64) (int, error) {
 	return n, err
 }
 
-// rewriteUnproven writes everything after the proof to the same place again, and syncs it.
-// A sync alone is not enough: if a sync of the last process has failed, the kernel may return data
-// that is not on the disk, and will not write it. This data would be lost in the next power failure.
+// rewriteUnproven rewrites everything after the proof in place, and syncs it.
+// Syncing alone isn't enough. If a sync failed in the previous process, the
+// page cache may hold data that isn't on disk and that the kernel will never
+// write back, so the next power failure would lose it.
 func (s *Store) rewriteUnproven(f vfs.File, segID segmentID, scanned scan) error {
 	from := scanned.proof
 	if from <= segmentHeaderLen {
-		from = 0 // no record is proven, so the header of the segment is written again too
+		from = 0 // no record is known to be synced, so rewrite the segment header too
 	}
 
 	end := min(scanned.end, scanned.size)
 	b := make([]byte, min(rewriteBufferLen, max(0, end-from)))
 	for off := from; off < end; {
 		k, err := f.ReadAt(b[:min(int64(len(b)), end-off)], off)
-		if k == 0 && err != nil { // skip the part that the disk cannot read
+		if k == 0 && err != nil { // skip the unreadable sector
 			off += sectorLen
 			continue
 		}
@@ -289,13 +289,13 @@ func (s *Store) rewriteUnproven(f vfs.File, segID segmentID, scanned scan) error
 }
 
 const (
-	sectorLen        = 4096     // bytes that are skipped if the disk cannot read them
-	rewriteBufferLen = 1 << 20  // bytes that rewriteUnproven writes at once
-	searchWindowLen  = 64 << 10 // bytes that findRecord searches at once
+	sectorLen        = 4096     // bytes to skip after a read error
+	rewriteBufferLen = 1 << 20  // bytes per write in rewriteUnproven
+	searchWindowLen  = 64 << 10 // bytes per read in findRecord
 )
 
-// scanSegment reads all records of a segment. After an invalid one it searches for the next
-// valid one.
+// scanSegment reads every record in a segment. After an invalid record, it
+// resumes at the next valid one.
 func scanSegment(f vfs.File, segID segmentID) (scan, error) {
 	st, err := f.Stat()
 	if err != nil {
@@ -303,8 +303,9 @@ func scanSegment(f vfs.File, segID segmentID) (scan, error) {
 	}
 	scanned := scan{size: st.Size(), end: segmentHeaderLen}
 
-	// A damaged header is only a gap, because the name of the file has the number and the marker too.
-	b := make([]byte, headerLen+chunkMax) // room for the largest record
+	// A corrupt header isn't fatal, because the file name also contains the
+	// number and marker.
+	b := make([]byte, headerLen+maxChunk) // fits the largest record
 	k, _ := f.ReadAt(b[:segmentHeaderLen], 0)
 	number, marker, err := decodeSegmentHeader(b[:k])
 	if errors.Is(err, errVersion) {
@@ -315,7 +316,7 @@ func scanSegment(f vfs.File, segID segmentID) (scan, error) {
 		scanned.gaps = append(scanned.gaps, gap{from: 0, to: segmentHeaderLen})
 	}
 
-	chunks := map[uint32]extent{} // chunk records by their offset
+	chunks := map[uint32]extent{} // chunks seen so far, keyed by offset
 	for off := int64(segmentHeaderLen); off < scanned.size; {
 		h, ok := readAnyRecord(f, segID, off, b)
 		if !ok {
@@ -333,10 +334,11 @@ func scanSegment(f vfs.File, segID segmentID) (scan, error) {
 	return scanned, nil
 }
 
-// addRecord adds the valid record at off to the scan. b has its bytes. A small content gets an index entry at once.
-// The chunks of a large content are collected in chunks, until its end record lists their positions (extents). It gets an
-// entry only if all its chunks exist. Chunks in earlier segments need no check, because they were synced before this
-// segment was created.
+// addRecord adds the valid record in b, found at offset off, to the scan. A
+// small blob is indexed immediately. A large blob's chunks are collected in
+// chunks, and the blob is indexed when its end record is reached, provided none
+// are missing. Chunks in earlier segments aren't checked, because they were
+// synced before this segment was created.
 func (s *scan) addRecord(segID segmentID, h header, off uint32, b []byte, chunks map[uint32]extent) {
 	e := entry{Content: h.content, off: off}
 	switch h.kind {
@@ -345,7 +347,7 @@ func (s *scan) addRecord(segID segmentID, h header, off uint32, b []byte, chunks
 		return
 	case kindEnd:
 		extents, err := decodeExtents(b[headerLen:headerLen+int(h.length)], h.content.Size)
-		if err != nil || extents[0].segment > segID.number { // no chunk can be written after its end record
+		if err != nil || extents[0].segment > segID.number { // chunks can't come after their end record
 			return
 		}
 		for _, x := range extents {
@@ -354,13 +356,13 @@ func (s *scan) addRecord(segID segmentID, h header, off uint32, b []byte, chunks
 				return
 			}
 		}
-		e.span = segID.number - extents[0].segment // so many segments before this one have a part of the content
+		e.span = segID.number - extents[0].segment
 	}
 	s.entries = append(s.entries, e)
 }
 
-// readAnyRecord reads the record at off into b, and returns its header and whether it is
-// valid.
+// readAnyRecord reads a record of unknown length at off into b. It returns the
+// header and reports whether the record is valid.
 func readAnyRecord(f vfs.File, segID segmentID, off int64, b []byte) (header, bool) {
 	if _, err := f.ReadAt(b[:headerLen], off); err != nil {
 		return header{}, false
@@ -373,9 +375,10 @@ func readAnyRecord(f vfs.File, segID segmentID, off int64, b []byte) (header, bo
 	return h, err == nil
 }
 
-// findRecord returns the offset of the next valid record at or after off, or size if there
-// is none. It searches for the marker, the secret number with which each record of the segment begins.
-// Senders do not know the marker, so bytes of mail cannot be mistaken for a record.
+// findRecord returns the offset of the first valid record at or after off, or
+// size if there is none. It searches for the segment's marker, which starts
+// every record. The marker is secret, so a sender can't make message data look
+// like a record. b is scratch space and must fit the largest record.
 func findRecord(f vfs.File, segID segmentID, off, size int64, b []byte) int64 {
 	var marker [8]byte
 	binary.LittleEndian.PutUint64(marker[:], segID.marker)
@@ -383,12 +386,12 @@ func findRecord(f vfs.File, segID segmentID, off, size int64, b []byte) int64 {
 
 	for off < size {
 		k, err := f.ReadAt(window[:min(int64(len(window)), size-off)], off)
-		if k == 0 && err != nil { // skip the part that the disk cannot read
+		if k == 0 && err != nil { // skip the unreadable sector
 			off += sectorLen
 			continue
 		}
 
-		// Try each place in the window that has the marker.
+		// Try each occurrence of the marker in the window.
 		at := 0
 		for {
 			i := bytes.Index(window[at:k], marker[:])
@@ -403,11 +406,11 @@ func findRecord(f vfs.File, segID segmentID, off, size int64, b []byte) int64 {
 		}
 
 		switch {
-		case err != nil && off+int64(k) < size: // the read has failed in the window; the next one skips that place
+		case err != nil && off+int64(k) < size: // partial read; the next iteration skips the bad sector
 			off += int64(k)
-		case k < len(marker): // the rest of the file is too short for a record
+		case k < len(marker): // too little is left to hold a record
 			return size
-		default: // the windows overlap, because a marker may lie across their border
+		default: // overlap the windows in case a marker straddles them
 			off += int64(k - len(marker) + 1)
 		}
 	}

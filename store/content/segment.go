@@ -12,14 +12,15 @@ import (
 	"mailraft/internal/platform"
 )
 
-// A segment is a large file to which the contents of many messages are appended, so that they can
-// share one sync. This file names, creates and writes segments. record.go has their format.
+// A segment is a large append-only file that holds many blobs, which lets them
+// share a sync. This file handles naming, creating and writing segments. See
+// record.go for their format.
 
-// segmentID identifies a segment. It is also the name of the file, so that the records can
-// be read even if the header of the segment is damaged.
+// segmentID identifies a segment. It also serves as the file name, so that the
+// records can be read even if the segment header is corrupt.
 type segmentID struct {
 	number uint32 // increases with each new segment
-	marker uint64 // secret number with which each record of the segment begins
+	marker uint64 // secret value that starts every record; see markerFor
 }
 
 func (id segmentID) String() string { return fmt.Sprintf("%08x-%016x", id.number, id.marker) }
@@ -27,10 +28,11 @@ func (id segmentID) String() string { return fmt.Sprintf("%08x-%016x", id.number
 const (
 	segmentSuffix = ".seg"
 	indexSuffix   = ".idx"
-	newSuffix     = ".new" // an incomplete index
+	newSuffix     = ".new" // an index that is still being written
 )
 
-// parseName parses the name of a segment or index file. ok is false for other files.
+// parseName splits the name of a segment or index file into its ID and suffix.
+// ok is false if the name doesn't start with a segment ID.
 func parseName(s string) (segID segmentID, suffix string, ok bool) {
 	i := strings.LastIndexByte(s, '.')
 	if i < 0 {
@@ -42,18 +44,18 @@ func parseName(s string) (segID segmentID, suffix string, ok bool) {
 	return segID, s[i:], true
 }
 
-// entry is what an index knows about a content. A small content is one record, to which the entry points.
-// A large content is several records, its chunks, and the entry points to an end record that lists them.
+// entry is a blob's index entry. It points to the blob's last record, which is
+// either a small blob's only record or a large blob's end record.
 type entry struct {
 	mail.Content
-	off  uint32 // of the record in its segment
-	span uint32 // the first chunk is this many segments before the end record; usually 0
+	off  uint32 // offset of the last record within its segment
+	span uint32 // how many segments earlier the first chunk is; usually 0
 }
 
-// isLarge reports whether the content consists of chunks and an end record.
-func (e entry) isLarge() bool { return e.Size > chunkMax }
+// isLarge reports whether the blob is stored as chunks and an end record.
+func (e entry) isLarge() bool { return e.Size > maxChunk }
 
-// recordLen returns the length of the record at e.off in bytes.
+// recordLen returns the length in bytes of the record at e.off, including its header.
 func (e entry) recordLen() int {
 	if e.isLarge() {
 		return headerLen + int(countChunks(e.Size))*extentLen
@@ -61,24 +63,25 @@ func (e entry) recordLen() int {
 	return headerLen + int(e.Size)
 }
 
-// file is a segment that is being written.
-type file struct {
+// segmentFile is a segment that is open for writing.
+type segmentFile struct {
 	segmentID
 	f      vfs.File
-	end    int64 // offset for the next record
-	synced int64 // offset up to which the file is synced
+	end    int64 // offset of the next record
+	synced int64 // everything before this offset has been synced
 }
 
-// createFile creates the next segment. It writes the header and syncs the directory, so
-// that only records must be synced later. The marker is derived from the id of the first content.
-func (s *Store) createFile(first mail.ContentID) (*file, error) {
+// createFile creates the next segment and writes its header. It syncs the
+// directory up front, so that later commits only need to sync the file's data.
+// The marker is derived from first, the ID of the first blob to be written.
+func (s *Store) createFile(first mail.ContentID) (*segmentFile, error) {
 	s.mu.Lock()
 	s.newest++
 	segID := segmentID{number: s.newest, marker: markerFor(first, s.newest)}
 	s.mu.Unlock()
-	f := &file{segmentID: segID}
+	f := &segmentFile{segmentID: segID}
 	var err error
-	// vfs supports WriteAt only for files that are opened with OpenReadWrite.
+	// vfs only supports WriteAt on files opened with OpenReadWrite.
 	if f.f, err = s.FS.OpenReadWrite(s.path(segID, segmentSuffix), vfs.WriteCategoryUnspecified); err != nil {
 		return nil, fmt.Errorf("create segment %s: %w", segID, err)
 	}
@@ -93,8 +96,8 @@ func (s *Store) createFile(first mail.ContentID) (*file, error) {
 	return f, nil
 }
 
-// write appends b. After an error the next write goes to the same place.
-func (f *file) write(b []byte) error {
+// write appends b to the segment. If it fails, the next write reuses the same offset.
+func (f *segmentFile) write(b []byte) error {
 	if _, err := f.f.WriteAt(b, f.end); err != nil {
 		return fmt.Errorf("write segment %s at %d: %w", f.segmentID, f.end, err)
 	}
@@ -102,7 +105,7 @@ func (f *file) write(b []byte) error {
 	return nil
 }
 
-func (f *file) sync() error {
+func (f *segmentFile) sync() error {
 	if err := f.f.SyncData(); err != nil {
 		return fmt.Errorf("sync segment %s: %w", f.segmentID, err)
 	}
@@ -125,14 +128,15 @@ func (s *Store) syncDir(dir string) error {
 	return nil
 }
 
-// isDiskFull reports whether a write failed only because there is no space. Then the data
-// already written is intact.
+// isDiskFull reports whether err means that the disk or quota is full.
+// Previously written data is still intact after such an error.
 func isDiskFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
-// isUnreadable reports whether a file cannot be opened because the disk or the file system is damaged. Linux reports
-// an invalid inode as EUCLEAN, and a wrong checksum of its own data as EBADMSG.
+// isUnreadable reports whether err indicates disk or file system corruption.
+// Linux returns EUCLEAN for an invalid inode and EBADMSG for a metadata
+// checksum mismatch.
 func isUnreadable(err error) bool {
 	return errors.Is(err, syscall.EIO) || errors.Is(err, platform.ErrBadInode) || errors.Is(err, syscall.EBADMSG)
 }

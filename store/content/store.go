@@ -17,55 +17,61 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Options configure a store.
+// Options configures a Store.
 type Options struct {
 	FS          vfs.FS
 	Dir         string
-	SegmentSize int64       // when to begin a new segment, in bytes; 0 is 64 MiB, the maximum is 1 GiB
-	Fatal       func(error) // called after a failed write or sync; must end the process
-	ReadOnly    bool        // change nothing in Dir; the caller must not write, and must keep other processes out
-	SpaceMin    int64       // free space in bytes below which Create fails with ErrFull
-	SpaceShort  int64       // free space in bytes below which Sweep copies more, in order to free more
+	SegmentSize int64       // bytes per segment; defaults to 64 MiB, and can't exceed 1 GiB
+	Fatal       func(error) // called after a failed write or sync; must terminate the process
+	ReadOnly    bool        // don't modify Dir; the caller must not write, and must lock out other processes
+	MinSpace    int64       // free bytes below which Create returns ErrFull
+	LowSpace    int64       // free bytes below which Sweep compacts more aggressively
 	Logger      hclog.Logger
-	// Stopwatch is told when each batch is written and synced, because the store has no clock. It may be nil.
+	// Stopwatch, if not nil, is started and stopped around each batch's write
+	// and sync. The store has no clock of its own.
 	Stopwatch interface {
 		Start()
 		Stop()
 	}
 }
 
-// Store keeps the bytes of messages, called contents, on the disk of one member. A member confirms a
-// message only after the store has synced its content.
+// Store holds message content on one member's disk, as opaque blobs. A member
+// only acknowledges a message after the store has synced its blob.
 //
-// Contents are appended to large files, called segments. One goroutine, the appender, writes the open
-// segment. A full segment is sealed: it gets an index file and never changes again. Sweep deletes
-// sealed segments that are no longer needed. All methods are safe for concurrent use.
+// Blobs are appended to large files called segments. A single goroutine, the
+// appender, writes to the open segment. A full segment is sealed, meaning that
+// it gets an index file and becomes immutable. Sweep deletes sealed segments
+// that are no longer needed.
+//
+// All methods are safe for concurrent use.
 type Store struct {
 	Options
-	lock    io.Closer     // of the directory
+	lock    io.Closer     // directory lock
 	queue   queue         // requests for the appender
-	stopped chan struct{} // closed when the appender has ended
+	stopped chan struct{} // closed when the appender exits
 
-	records, written, syncs, damages atomic.Int64 // see Stats
+	records, written, syncs, corruptions atomic.Int64 // counters for Stats
 
-	roomUntil atomic.Int64 // the value of written at which free space is checked again
+	nextSpaceCheck atomic.Int64 // value of written at which to recheck free space
 
-	sweeping   sync.Mutex // one sweep at a time
-	rebuilding sync.Mutex // one rebuild of a damaged index at a time
+	sweeping   sync.Mutex // serializes sweeps
+	rebuilding sync.Mutex // serializes index rebuilds
 
 	mu        sync.RWMutex             // guards the fields below; never held during I/O
-	err       error                    // the first failure, or ErrClosed; nothing is written after it
+	err       error                    // the first failure, or ErrClosed; no writes happen once it's set
 	newest    uint32                   // number of the newest segment
-	open      segmentID                // of the open segment, zero if there is none
-	openEnd   int64                    // end of the last synced record in the open segment
-	openIndex map[mail.ContentID]entry // synced contents of the open segment
+	open      segmentID                // the open segment, or zero if there is none
+	openEnd   int64                    // offset just past the open segment's last synced record
+	openIndex map[mail.ContentID]entry // synced blobs in the open segment
 	sealed    table
-	uploads   map[mail.ContentID]*Writer  // contents that are being written, and are not synced yet
-	forgotten map[mail.ContentID]position // the newest damaged instance of a content, see Forget
-	wantRoll  bool                        // the next record goes to a new segment
+	uploads   map[mail.ContentID]*Writer  // blobs that have been created but not yet synced
+	forgotten map[mail.ContentID]position // each blob's newest corrupt instance; see Forget
+	wantRoll  bool                        // start a new segment before the next record
 }
 
-// Open opens the store in o.Dir, and creates a missing directory.
+// Open opens the store in o.Dir, creating the directory if necessary and
+// recovering from any earlier crash. Unless o.ReadOnly is set, it fails if
+// another process has the store open for writing.
 func Open(o Options) (*Store, error) {
 	if o.SegmentSize == 0 {
 		o.SegmentSize = 64 << 20
@@ -93,12 +99,12 @@ func Open(o Options) (*Store, error) {
 	return s, nil
 }
 
-// Close writes everything that was committed, and closes the store. Uploads that are not
-// committed are lost. Open readers can be used further.
+// Close finishes writing committed blobs and closes the store. Uncommitted
+// uploads are lost. Readers that are already open remain usable.
 func (s *Store) Close() error {
 	s.queue.close(ErrClosed)
 	<-s.stopped
-	s.sweeping.Lock() // wait for a running sweep
+	s.sweeping.Lock() // wait for any running sweep
 	defer s.sweeping.Unlock()
 	s.mu.Lock()
 	err, lock := s.err, s.lock
@@ -113,8 +119,8 @@ func (s *Store) Close() error {
 	return cmp.Or(err, lock.Close())
 }
 
-// fail stops the store after a failed write or sync. Nothing is tried again, because it is
-// unknown which data the kernel has kept.
+// fail stops the store and calls Fatal after a failed write or sync. We never
+// retry, because there's no way to know which data the kernel kept.
 func (s *Store) fail(err error) {
 	s.mu.Lock()
 	first := s.err == nil
@@ -129,7 +135,8 @@ func (s *Store) fail(err error) {
 	}
 }
 
-// failUnlessFull stops the store after an error, unless the disk is full. It returns err.
+// failUnlessFull stops the store if err is any error other than a full disk. It
+// returns err.
 func (s *Store) failUnlessFull(err error) error {
 	if err != nil && !isDiskFull(err) {
 		s.fail(err)
@@ -137,16 +144,18 @@ func (s *Store) failUnlessFull(err error) error {
 	return err
 }
 
+// failed returns the error that stopped the store, or nil if it's still running.
 func (s *Store) failed() error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.err
 }
 
-// Create begins an upload. It returns ErrExists if the content is stored or being uploaded,
-// and ErrFull if there is too little free space.
+// Create starts uploading a blob. The caller must finish by calling Commit or
+// Abort on the Writer. The error wraps ErrExists if the blob is already stored
+// or being uploaded, and ErrFull if less than MinSpace is free.
 func (s *Store) Create(id mail.ContentID) (*Writer, error) {
-	if err := s.checkSpaceRarely(); err != nil {
+	if err := s.checkSpaceCached(); err != nil {
 		return nil, err
 	}
 	w := &Writer{store: s, id: id}
@@ -161,7 +170,8 @@ func (s *Store) Create(id mail.ContentID) (*Writer, error) {
 	}
 	s.mu.Unlock()
 	if err == nil {
-		// The id is reserved first and looked up then, so that two uploads of one content cannot both begin.
+		// Reserve the ID before looking it up. In the other order, a concurrent
+		// upload of the same blob could commit in between and go unnoticed.
 		if _, _, err = s.find(id); err == nil {
 			err = ErrExists
 		} else if errors.Is(err, ErrNotFound) {
@@ -172,45 +182,47 @@ func (s *Store) Create(id mail.ContentID) (*Writer, error) {
 	return nil, fmt.Errorf("create content %s: %w", id, err)
 }
 
-// checkSpaceRarely returns ErrFull if less than SpaceMin is free. To save system calls, it asks the file
-// system again only after this store has written a 256th of SpaceMin. The caller must watch what
-// other programs write to the disk.
-func (s *Store) checkSpaceRarely() error {
+// checkSpaceCached is like CheckSpace, but saves system calls by skipping the
+// check until the store has written another MinSpace/256 bytes. It may
+// therefore miss writes by other programs, which the caller has to monitor.
+func (s *Store) checkSpaceCached() error {
 	written := s.written.Load()
-	if s.SpaceMin <= 0 || written < s.roomUntil.Load() {
+	if s.MinSpace <= 0 || written < s.nextSpaceCheck.Load() {
 		return nil
 	}
 	if err := s.CheckSpace(); err != nil {
 		return err
 	}
-	s.roomUntil.Store(written + s.SpaceMin/256)
+	s.nextSpaceCheck.Store(written + s.MinSpace/256)
 	return nil
 }
 
-// CheckSpace returns ErrFull if less than SpaceMin is free now.
+// CheckSpace returns an error wrapping ErrFull if less than MinSpace is currently free.
 func (s *Store) CheckSpace() error {
-	if free := s.measureFree(); free != FreeUnknown && free < s.SpaceMin {
-		return fmt.Errorf("%w: %d bytes free, %d required", ErrFull, free, s.SpaceMin)
+	if free := s.measureFree(); free != FreeUnknown && free < s.MinSpace {
+		return fmt.Errorf("%w: %d bytes free, %d required", ErrFull, free, s.MinSpace)
 	}
 	return nil
 }
 
-// measureFree returns the free bytes, or FreeUnknown. A disk on which hardly any file can be created has none.
+// measureFree returns the free disk space in bytes, or FreeUnknown. It returns
+// 0 if the file system is almost out of inodes.
 func (s *Store) measureFree() int64 {
-	const inodesMin = 64 // the state needs new files too
+	const minInodes = 64 // leave some for the state store's files
 	u, err := s.FS.GetDiskUsage(s.Dir)
 	if err != nil {
 		return FreeUnknown
 	}
 	var disk syscall.Statfs_t
-	hasInodes := s.FS == vfs.Default && syscall.Statfs(s.Dir, &disk) == nil && disk.Files > 0 // Btrfs reports none
-	if hasInodes && disk.Ffree < inodesMin {
+	hasInodes := s.FS == vfs.Default && syscall.Statfs(s.Dir, &disk) == nil && disk.Files > 0 // Btrfs reports zero inodes
+	if hasInodes && disk.Ffree < minInodes {
 		return 0
 	}
 	return int64(u.AvailBytes)
 }
 
-// enqueue passes the last record of a content to the appender.
+// enqueue passes a blob's last record to the appender. If the queue is closed,
+// it fails the upload.
 func (s *Store) enqueue(r *request) {
 	if err := s.queue.put(neverWait, r); err != nil {
 		s.removeUpload(r.writer)
@@ -218,7 +230,7 @@ func (s *Store) enqueue(r *request) {
 	}
 }
 
-// removeUpload removes an upload that has failed or was aborted.
+// removeUpload unregisters a failed or aborted upload.
 func (s *Store) removeUpload(w *Writer) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -227,7 +239,8 @@ func (s *Store) removeUpload(w *Writer) {
 	}
 }
 
-// setOpenSegment makes segID the segment that the appender writes to.
+// setOpenSegment records that the appender has started writing to the new
+// segment segID.
 func (s *Store) setOpenSegment(segID segmentID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -237,16 +250,17 @@ func (s *Store) setOpenSegment(segID segmentID) {
 	s.wantRoll = false
 }
 
-// isRollWanted reports whether the appender must begin a new segment before the next record.
+// isRollWanted reports whether the appender must start a new segment before the
+// next record.
 func (s *Store) isRollWanted() bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.wantRoll
 }
 
-// publishContents makes synced contents visible. In the same step they are no longer
-// uploads, so that a sweep sees each of them exactly once.
-func (s *Store) publishContents(end int64, synced []appended) {
+// publishContents makes synced blobs visible to lookups. It removes them from
+// s.uploads atomically, so that a sweep sees each blob exactly once.
+func (s *Store) publishContents(end int64, synced []appendedRecord) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.openEnd = end
@@ -256,11 +270,11 @@ func (s *Store) publishContents(end int64, synced []appended) {
 	}
 }
 
-// sealOpenSegment writes the index of the open segment. Nothing is appended to the segment
-// any more.
+// sealOpenSegment saves the open segment's index and moves the segment to the
+// sealed table.
 func (s *Store) sealOpenSegment(segID segmentID, end int64) error {
 	s.mu.RLock()
-	entries := slices.Collect(maps.Values(s.openIndex)) // sorted by newSegment
+	entries := slices.Collect(maps.Values(s.openIndex)) // newSegment sorts these
 	s.mu.RUnlock()
 	seg := newSegment(segID, end, entries)
 	if err := s.saveIndex(seg); err != nil {
@@ -275,8 +289,9 @@ func (s *Store) sealOpenSegment(segID segmentID, end int64) error {
 	return nil
 }
 
-// saveIndex writes the index of seg. If the disk is full, or seg could not be read completely,
-// the index stays in memory, and the next Open creates it again from the segment.
+// saveIndex writes seg's index to disk if it can. If the disk is full, part of
+// the segment was unreadable or the store is read-only, the index stays in
+// memory and the next Open rebuilds it.
 func (s *Store) saveIndex(seg *segment) error {
 	if seg.readFailed || s.ReadOnly {
 		return nil
@@ -290,24 +305,26 @@ func (s *Store) saveIndex(seg *segment) error {
 	return err
 }
 
-// Stat returns the description of a stored content, and whether the content is stored completely.
-func (s *Store) Stat(id mail.ContentID) (mail.Content, bool) { return s.lookUp(id, nil) }
+// Stat returns a blob's metadata and reports whether the blob is completely
+// stored. It doesn't verify the data. If the lookup fails, Stat logs the error
+// and returns false.
+func (s *Store) Stat(id mail.ContentID) (mail.Content, bool) { return s.stat(id, nil) }
 
-// Lookup is a faster Stat for many contents that were stored at about the same time,
-// because it keeps the index blocks that it has read. It is for one goroutine and a short
-// time.
+// Lookup speeds up Stat by caching index blocks, which helps when checking many
+// blobs that were stored at about the same time. It is meant to be short-lived,
+// and isn't safe for concurrent use.
 type Lookup struct {
 	s     *Store
 	cache blockCache
 }
 
-// Lookup returns an empty Lookup.
+// Lookup returns a new Lookup with an empty cache.
 func (s *Store) Lookup() *Lookup { return &Lookup{s: s, cache: blockCache{}} }
 
-// Stat returns the same as Store.Stat.
-func (l *Lookup) Stat(id mail.ContentID) (mail.Content, bool) { return l.s.lookUp(id, l.cache) }
+// Stat is like Store.Stat, but uses the cache.
+func (l *Lookup) Stat(id mail.ContentID) (mail.Content, bool) { return l.s.stat(id, l.cache) }
 
-func (s *Store) lookUp(id mail.ContentID, cache blockCache) (mail.Content, bool) {
+func (s *Store) stat(id mail.ContentID, cache blockCache) (mail.Content, bool) {
 	e, _, err := s.findAfter(id, 0, cache)
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		s.Logger.Error("cannot look up content", "content", id, "error", err)
@@ -315,18 +332,21 @@ func (s *Store) lookUp(id mail.ContentID, cache blockCache) (mail.Content, bool)
 	return e.Content, err == nil
 }
 
-// Forget marks a damaged instance and all older ones as invalid, so that the content can be
-// created again. It returns true if no valid instance is left and the damage is new.
+// Forget invalidates the corrupt instance identified by d and any older ones,
+// so that the blob can be stored again. It reports whether the corruption is
+// new and no valid instance remains.
 //
-// A newer instance stays valid, because a slow reader may report an instance that was replaced
-// meanwhile. The mark is only in memory. If the process ends, the damage is found again.
+// Newer instances stay valid, because a slow reader may report an instance that
+// has already been replaced. The invalidation isn't persisted. After a restart,
+// the corruption will be detected again.
 func (s *Store) Forget(d *Damage) bool {
 	s.mu.Lock()
 	isNew := s.forgotten[d.ID].before(d.instance)
 	if isNew {
 		s.forgotten[d.ID] = d.instance
-		// The replacement goes to a new segment, so that it counts as newer than the damaged instance.
-		// The open segment may be older than one that a sweep has written.
+		// The replacement must sort after the corrupt instance, so write it to
+		// a new segment. The open segment may have a lower number than one
+		// created by a sweep.
 		s.wantRoll = s.open != segmentID{}
 	}
 	s.mu.Unlock()
@@ -334,9 +354,11 @@ func (s *Store) Forget(d *Damage) bool {
 	return isNew && errors.Is(err, ErrNotFound)
 }
 
-// Reconsider reads a forgotten instance again, because some read errors are temporary. It
-// returns true if the instance is intact, and makes it valid again.
-func (s *Store) Reconsider(id mail.ContentID) bool {
+// Revalidate rereads a blob that was invalidated by Forget, in case the read
+// error was transient. If the blob is intact, Revalidate undoes the
+// invalidation and returns true. It returns false for a blob that wasn't
+// invalidated.
+func (s *Store) Revalidate(id mail.ContentID) bool {
 	s.mu.Lock()
 	was, ok := s.forgotten[id]
 	delete(s.forgotten, id)
@@ -352,36 +374,38 @@ func (s *Store) Reconsider(id mail.ContentID) bool {
 	return false
 }
 
-// Newest returns the number of the newest segment, or 0 if there has been none.
-func (s *Store) Newest() uint32 {
+// NewestSegment returns the number of the newest segment, or 0 if there hasn't
+// been one.
+func (s *Store) NewestSegment() uint32 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.newest
 }
 
-// Stats describes the contents of a store, and its work since it was opened.
+// Stats describes a store's current contents and its activity since it was opened.
 type Stats struct {
-	Segments int   // number of files
-	Contents int   // complete ones; during a sweep, some are counted twice
-	Bytes    int64 // size of all segments
-	Records  int64 // records written
-	Written  int64 // bytes written
-	Syncs    int64 // syncs of segments by the appender
-	Damages  int64 // damaged places that were found
-	Free     int64 // free bytes on the disk, or FreeUnknown
+	Segments    int   // number of segment files
+	Contents    int   // complete blobs; some are counted twice during a sweep
+	Bytes       int64 // total size of all segments
+	Records     int64 // records written
+	Written     int64 // bytes written
+	Syncs       int64 // segment syncs by the appender
+	Corruptions int64 // corrupt regions found
+	Free        int64 // free bytes on the disk, or FreeUnknown
 }
 
-// FreeUnknown is the value of Stats.Free if the file system does not tell its free space.
+// FreeUnknown is the value of Stats.Free when the file system doesn't report
+// its free space.
 const FreeUnknown = -1
 
 // Stats returns the current statistics.
 func (s *Store) Stats() Stats {
 	st := Stats{
-		Records: s.records.Load(),
-		Written: s.written.Load(),
-		Syncs:   s.syncs.Load(),
-		Damages: s.damages.Load(),
-		Free:    s.measureFree(),
+		Records:     s.records.Load(),
+		Written:     s.written.Load(),
+		Syncs:       s.syncs.Load(),
+		Corruptions: s.corruptions.Load(),
+		Free:        s.measureFree(),
 	}
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -398,8 +422,9 @@ func (s *Store) Stats() Stats {
 	return st
 }
 
-// reportDamage counts and logs damage to data that was durable.
-func (s *Store) reportDamage(msg string, kv ...any) {
-	s.damages.Add(1)
+// reportCorruption counts and logs the corruption or loss of data that was once
+// durable.
+func (s *Store) reportCorruption(msg string, kv ...any) {
+	s.corruptions.Add(1)
 	s.Logger.Error(msg, kv...)
 }

@@ -14,7 +14,7 @@ import (
 	"mailraft/internal/mail"
 )
 
-// testID returns the n-th id in order of time.
+// testID returns the nth content ID in chronological order.
 func testID(n int) mail.ContentID {
 	var id mail.ContentID
 	binary.BigEndian.PutUint64(id[:], uint64(1_700_000_000_000+n)<<16)
@@ -24,7 +24,7 @@ func testID(n int) mail.ContentID {
 
 var testDatas sync.Map // cached, because creating them takes most of the time of a crash test
 
-// testData returns the bytes of content n, which are reproducible and cannot be compressed.
+// testData returns deterministic, incompressible data for content n.
 func testData(n, size int) []byte {
 	if b, ok := testDatas.Load([2]int{n, size}); ok {
 		return b.([]byte)
@@ -57,7 +57,7 @@ func mustOpen(t testing.TB, o Options) *Store {
 	return s
 }
 
-// put stores testData, and returns the error that done was called with.
+// put stores testData and returns the error passed to the commit callback.
 func put(s *Store, n, size int) error {
 	w, err := s.Create(testID(n))
 	if err != nil {
@@ -112,7 +112,7 @@ func mustGet(t testing.TB, s *Store, n, size int) {
 	}
 }
 
-var sizes = []int{0, 1, 100, 4095, 4096, 4097, 10 << 10, 75 << 10, chunkMax - 1, chunkMax, chunkMax + 1, 2 * chunkMax, 1 << 20, 3<<20 + 17}
+var sizes = []int{0, 1, 100, 4095, 4096, 4097, 10 << 10, 75 << 10, maxChunk - 1, maxChunk, maxChunk + 1, 2 * maxChunk, 1 << 20, 3<<20 + 17}
 
 func TestRoundTrip(t *testing.T) {
 	for _, segment := range []int64{1, 4 << 10, 300 << 10, 64 << 20} {
@@ -142,7 +142,7 @@ func TestRoundTrip(t *testing.T) {
 		if n != len(sizes) {
 			t.Errorf("segment size %d: %d contents, want %d", segment, n, len(sizes))
 		}
-		if st := s.Stats(); st.Damages != 0 || st.Contents != len(sizes) {
+		if st := s.Stats(); st.Corruptions != 0 || st.Contents != len(sizes) {
 			t.Errorf("stats %+v", st)
 		}
 		s.Close()
@@ -159,7 +159,7 @@ func TestReader(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer r.Close()
-	for _, off := range []int64{0, 5, chunkMax - 3, chunkMax, 3*chunkMax - 1, size - 7} {
+	for _, off := range []int64{0, 5, maxChunk - 3, maxChunk, 3*maxChunk - 1, size - 7} {
 		if _, err := r.Seek(off, io.SeekStart); err != nil {
 			t.Fatal(err)
 		}

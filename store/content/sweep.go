@@ -10,64 +10,67 @@ import (
 	"mailraft/internal/mail"
 )
 
-// A sweep frees the disk space of contents that no message needs any more. Contents are stored in
-// large append-only files, the segments, and only a whole segment can be deleted. So a sweep adds up
-// the needed ("live") bytes of each sealed segment, that is, each segment that gets no more records:
+// A sweep is the store's garbage collector. Segments are append-only, so space
+// can only be reclaimed by deleting a whole segment. The sweep totals the live
+// (still needed) bytes in each sealed segment and classifies it:
 //
-//   - A dead segment has no needed content, and is deleted.
-//   - A sparse segment has little. The needed contents are copied, and then the segment is deleted.
-//   - A dense segment has much, and stays.
-//   - A pinned segment stays in any case, for example because it has a part of an unfinished upload.
+//   - A dead segment has no live blobs, and is deleted.
+//   - A sparse segment has little live data. Its live blobs are copied
+//     elsewhere, and then it's deleted.
+//   - A dense segment has enough live data to be left alone.
+//   - A pinned segment must be kept regardless, for example because it holds
+//     part of an unfinished upload.
 //
-// A large content is stored in chunks, which can lie in several segments. Only the segment with its end has
-// an index entry for it. entry.span says how many segments earlier it begins, and its extents are the positions
-// of its chunks. Such a content keeps all these segments alive.
+// A large blob's chunks can span several segments. It's only indexed in the
+// last one, but counts as live in all of them.
 
-// livePercent is the share of needed content in a segment below which a sweep copies this
-// content and deletes the segment. See setDensity for the rule while space is short.
+// livePercent is the percentage of live data below which a segment is
+// compacted. See setDensityThresholds for the rule when disk space is low.
 const livePercent = 20
 
-// SweepStats is the result of a sweep.
+// SweepStats describes what a sweep did.
 type SweepStats struct {
-	Asked   int   // calls of live for contents in sealed segments
+	Queried int   // calls to live for blobs in sealed segments
 	Removed int   // segments deleted
-	Freed   int64 // bytes in these segments
-	Copied  int   // contents copied
-	Ended   bool  // nothing in the open segment is needed, so it was closed, and the next sweep deletes it
-	// Damaged lists needed contents that could not be copied. Their segments stay. The
-	// caller should forget them and fetch them again.
+	Freed   int64 // total bytes in the deleted segments
+	Copied  int   // blobs copied
+	Rolled  bool  // the open segment had no live blobs and is being sealed, so the next sweep can delete it
+	// Damaged lists live blobs that couldn't be copied because they're corrupt.
+	// Their segments are kept. The caller should pass each to Forget and fetch
+	// the blob again.
 	Damaged []*Damage
 }
 
-// segmentUse counts the needed content in one segment.
+// segmentUse tracks how much of a segment is live.
 type segmentUse struct {
 	*segment
-	pinned    bool             // must not be deleted
-	live      int64            // bytes that are needed
-	dense     bool             // at least denseFrom is needed, so it is not copied
-	denseFrom int64            // bytes
-	ids       []mail.ContentID // needed contents, unless dense
+	pinned         bool             // must not be deleted
+	live           int64            // live bytes
+	dense          bool             // live has reached denseThreshold, so the segment is kept
+	denseThreshold int64            // in bytes
+	ids            []mail.ContentID // live blobs; nil once dense is set
 }
 
-// sweep is the state of one call of Sweep.
+// sweep holds the state for one call to Sweep.
 type sweep struct {
 	*Store
-	table table                  // the sealed segments at the beginning
-	uses  map[uint32]*segmentUse // by the number of the segment
+	table table                  // the sealed segments when the sweep started
+	uses  map[uint32]*segmentUse // keyed by segment number
 	cache blockCache
 	stats SweepStats
 }
 
-// Sweep deletes sealed segments in which no content is needed. If a segment has little
-// needed content, Sweep copies it and deletes the segment.
+// Sweep reclaims disk space. It deletes sealed segments that have no live
+// blobs, and compacts those that have little live data. Blobs can be read and
+// written during a sweep, but only one sweep runs at a time.
 //
-// live reports whether a content is needed. After live has returned false, the content must
-// never be needed again. live is called without locks, for the oldest segment first.
+// live reports whether a blob is still needed. Once it returns false for a
+// blob, that blob must never be needed again. It is called for the oldest
+// segment first, and without holding any lock that would block reads or writes.
 //
-// flush must sync the data that the answers of live are based on, because a crash could otherwise
-// bring back a message whose content is deleted. Nothing is deleted before flush returns.
-//
-// Contents can be written and read during a sweep.
+// flush must sync the state that live's results were based on. Otherwise, a
+// crash could resurrect a message whose content has been deleted. Nothing is
+// deleted until flush has succeeded.
 func (s *Store) Sweep(live func(mail.Content) bool, flush func() error) (SweepStats, error) {
 	s.sweeping.Lock()
 	defer s.sweeping.Unlock()
@@ -75,11 +78,11 @@ func (s *Store) Sweep(live func(mail.Content) bool, flush func() error) (SweepSt
 		return SweepStats{}, err
 	}
 
-	// Find out which segments can go.
+	// Decide which segments to delete or compact.
 	sw := &sweep{Store: s, uses: map[uint32]*segmentUse{}, cache: blockCache{}}
 	sw.pinUploads()
-	sw.setDensity()
-	if err := sw.addUpLive(live); err != nil {
+	sw.setDensityThresholds()
+	if err := sw.tallyLive(live); err != nil {
 		return sw.stats, fmt.Errorf("sweep: %w", err)
 	}
 	sw.rollDeadSegment(live)
@@ -102,19 +105,20 @@ func (s *Store) Sweep(live func(mail.Content) bool, flush func() error) (SweepSt
 	return sw.stats, nil
 }
 
-// pinUploads notes the sealed segments, and pins those with chunks of open uploads, in one
-// step. So uploads that are committed during the sweep stay pinned, and later uploads write
-// only to other segments.
+// pinUploads takes a snapshot of the sealed segments, and atomically pins those
+// that hold chunks of open uploads. An upload that commits during the sweep
+// therefore stays pinned, and later uploads only write to segments outside the
+// snapshot.
 func (sw *sweep) pinUploads() {
 	sw.mu.Lock()
 	defer sw.mu.Unlock()
 	sw.table = sw.sealed
 	for _, seg := range sw.table.segments {
-		// After a read error, the index may lack needed contents, so the segment must stay.
+		// After a read error, the index may be missing live blobs, so keep the segment.
 		sw.uses[seg.number] = &segmentUse{segment: seg, pinned: seg.readFailed}
 	}
 
-	for _, u := range sw.uploads { // in any order
+	for _, u := range sw.uploads { // order doesn't matter
 		for _, x := range u.extents {
 			if use := sw.uses[x.segment]; use != nil {
 				use.pinned = true
@@ -122,20 +126,21 @@ func (sw *sweep) pinUploads() {
 		}
 	}
 
-	// A content that ends in the open segment cannot be copied, because the open index would still point to the old chunks.
-	for _, e := range sw.openIndex { // in any order
+	// A blob that ends in the open segment can't be moved, because the open
+	// index would still point to its old chunks.
+	for _, e := range sw.openIndex { // order doesn't matter
 		if e.span > 0 {
 			sw.pinSegments(e, sw.open)
 		}
 	}
 
-	// The marks of damaged instances (see Forget) are dropped when their segments are gone.
+	// Drop Forget's entries for segments that no longer exist.
 	if len(sw.table.segments) > 0 {
-		oldest := sw.table.segments[0].number // the open segment may be older, because copies get their own segments
+		oldest := sw.table.segments[0].number // the open segment may be older, since compaction creates its own segments
 		if sw.open != (segmentID{}) {
 			oldest = min(oldest, sw.open.number)
 		}
-		for id, n := range sw.forgotten { // in any order
+		for id, n := range sw.forgotten { // order doesn't matter
 			if n.segment < oldest {
 				delete(sw.forgotten, id)
 			}
@@ -143,48 +148,52 @@ func (sw *sweep) pinUploads() {
 	}
 }
 
-// setDensity sets how much needed content a segment must have to stay as it is. Mail usually expires in the order of the
-// segments, so waiting frees them without a copy. But mail that an operator has purged lies between other mail. So
-// while space is short, a segment is also copied if that frees livePercent of a full segment.
-func (sw *sweep) setDensity() {
-	const spareSegments = 4 // the copied contents must not fill the disk
+// setDensityThresholds sets how much live data each segment needs in order to
+// avoid compaction.
+//
+// Mail usually expires in segment order, so waiting will normally free a
+// segment without any copying. Mail that an administrator has purged, however,
+// is scattered among live mail. When disk space is low, we therefore also
+// compact a segment if that frees at least livePercent of a full segment.
+func (sw *sweep) setDensityThresholds() {
+	const spareSegments = 4 // headroom so that the copies don't fill the disk
 	free := sw.Stats().Free
-	isThorough := free < sw.SpaceShort && free > spareSegments*sw.SegmentSize
-	for _, use := range sw.uses { // in any order
-		use.denseFrom = use.end * livePercent / 100
-		if isThorough {
-			use.denseFrom = max(use.denseFrom, use.end-sw.SegmentSize*livePercent/100)
+	isAggressive := free < sw.LowSpace && free > spareSegments*sw.SegmentSize
+	for _, use := range sw.uses { // order doesn't matter
+		use.denseThreshold = use.end * livePercent / 100
+		if isAggressive {
+			use.denseThreshold = max(use.denseThreshold, use.end-sw.SegmentSize*livePercent/100)
 		}
 	}
 }
 
-// addUpLive adds up the needed content of each segment.
-func (sw *sweep) addUpLive(live func(mail.Content) bool) error {
+// tallyLive totals the live bytes in each segment.
+func (sw *sweep) tallyLive(live func(mail.Content) bool) error {
 	for _, seg := range sw.table.segments {
 		use := sw.uses[seg.number]
 		err := sw.eachEntry(seg, sw.cache, func(e entry) error {
 			if e.span == 0 && (use.dense || use.pinned) {
-				return nil // the answer would not change what happens to a segment
+				return nil // the segment is kept whether or not this blob is live
 			}
 
 			isNewest, err := sw.isNewestInstance(e, seg.number, sw.cache)
 			if err != nil {
 				return err
 			}
-			if !isNewest { // an older instance, or a damaged one
+			if !isNewest { // superseded or corrupt
 				if _, _, err := sw.find(e.ID); !errors.Is(err, ErrNotFound) {
-					return err // without an error, a valid instance is in another segment, so this one is not needed
+					return err // a nil error means that another segment has a valid instance, so skip this one
 				}
 			}
 
-			sw.stats.Asked++
+			sw.stats.Queried++
 			if !live(e.Content) {
 				return nil
 			}
 			if isNewest {
 				sw.markLive(e, seg.segmentID)
 			} else {
-				sw.pinSegments(e, seg.segmentID) // the only instance is damaged, but a later attempt to read it may succeed
+				sw.pinSegments(e, seg.segmentID) // keep the only instance, since it may become readable again
 			}
 			return nil
 		})
@@ -195,14 +204,15 @@ func (sw *sweep) addUpLive(live func(mail.Content) bool) error {
 	return nil
 }
 
-// rollDeadSegment closes the open segment if nothing in it is needed, so that the next
-// sweep can delete it. Without new mail, nothing else would close it.
+// rollDeadSegment seals the open segment if none of its blobs are live, so that
+// the next sweep can delete it. On an idle member, the segment would otherwise
+// never fill up.
 func (sw *sweep) rollDeadSegment(live func(mail.Content) bool) {
 	sw.mu.RLock()
 	number := sw.open.number
 	mayClose := sw.openEnd > segmentHeaderLen && len(sw.openIndex) > 0
 	entries := slices.Collect(maps.Values(sw.openIndex)) // sorted below
-	for _, u := range sw.uploads {                       // in any order
+	for _, u := range sw.uploads {                       // order doesn't matter
 		for _, x := range u.extents {
 			mayClose = mayClose && x.segment != number // an unfinished upload needs the segment
 		}
@@ -217,17 +227,17 @@ func (sw *sweep) rollDeadSegment(live func(mail.Content) bool) {
 			return
 		}
 	}
-	sw.stats.Ended = true
+	sw.stats.Rolled = true
 	sw.Roll()
 }
 
-// Roll closes the open segment in the background, so that sweeps can delete it.
+// Roll seals the open segment in the background, making it eligible for sweeps.
 func (s *Store) Roll() {
-	// An error means that the store is closed, which ends the segment too.
+	// This only fails if the store has stopped, which also closes the segment.
 	_ = s.queue.put(neverWait, &request{roll: true, done: func(error) {}})
 }
 
-// Seal is like Roll, but returns when the segment is closed.
+// Seal is like Roll, but waits until the segment has been sealed.
 func (s *Store) Seal() {
 	sealed := make(chan struct{})
 	if s.queue.put(neverWait, &request{roll: true, done: func(error) { close(sealed) }}) == nil {
@@ -235,7 +245,8 @@ func (s *Store) Seal() {
 	}
 }
 
-// pinSegments pins all segments that can contain chunks of e.
+// pinSegments pins every segment that might hold part of e, whose last record
+// is in segment at.
 func (sw *sweep) pinSegments(e entry, at segmentID) {
 	for n := at.number - e.span; n <= at.number; n++ {
 		if use := sw.uses[n]; use != nil {
@@ -244,11 +255,11 @@ func (sw *sweep) pinSegments(e entry, at segmentID) {
 	}
 }
 
-// markLive counts e as needed in each segment with a part of it.
+// markLive counts e as live in every segment that holds part of it.
 func (sw *sweep) markLive(e entry, at segmentID) {
 	extents, err := sw.readExtents(at, e)
 	if err != nil {
-		sw.pinSegments(e, at) // the positions of its chunks are unknown
+		sw.pinSegments(e, at) // we don't know where its chunks are
 		if d := new(Damage); errors.As(err, &d) {
 			sw.stats.Damaged = append(sw.stats.Damaged, d)
 		}
@@ -267,7 +278,7 @@ func (sw *sweep) markLive(e entry, at segmentID) {
 
 func (use *segmentUse) markLive(id mail.ContentID, n int64) {
 	use.live += n
-	if use.live >= use.denseFrom {
+	if use.live >= use.denseThreshold {
 		use.dense, use.ids = true, nil
 	}
 	if !use.dense && (len(use.ids) == 0 || use.ids[len(use.ids)-1] != id) {
@@ -275,7 +286,8 @@ func (use *segmentUse) markLive(id mail.ContentID, n int64) {
 	}
 }
 
-// chooseSegments returns the segments to delete, and those to copy first, sorted by age.
+// chooseSegments returns the segments to delete and the segments to compact,
+// oldest first.
 func (sw *sweep) chooseSegments() (dead, sparse []*segmentUse) {
 	for _, seg := range sw.table.segments {
 		switch use := sw.uses[seg.number]; {
@@ -289,22 +301,25 @@ func (sw *sweep) chooseSegments() (dead, sparse []*segmentUse) {
 	return dead, sparse
 }
 
-// removeSegments deletes segments, after look-ups have stopped using them. If a deleted
-// file exists again after a crash, the next sweep deletes it.
+// removeSegments hides the segments from lookups, then deletes their files. If
+// a file reappears after a crash, the next sweep deletes it again.
 func (sw *sweep) removeSegments(uses []*segmentUse) error {
 	err := sw.removeFromTable(uses)
 	if err != nil {
 		return err
 	}
-	// No later sweep of this process knows these segments, so one failure must not keep the others on the disk.
+	// Continue after an error. These segments are no longer in the table, so no
+	// sweep will retry them until a restart.
 	for _, use := range uses {
 		err = errors.Join(err, sw.removeFiles(use.segment))
 	}
 	return err
 }
 
-// removeFiles deletes the index first, because an index without its segment means damage. A missing file is
-// no error: the index may never have been written, and the disk may have lost either file.
+// removeFiles deletes a segment and its index. The index goes first, because
+// recovery treats an index without a segment as data loss. Missing files are
+// ignored, since the index may never have been written and the disk may have
+// lost either file.
 func (sw *sweep) removeFiles(seg *segment) error {
 	for _, suffix := range []string{indexSuffix, segmentSuffix} {
 		if err := sw.FS.Remove(sw.path(seg.segmentID, suffix)); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -316,13 +331,15 @@ func (sw *sweep) removeFiles(seg *segment) error {
 	return nil
 }
 
-// errRebuilt ends a sweep during which a damaged index was created again. Entries may have other places
-// in the new index, so addUpLive may have missed needed contents. The next sweep uses the new index.
+// errRebuilt aborts a sweep if an index was rebuilt while it was running.
+// Entries can move to other blocks in a rebuilt index, so tallyLive may have
+// missed live blobs. The next sweep uses the new index.
 var errRebuilt = errors.New("an index was rebuilt during the sweep; will continue in the next sweep")
 
-// removeFromTable removes segments from the table.
+// removeFromTable removes the segments from the sealed table. If any index has
+// been rebuilt since the sweep started, it returns errRebuilt instead.
 func (sw *sweep) removeFromTable(uses []*segmentUse) error {
-	sw.rebuilding.Lock() // a rebuild reads a segment before it changes the table
+	sw.rebuilding.Lock() // wait for any rebuild that hasn't updated the table yet
 	defer sw.rebuilding.Unlock()
 	sw.mu.Lock()
 	defer sw.mu.Unlock()
@@ -339,10 +356,11 @@ func (sw *sweep) removeFromTable(uses []*segmentUse) error {
 	return nil
 }
 
-// copyBatch copies the needed contents of the first segments in uses, about as much as fits
-// into one segment. Then it deletes these segments, and returns the remaining segments. So a sweep
-// needs little more free space than one segment. It needs more only for large contents,
-// which are copied completely even if only their end is in one of the segments.
+// copyBatch compacts the first few segments in uses and returns the rest. It
+// copies about one segment's worth of live data and then deletes the sources,
+// so a sweep needs little more than one segment of free space. Large blobs can
+// exceed that, because they're copied in full even if only their end is in the
+// batch.
 func (sw *sweep) copyBatch(uses []*segmentUse) ([]*segmentUse, error) {
 	count, size := 0, int64(0)
 	for count < len(uses) && (count == 0 || size+uses[count].live <= sw.SegmentSize) {
@@ -357,7 +375,7 @@ func (sw *sweep) copyBatch(uses []*segmentUse) ([]*segmentUse, error) {
 		isComplete := true
 		for _, id := range use.ids {
 			if _, at, err := sw.find(id); err == nil && sw.uses[at.number] == nil {
-				continue // copied with another segment
+				continue // already copied as part of another segment
 			}
 
 			if c.file != nil && c.file.end >= sw.SegmentSize {
@@ -369,7 +387,7 @@ func (sw *sweep) copyBatch(uses []*segmentUse) ([]*segmentUse, error) {
 
 			d := new(Damage)
 			switch err := c.copyContent(id); {
-			case errors.Is(err, ErrNotFound): // marked as damaged meanwhile (Forget); this may be the last instance
+			case errors.Is(err, ErrNotFound): // invalidated by Forget during the sweep; this may be the only instance
 				isComplete = false
 			case errors.As(err, &d):
 				isComplete = false

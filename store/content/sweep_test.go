@@ -33,8 +33,8 @@ func mustSweep(t *testing.T, s *Store, live func(mail.Content) bool) SweepStats 
 	return st
 }
 
-// newFilledStore returns a store with the contents 0 to n-1. Each has 1,000 bytes, and a
-// segment has ten of them.
+// newFilledStore returns a store with blobs 0 to n-1, each 1,000 bytes long and
+// stored ten to a segment.
 func newFilledStore(t *testing.T, fs vfs.FS, n int) *Store {
 	s := mustOpen(t, Options{FS: fs, SegmentSize: 10*(1000+headerLen) + segmentHeaderLen})
 	for i := range n {
@@ -67,8 +67,8 @@ func TestSweepDeletesUnneededSegments(t *testing.T) {
 			if st.Copied != c.copied {
 				t.Errorf("%d contents were copied, want %d", st.Copied, c.copied)
 			}
-			if st.Asked != c.asked {
-				t.Errorf("live was called %d times, want %d", st.Asked, c.asked)
+			if st.Queried != c.asked {
+				t.Errorf("live was called %d times, want %d", st.Queried, c.asked)
 			}
 			if n := s.Stats().Segments; n != c.segments {
 				t.Errorf("%d segments are left, want %d", n, c.segments)
@@ -108,9 +108,9 @@ func TestSweepDeletesNothingBeforeFlush(t *testing.T) {
 	mustGet(t, s, 0, 1000)
 }
 
-// A damaged index is created again during a sweep. A damaged content is missing in it, so
-// that all later entries move by one. The sweep must not skip an entry and delete its
-// segment.
+// A corrupt index is rebuilt during a sweep. The new index omits a corrupt
+// blob, which shifts all later entries by one. The sweep must not skip an entry
+// and then delete its segment.
 func TestSweepStopsWhenAnIndexIsRebuilt(t *testing.T) {
 	fs := vfs.NewMem()
 	const perSegment = blockEntries + 20
@@ -137,7 +137,7 @@ func TestSweepStopsWhenAnIndexIsRebuilt(t *testing.T) {
 	}
 }
 
-// A large content and an open upload protect all segments with a part of them.
+// Large content and open uploads protect every segment that holds one of their chunks.
 func TestSweepKeepsContentsInSeveralSegments(t *testing.T) {
 	fs := vfs.NewMem()
 	s := mustOpen(t, Options{FS: fs, SegmentSize: 1 << 20})
@@ -164,8 +164,8 @@ func TestSweepKeepsContentsInSeveralSegments(t *testing.T) {
 		t.Errorf("%d contents were copied, want 0", st.Copied)
 	}
 	// This content uses less than a fifth of a segment.
-	v := begin(s, l, 51, chunkMax+10<<10)
-	v.write(chunkMax + 1)
+	v := begin(s, l, 51, maxChunk+10<<10)
+	v.write(maxChunk + 1)
 	filler(20)
 	<-v.finish(l)
 	filler(30)
@@ -176,11 +176,11 @@ func TestSweepKeepsContentsInSeveralSegments(t *testing.T) {
 		t.Errorf("the sweep copied %d contents and deleted %d of %d segments, want 1 content and some segments", st.Copied, st.Removed, all)
 	}
 	mustGet(t, s, 50, size)
-	mustGet(t, s, 51, chunkMax+10<<10)
+	mustGet(t, s, 51, maxChunk+10<<10)
 	s.Close()
 	s = mustOpen(t, Options{FS: fs})
 	mustGet(t, s, 50, size)
-	mustGet(t, s, 51, chunkMax+10<<10)
+	mustGet(t, s, 51, maxChunk+10<<10)
 	mustSweep(t, s, liveOnly())
 	if n := s.Stats().Contents; n != 0 {
 		t.Errorf("%d contents left", n)
@@ -208,7 +208,7 @@ func TestReaderContinuesAfterSweep(t *testing.T) {
 	}
 }
 
-func TestSweepKeepsDamagedContent(t *testing.T) {
+func TestSweepKeepsCorruptContent(t *testing.T) {
 	fs := vfs.NewMem()
 	s := newFilledStore(t, fs, 15)
 	s.Close()
@@ -229,7 +229,7 @@ func TestSweepKeepsDamagedContent(t *testing.T) {
 	mustGet(t, s, 3, 1000)
 }
 
-// Without new mail, the open segment must be deleted too.
+// The open segment must be deleted too, even if no new mail arrives to fill it.
 func TestSweepClosesAnUnneededSegment(t *testing.T) {
 	s := newFilledStore(t, vfs.NewMem(), 5)
 	defer s.Close()
@@ -247,8 +247,9 @@ func TestSweepClosesAnUnneededSegment(t *testing.T) {
 	mustGet(t, s, 9, 1000)
 }
 
-// Only the ends of large contents are in a segment that is deleted, but the contents are
-// copied completely. They must go to several segments, because an offset has 32 bits.
+// Large blobs are copied in full, even if the deleted segment only holds their
+// last chunks. The copies must be spread over several segments, because offsets
+// are 32 bits.
 func TestSweepCopiesLargeContentsToSeveralSegments(t *testing.T) {
 	fs := vfs.NewMem()
 	const segment, size = 4 << 20, 3 << 20
@@ -258,7 +259,7 @@ func TestSweepCopiesLargeContentsToSeveralSegments(t *testing.T) {
 	var uploads []*upload
 	for _, n := range large {
 		u := begin(s, l, n, size)
-		u.write(chunkMax + 1)
+		u.write(maxChunk + 1)
 		uploads = append(uploads, u)
 	}
 	for n := range 20 {
@@ -282,8 +283,8 @@ func TestSweepCopiesLargeContentsToSeveralSegments(t *testing.T) {
 	}
 }
 
-// A damaged copy that is still needed may be readable later, so it must stay until there is
-// another one.
+// A corrupt copy of live content may become readable later, so it must be kept
+// until there is a replacement.
 func TestSweepKeepsTheLastCopy(t *testing.T) {
 	fs := vfs.NewMem()
 	s := newFilledStore(t, fs, 15)
@@ -303,8 +304,8 @@ func TestSweepKeepsTheLastCopy(t *testing.T) {
 	mustGet(t, s, 3, 1000)
 }
 
-// The copy is found damaged during the sweep.
-func TestSweepKeepsACopyForgottenMeanwhile(t *testing.T) {
+// The copy is found to be corrupt while the sweep is running.
+func TestSweepKeepsCopyForgottenDuringSweep(t *testing.T) {
 	fs := vfs.NewMem()
 	s := newFilledStore(t, fs, 15)
 	if _, err := s.Sweep(liveOnly(3), func() error { forget(s, 3); return nil }); err != nil {
@@ -315,8 +316,9 @@ func TestSweepKeepsACopyForgottenMeanwhile(t *testing.T) {
 	mustGet(t, s, 3, 1000)
 }
 
-// Copies are in segments with higher numbers than the open one. A damaged copy among them
-// must stay forgotten after the next sweep.
+// A sweep copies content to segments numbered higher than the open one. A copy
+// that was reported as corrupt must not become valid again after the next
+// sweep.
 func TestSweepDoesNotRestoreForgottenCopies(t *testing.T) {
 	s := newFilledStore(t, vfs.NewMem(), 15)
 	if st := mustSweep(t, s, liveOnly(3, 12)); st.Copied != 1 {
@@ -331,7 +333,7 @@ func TestSweepDoesNotRestoreForgottenCopies(t *testing.T) {
 	}
 }
 
-// diskWithSpace is a file system that reports a fixed free space.
+// diskWithSpace is a file system that reports a fixed amount of free space.
 type diskWithSpace struct {
 	vfs.FS
 	free uint64
@@ -341,11 +343,11 @@ func (d diskWithSpace) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	return vfs.DiskUsage{AvailBytes: d.free}, nil
 }
 
-func TestSweepFreesHalfEmptySegmentsWhileSpaceIsShort(t *testing.T) {
+func TestSweepFreesHalfEmptySegmentsWhenSpaceIsLow(t *testing.T) {
 	const enough, short, tooShortForCopies = 2_000_000, 500_000, 20_000
 	for free, want := range map[uint64]int{enough: 0, short: 2, tooShortForCopies: 0} {
 		s := newFilledStore(t, diskWithSpace{FS: vfs.NewMem(), free: free}, 25)
-		s.SpaceShort = 1_000_000
+		s.LowSpace = 1_000_000
 		live := []int{0, 2, 4, 6, 8, 10, 12, 14, 16, 18, 20}
 		if got := mustSweep(t, s, liveOnly(live...)).Removed; got != want {
 			t.Errorf("with %d free bytes, %d segments were deleted, want %d", free, got, want)

@@ -11,53 +11,49 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file finds a content by its id among all segment files. The open segment, which is being written,
-// has its index in memory. Each of the other, sealed segments has an index file. A content can have
-// several instances, because a sweep moves contents and damaged contents are stored again. The newest
-// instance counts.
+// This file looks up blobs by ID across all segments. The open segment is
+// indexed in memory, and each sealed segment has an index file.
 //
-// A segment file consists of records. A small content is one record. A large content is several records,
-// its chunks, which may lie in several segments, and an end record that lists their positions (extents).
-// An index has one entry for each content, which points to its only record or to its end record.
+// A blob can have several instances, because sweeps copy blobs and corrupt
+// blobs are stored again. A lookup returns the newest valid one. An instance is
+// invalid if either of these is true:
 //
-// An instance is not valid, and a look-up does not return it, in two cases:
-//
-//  1. It, or a newer instance, was found damaged. Store.Forget records that in Store.forgotten.
-//  2. A segment with one of its chunks was deleted, see hasAllChunks.
+//   - Store.Forget has marked it, or a newer instance, as corrupt.
+//   - A segment holding one of its chunks has been deleted (see hasAllChunks).
 
-// table is the set of sealed segments, sorted by number. It never changes, so it can be
-// used without a lock.
+// table is the set of sealed segments, sorted by number. It is immutable, so it
+// can be used without a lock.
 type table struct {
 	segments []*segment
-	ranges   []idRange // the ids in each segment; kept together, because a look-up compares all of them
+	ranges   []idRange // parallel to segments; stored contiguously because lookups scan them all
 }
 
-// idRange is the range of ids in a segment, by their first 8 bytes. Ids begin with their time, so the
-// ranges rule out most segments without a read.
+// idRange is the inclusive range of ID prefixes in a segment. IDs start with a
+// timestamp, so the ranges rule out most segments without any I/O.
 type idRange struct{ low, high uint64 }
 
-func prefix(id mail.ContentID) uint64 { return binary.BigEndian.Uint64(id[:]) }
+func idPrefix(id mail.ContentID) uint64 { return binary.BigEndian.Uint64(id[:]) }
 
 func newTable(segments []*segment) table {
 	t := table{segments: segments, ranges: make([]idRange, len(segments))}
 	for i, seg := range segments {
-		t.ranges[i] = idRange{low: 1, high: 0} // an empty range
+		t.ranges[i] = idRange{low: 1, high: 0} // empty range
 		if seg.count > 0 {
-			t.ranges[i] = idRange{low: prefix(seg.fences[0]), high: prefix(seg.max)} // the lowest and the highest id
+			t.ranges[i] = idRange{low: idPrefix(seg.fences[0]), high: idPrefix(seg.max)}
 		}
 	}
 	return t
 }
 
-// with returns a copy of t in which seg is added, or replaces the segment with the same
-// number.
+// with returns a copy of t that includes seg, replacing any segment with the
+// same number.
 func (t table) with(seg *segment) table {
 	segments := t.without(map[uint32]bool{seg.number: true}).segments
 	i, _ := slices.BinarySearchFunc(segments, seg.number, compareNumber)
 	return newTable(slices.Insert(segments, i, seg))
 }
 
-// without returns a copy of t without the segments in gone.
+// without returns a copy of t that omits the segment numbers in gone.
 func (t table) without(gone map[uint32]bool) table {
 	segments := make([]*segment, 0, len(t.segments)+1)
 	for _, seg := range t.segments {
@@ -70,7 +66,7 @@ func (t table) without(gone map[uint32]bool) table {
 
 func compareNumber(seg *segment, number uint32) int { return cmp.Compare(seg.number, number) }
 
-// segment returns the segment with a number, or nil if there is none.
+// segment returns the segment with the given number, or nil if there is none.
 func (t table) segment(number uint32) *segment {
 	i, ok := slices.BinarySearchFunc(t.segments, number, compareNumber)
 	if !ok {
@@ -79,22 +75,23 @@ func (t table) segment(number uint32) *segment {
 	return t.segments[i]
 }
 
-// position is the place of a record. The position of its last record identifies an instance of a content.
+// position is the location of a record. A blob instance is identified by the
+// position of its last record.
 type position struct{ segment, offset uint32 }
 
-// before reports whether p was written before q.
+// before reports whether p precedes q, ordering by segment number and then by offset.
 func (p position) before(q position) bool {
 	return p.segment < q.segment || p.segment == q.segment && p.offset < q.offset
 }
 
-// view has what the look-up of one content needs, as of one moment. It allows the look-up to read
-// files without a lock.
+// view is a snapshot of the state needed to look up one blob. It lets the
+// lookup read files without holding a lock.
 type view struct {
 	sealed table
 	open   segmentID
-	entry  entry    // the content in the open segment
+	entry  entry    // the blob's entry in the open segment
 	found  bool     // whether entry is set
-	after  position // only instances after this position count; it is that of the newest damaged instance, or zero
+	after  position // only later instances count; normally the newest corrupt instance, or zero
 }
 
 func (s *Store) newView(id mail.ContentID) view {
@@ -105,8 +102,9 @@ func (s *Store) newView(id mail.ContentID) view {
 	return v
 }
 
-// findSegment returns the id of a segment by its number.
-func (v view) findSegment(number uint32) (segmentID, bool) {
+// lookupSegment returns the ID of the segment with the given number, and
+// reports whether it exists.
+func (v view) lookupSegment(number uint32) (segmentID, bool) {
 	if number == v.open.number {
 		return v.open, true
 	}
@@ -116,14 +114,16 @@ func (v view) findSegment(number uint32) (segmentID, bool) {
 	return segmentID{}, false
 }
 
-// find returns the newest valid instance of a content and its segment. It returns ErrNotFound
-// if there is none. With any other error it is unknown whether there is one.
+// find returns a blob's newest valid instance and the segment that indexes it,
+// or ErrNotFound if there is none. After any other error, the blob may or may
+// not exist.
 func (s *Store) find(id mail.ContentID) (entry, segmentID, error) {
 	return s.findAfter(id, 0, nil)
 }
 
-// findAfter is like find, but ignores the segments up to and including number. If an index cannot be read,
-// findAfter builds it again from the records of its segment, and starts over. cache may be nil.
+// findAfter is like find, but ignores segments up to and including number. If
+// it encounters a corrupt index, it rebuilds the index and starts over. cache
+// may be nil.
 func (s *Store) findAfter(id mail.ContentID, number uint32, cache blockCache) (entry, segmentID, error) {
 	for {
 		v := s.newView(id)
@@ -140,7 +140,8 @@ func (s *Store) findAfter(id mail.ContentID, number uint32, cache blockCache) (e
 				continue
 			}
 		}
-		// e.span > 0 means that the content begins in an earlier segment, which a sweep may have deleted.
+		// If e.span > 0, the blob starts in an earlier segment, which a sweep
+		// may have deleted.
 		switch {
 		case err != nil:
 			return entry{}, segmentID{}, err
@@ -151,10 +152,11 @@ func (s *Store) findAfter(id mail.ContentID, number uint32, cache blockCache) (e
 	}
 }
 
-// findSealed searches the sealed segments of v, newest first. The segment that it returns is nil if no instance
-// counts. If the index of a segment cannot be read, it returns this segment with the error.
+// findSealed searches v's sealed segments, newest first, for an instance after
+// v.after. It returns a nil segment if there is none. If an index can't be
+// read, it returns that segment along with the error.
 func (s *Store) findSealed(v view, id mail.ContentID, cache blockCache) (entry, *segment, error) {
-	p := prefix(id)
+	p := idPrefix(id)
 	for i := len(v.sealed.ranges) - 1; i >= 0; i-- {
 		if ids := v.sealed.ranges[i]; p < ids.low || p > ids.high {
 			continue
@@ -171,30 +173,34 @@ func (s *Store) findSealed(v view, id mail.ContentID, cache blockCache) (entry, 
 	return entry{}, nil, nil
 }
 
-// hasAllChunks reports whether all segments with chunks of a content exist. A sweep can leave the end
-// of a large content behind: it copies the content and deletes a segment with old chunks, and a later
-// sweep deletes the new instance. The remains must not count as a valid instance.
+// hasAllChunks reports whether every segment holding one of e's chunks still
+// exists.
+//
+// A large blob's end record can outlive its chunks: one sweep copies the blob
+// and deletes a segment with the old chunks, and a later sweep deletes the
+// copy. The leftover end record must not be mistaken for a valid instance.
 func (s *Store) hasAllChunks(v view, at segmentID, e entry) bool {
 	extents, err := s.readExtents(at, e)
 	if err != nil {
-		return true // the reader will get the error
+		return true // let the reader report the error
 	}
 	for _, x := range extents {
-		if _, ok := v.findSegment(x.segment); !ok {
+		if _, ok := v.lookupSegment(x.segment); !ok {
 			return false
 		}
 	}
 	return true
 }
 
-// errEnough ends the walk of Contents when its caller wants no more.
-var errEnough = errors.New("iteration stopped")
+// errStopIteration stops Contents when yield returns false.
+var errStopIteration = errors.New("iteration stopped")
 
-// Contents calls yield for each complete content, in any order, until it returns false.
-// Contents that are committed or deleted meanwhile may be included.
+// Contents is an iterator over all complete blobs, in no particular order.
+// Blobs that are committed or deleted during the iteration may or may not be
+// included. If an index can't be read, Contents logs the error and stops early.
 func (s *Store) Contents(yield func(mail.Content) bool) {
 	s.mu.RLock()
-	open := newSegment(s.open, s.openEnd, slices.Collect(maps.Values(s.openIndex))) // sorted by newSegment
+	open := newSegment(s.open, s.openEnd, slices.Collect(maps.Values(s.openIndex))) // newSegment sorts the entries
 	segments := append(slices.Clone(s.sealed.segments), open)
 	s.mu.RUnlock()
 	cache := blockCache{}
@@ -202,12 +208,12 @@ func (s *Store) Contents(yield func(mail.Content) bool) {
 		err := s.eachEntry(seg, cache, func(e entry) error {
 			isNewest, err := s.isNewestInstance(e, seg.number, cache)
 			if isNewest && !yield(e.Content) {
-				return errEnough
+				return errStopIteration
 			}
 			return err
 		})
 		if err != nil {
-			if err != errEnough {
+			if err != errStopIteration {
 				s.Logger.Error("cannot list all stored content", "segment", seg.number, "error", err)
 			}
 			return
@@ -215,7 +221,8 @@ func (s *Store) Contents(yield func(mail.Content) bool) {
 	}
 }
 
-// isNewestInstance reports whether e, found in segment number, is the instance that counts.
+// isNewestInstance reports whether e, found in the segment with the given
+// number, is the blob's newest valid instance.
 func (s *Store) isNewestInstance(e entry, number uint32, cache blockCache) (bool, error) {
 	_, newest, err := s.findAfter(e.ID, number-1, cache)
 	if errors.Is(err, ErrNotFound) {
@@ -224,15 +231,17 @@ func (s *Store) isNewestInstance(e entry, number uint32, cache blockCache) (bool
 	return newest.number == number, err
 }
 
-// eachEntry calls f for each entry of seg, and ends at the first error.
+// eachEntry calls f for each entry in seg, stopping at the first error. If the
+// index is corrupt, eachEntry rebuilds it and continues, which may skip some
+// entries.
 func (s *Store) eachEntry(seg *segment, cache blockCache, f func(entry) error) error {
 	for i := 0; i < seg.blockCount(); i++ {
 		entries, err := s.readBlock(seg, i, cache)
 		if err != nil {
 			if seg, err = s.rebuildIndex(seg, err); seg == nil || err != nil {
-				return err // without an error, the segment was deleted
+				return err // a nil error means that the segment was deleted
 			}
-			i-- // the new index can have fewer entries
+			i-- // retry this block, unless the new index is too short to have it
 			continue
 		}
 		for _, e := range entries {

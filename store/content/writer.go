@@ -9,54 +9,57 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Writer stores one content while it arrives, which is called an upload. It collects the bytes in
-// records and passes them to the appender, the goroutine that writes to the disk. A content of up to
-// 256 KiB becomes one record. A larger content becomes chunks and an end record, so that it never
-// has to be in memory as a whole. A Writer is for one goroutine.
+// Writer streams one blob into the store, a process called an upload. A blob of
+// up to 256 KiB is buffered and written as a single record. A larger one is
+// passed to the appender goroutine in chunks, so it never has to fit in memory.
+//
+// A Writer isn't safe for concurrent use.
 type Writer struct {
 	store  *Store
 	id     mail.ContentID
-	buf    *buffer // data that was not passed to the appender; may be nil
+	buf    *buffer // data not yet passed to the appender; may be nil
 	size   int64
 	sum    xxhash.Digest
-	chunks uint32 // chunks that were passed to the appender
+	chunks uint32 // number of chunks passed to the appender
 	closed bool
 
 	aborted atomic.Bool
-	failure atomic.Pointer[error] // why a chunk was not written; set by the appender
-	extents []extent              // positions of the chunks; set by the appender; guarded by store.mu
+	failure atomic.Pointer[error] // first error writing a chunk; usually set by the appender
+	extents []extent              // chunk locations; set by the appender and guarded by store.mu
 }
 
-// Write adds p to the content. The first 256 KiB are kept in memory. Larger contents are
-// written in chunks, without a sync. Write waits if too much data is queued for the disk.
+// Write appends p to the blob. The data isn't durable until Commit succeeds.
+// Write blocks while too much data is queued for the disk. It returns
+// ErrTooLarge if the blob would exceed 2 GiB, and ErrClosed after Commit or
+// Abort.
 func (w *Writer) Write(p []byte) (int, error) {
 	if w.closed {
 		return 0, ErrClosed
 	}
-	if w.size+int64(len(p)) > contentMax {
+	if w.size+int64(len(p)) > maxContent {
 		return 0, ErrTooLarge
 	}
 
 	n := 0
 	for len(p) > 0 {
-		// A full buffer is written only if more data follows, because a content of
-		// exactly 256 KiB is a small record.
-		if w.buf != nil && len(w.buf.data()) == chunkMax {
-			if err := w.sendChunk(waitForRoom); err != nil {
+		// Only send a full buffer once more data arrives, because a blob of
+		// exactly 256 KiB is still stored as a small record.
+		if w.buf != nil && len(w.buf.data()) == maxChunk {
+			if err := w.sendChunk(waitIfFull); err != nil {
 				return n, err
 			}
 		}
 
-		// Make room in the buffer.
+		// Allocate or grow the buffer.
 		if w.buf == nil {
-			capacity := min(len(p), chunkMax)
+			capacity := min(len(p), maxChunk)
 			if w.chunks > 0 {
-				capacity = chunkMax // the content is large, so the buffer will become full
+				capacity = maxChunk // a large blob is likely to fill it
 			}
 			w.buf = newBuffer(capacity)
 		}
 		if len(w.buf.b) == cap(w.buf.b) {
-			w.buf = w.buf.grow(min(len(w.buf.data())+len(p), chunkMax))
+			w.buf = w.buf.grow(min(len(w.buf.data())+len(p), maxChunk))
 		}
 
 		k := min(len(p), cap(w.buf.b)-len(w.buf.b))
@@ -69,12 +72,13 @@ func (w *Writer) Write(p []byte) (int, error) {
 	return n, nil
 }
 
-// sendChunk passes the buffer to the appender as the next chunk.
+// sendChunk passes the buffer to the appender as the next chunk. See queue.put
+// for the meaning of wait.
 func (w *Writer) sendChunk(wait bool) error {
 	if err := w.failed(); err != nil {
 		return err
 	}
-	c := mail.Content{ID: w.id, Size: int64(w.chunks) * chunkMax} // in a chunk, Size is its offset
+	c := mail.Content{ID: w.id, Size: int64(w.chunks) * maxChunk} // a chunk's Size is its offset within the blob
 	r := &request{writer: w, buf: w.buf, header: header{kind: kindChunk, chunk: w.chunks, content: c}}
 	w.buf = nil
 	w.chunks++
@@ -88,15 +92,19 @@ func (w *Writer) failed() error {
 	return nil
 }
 
-// Size returns the number of bytes written.
+// Size returns the number of bytes written so far.
 func (w *Writer) Size() int64 { return w.size }
 
-// Sum returns the XXH64 of all bytes written.
+// Sum returns the XXH64 hash of the bytes written so far.
 func (w *Writer) Sum() uint64 { return w.sum.Sum64() }
 
-// Commit ends the upload and returns immediately. The appender calls done when the content
-// is synced or has failed. done must not wait for another Write or Commit. A content that has failed
-// may exist nevertheless after a restart. The writer cannot be used any more.
+// Commit completes the upload and returns without waiting for the disk.
+// notAfter is stored as the blob's mail.Content.NotAfter. The Writer can't be
+// used afterward.
+//
+// done is called once the blob has been synced or has failed. It normally runs
+// on the appender goroutine, so it must not wait for another Write or Commit.
+// Even if done receives an error, the blob may exist after a restart.
 func (w *Writer) Commit(notAfter mail.Time, done func(error)) {
 	if w.closed {
 		done(ErrClosed)
@@ -121,7 +129,7 @@ func (w *Writer) Commit(notAfter mail.Time, done func(error)) {
 	w.store.enqueue(&request{writer: w, done: done, header: header{kind: kindEnd, chunk: w.chunks, content: c}})
 }
 
-// Abort drops the content. After Commit it does nothing.
+// Abort discards the upload. It does nothing after Commit.
 func (w *Writer) Abort() {
 	if w.closed {
 		return
@@ -133,7 +141,7 @@ func (w *Writer) Abort() {
 	w.store.removeUpload(w)
 }
 
-// Errors of a Store and its writers and readers.
+// Errors returned by Store, Writer and Reader. They may be wrapped, so use errors.Is.
 var (
 	ErrExists   = errors.New("content exists")
 	ErrFull     = errors.New("not enough free space for content")

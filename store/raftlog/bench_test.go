@@ -10,8 +10,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// BenchmarkAppend appends entries of the usual size on the disk of TMPDIR, through the
-// journal and directly to bbolt.
+// BenchmarkAppend appends typical entries to a log under TMPDIR, both through
+// the journal and directly to bbolt.
 func BenchmarkAppend(b *testing.B) {
 	for _, batch := range []uint64{1, 10} {
 		for _, journaled := range []bool{true, false} {
@@ -43,8 +43,8 @@ func BenchmarkAppend(b *testing.B) {
 	}
 }
 
-// BenchmarkDeleteRange measures how long appends wait while the older half of 100,000
-// entries is deleted, and how long the log then takes to open.
+// BenchmarkDeleteRange measures how long appends stall while the older half of
+// 100,000 entries is deleted, and how long the log takes to open afterwards.
 func BenchmarkDeleteRange(b *testing.B) {
 	const entries = 50_000
 	for range b.N {

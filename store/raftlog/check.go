@@ -13,18 +13,19 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// This file finds damage in the log before anything relies on it: quickly at each start (checkFile),
-// and completely for an administrator who checks the disk of a stopped member (Check).
+// This file detects corruption before anything relies on the log. checkFile is
+// a quick check that runs at every startup. Check is a full one, for
+// administrators verifying a stopped member's disk.
 //
-// The log has two files. Most entries are in a database of bbolt. The newest entries may be only in
-// the journal, a small write-ahead file (see journal.go).
+// The log consists of two files. Most entries are in a bbolt database, but the
+// newest may only be in the journal (see journal.go).
 
-// checkFile checks the file before bbolt opens it: all pages in use, the order of the keys,
-// the checksums of term and vote, and that no entry is missing between the first and the
-// last. fresh is true if there is no log yet.
+// checkFile validates the database at path before bbolt opens it. It checks
+// every page in use, the key order, the term and vote checksums, and that the
+// entries are contiguous. fresh is true if there is no log yet.
 //
-// checkFile calls entry for each entry. It does not verify the checksums of entries, because that
-// would take seconds. GetLog verifies each entry when it is read.
+// checkFile calls entry for each log entry. It doesn't verify entry checksums,
+// which would take seconds. GetLog verifies them on every read instead.
 func checkFile(path string, entry func(index uint64, value []byte)) (fresh bool, err error) {
 	f, err := os.Open(path)
 	if errors.Is(err, os.ErrNotExist) {
@@ -35,7 +36,8 @@ func checkFile(path string, entry func(index uint64, value []byte)) (fresh bool,
 	}
 	defer f.Close()
 
-	// A file that is being written looks damaged, so this takes the same lock as bbolt.
+	// Take the same file lock as bbolt, because a file that's being written
+	// would look corrupt.
 	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_SH|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
 		return false, ErrInUse
 	} else if err != nil {
@@ -47,7 +49,7 @@ func checkFile(path string, entry func(index uint64, value []byte)) (fresh bool,
 		return false, err
 	}
 	if info.Size() == 0 {
-		return true, nil // created, but nothing was written
+		return true, nil // created but never written
 	}
 
 	p, err := openPages(f, info.Size())
@@ -56,21 +58,21 @@ func checkFile(path string, entry func(index uint64, value []byte)) (fresh bool,
 	}
 	var last uint64
 	return false, p.check(func(bucket, key, value []byte) error {
-		switch string(bucket) { // raft-boltdb has chosen these names
-		case "conf": // term, vote, and keyJournal
+		switch string(bucket) { // bucket names are defined by raft-boltdb
+		case "conf": // term, vote and keyJournal
 			_, err := unseal(key, value)
 			return err
-		case "logs": // entries by their index; checked below
+		case "logs": // entries keyed by index; checked below
 		default:
-			return damaged("unexpected bucket %q", bucket)
+			return corruptionErrorf("unexpected bucket %q", bucket)
 		}
 
 		if len(key) != 8 {
-			return damaged("invalid index length of %d bytes", len(key))
+			return corruptionErrorf("invalid index length of %d bytes", len(key))
 		}
 		index := binary.BigEndian.Uint64(key)
 		if last != 0 && index != last+1 {
-			return damaged("entries %d to %d are missing", last+1, index-1)
+			return corruptionErrorf("entries %d to %d are missing", last+1, index-1)
 		}
 		last = index
 		entry(index, value)
@@ -78,17 +80,18 @@ func checkFile(path string, entry func(index uint64, value []byte)) (fresh bool,
 	})
 }
 
-// Summary describes a log that was checked.
+// Summary describes a log verified by Check.
 type Summary struct {
-	First, Last uint64 // the indexes of the first and the last entry, or 0
-	Term        uint64 // the current term
+	First, Last uint64 // first and last entry index, or 0 if the log is empty
+	Term        uint64 // current term
 }
 
-// Check reads the complete log at path and verifies the checksum of every entry. It changes
-// nothing. No process may have the log open.
+// Check reads the entire log at path and verifies every entry's checksum,
+// without modifying anything. No process, including this one, may have the log
+// open. If there is no log yet, Check returns a zero Summary.
 func Check(path string) (summary Summary, err error) {
-	var damage []error
-	s, unlock, err := OpenReadOnly(path, func(err error) { damage = append(damage, err) })
+	var errs []error
+	s, unlock, err := OpenReadOnly(path, func(err error) { errs = append(errs, err) })
 	if err != nil || s == nil {
 		return summary, err
 	}
@@ -98,14 +101,18 @@ func Check(path string) (summary Summary, err error) {
 	}
 	for i := summary.First; i <= summary.Last && summary.First > 0; i++ {
 		var l raft.Log
-		_ = s.GetLog(i, &l) // the error is in damage
+		_ = s.GetLog(i, &l) // errors are collected by the callback above
 	}
 	summary.Term, err = s.currentTerm()
-	return summary, errors.Join(append(damage, err)...)
+	return summary, errors.Join(append(errs, err)...)
 }
 
-// OpenReadOnly opens the log at path without changing it. It returns nil if there is no log yet.
-// No process may have the log open. The caller must not write, and must call unlock.
+// OpenReadOnly opens the log at path without modifying it. It returns a nil
+// Store if there is no log yet. No process, including this one, may have the
+// log open. fatal is called whenever a corrupt entry is read.
+//
+// The caller must not write to the Store, and must release it by calling unlock
+// rather than Close.
 func OpenReadOnly(path string, fatal func(error)) (s *Store, unlock func(), err error) {
 	fresh, err := checkFile(path, func(uint64, []byte) {})
 	if err != nil || fresh {
@@ -125,8 +132,8 @@ func OpenReadOnly(path string, fatal func(error)) (s *Store, unlock func(), err 
 	return &Store{path: path, db: j, fatal: fatal}, func() { db.Close() }, nil
 }
 
-// openForReading returns db together with the entries of its journal at path. It changes
-// neither.
+// openForReading returns a read-only view of db that includes the entries in
+// the journal at path.
 func openForReading(db Bolt, path string) (*journal, error) {
 	j := &journal{Bolt: db}
 	_, found, err := hasJournal(db, vfs.Default, path)

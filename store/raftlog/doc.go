@@ -1,15 +1,20 @@
-// Package raftlog is a member's write-ahead log: it stores the Raft log and the vote on disk. It uses raft-boltdb and adds
-// what Raft relies on:
+// Package raftlog stores a member's Raft log, term and vote on disk. Its main
+// type is [Store], in store.go, which implements raft.LogStore and
+// raft.StableStore. Store wraps raft-boltdb and adds guarantees that Raft
+// depends on:
 //
-//   - A failed write stops the process. It is never repeated, because the kernel may have
-//     dropped the data, and a second sync would still report success.
-//   - A write that hangs stops the process too. Otherwise a leader with a hanging disk would
-//     send heartbeats and stay leader for ever (hashicorp/raft #503).
-//   - The term and the candidate of a vote are one record (hashicorp/raft #661).
-//   - Entries, term and vote have checksums.
+//   - A failed write stops the process. Retrying is unsafe, because the kernel
+//     may have dropped the data and a second sync would still succeed.
+//   - A hung write also stops the process. Otherwise, a leader with a hung disk
+//     would keep sending heartbeats and remain leader indefinitely
+//     (hashicorp/raft #503).
+//   - A vote's term and candidate are written atomically (hashicorp/raft #661).
+//   - Entries, the term and the vote have checksums.
 //
-// Appends go to a journal first, a small write-ahead file that needs only one sync for each append.
-// bbolt, the database below raft-boltdb, later gets many appends in one transaction.
+// Appends first go to the journal, a small write-ahead log that needs only one
+// sync per append (see journal.go). They are later moved in bulk to bbolt, the
+// database underneath raft-boltdb.
 //
-// The package does not know the meaning of entries, and reads no clock.
+// The package treats entries as opaque and never reads the clock. See
+// store/DESIGN.md for the commit points and crash recovery.
 package raftlog

@@ -8,46 +8,50 @@ import (
 	"mailraft/internal/platform"
 )
 
-// Entries have the addresses and subjects of mail. When bbolt deletes or moves an entry, it only marks the old page
-// as free, and a small site may not need that page again for months. This file removes such pages from the file.
+// Log entries contain personal data, such as addresses and subjects. When bbolt
+// deletes or moves an entry, it only marks the old page as free, and a small
+// site may not reuse that page for months. This file erases those pages.
 
-// ErrBusy means that the log was written while EraseDeleted read it.
+// ErrBusy is returned by EraseDeleted if the log was modified during its scan.
+// The caller can retry.
 var ErrBusy = errors.New("the raft log was modified concurrently")
 
-// EraseDeleted replaces the free pages of the file by holes. Reading a large log takes too long to let appends
-// wait for it. So EraseDeleted reads without a lock, and returns ErrBusy if bbolt has committed a transaction meanwhile.
+// EraseDeleted punches holes over the database's free pages. Scanning a large
+// log takes too long to block appends, so EraseDeleted scans without a lock and
+// returns ErrBusy if bbolt committed a transaction in the meantime.
 func (s *Store) EraseDeleted() error {
 	f, err := os.OpenFile(s.path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	const anyLength = math.MaxInt64 // the file may be growing
+	const anyLength = math.MaxInt64 // skip the length check, since the file may be growing
 
-	s.erasing.Lock() // a meta page that is being written would look damaged
-	read, err := openPages(f, anyLength)
+	s.erasing.Lock() // a partly written meta page would look corrupt
+	before, err := openPages(f, anyLength)
 	s.erasing.Unlock()
 	if err != nil {
 		return err
 	}
-	// The check marks the pages in use. Its error counts only if no transaction has changed the pages meanwhile.
-	checkErr := read.check(func(_, _, _ []byte) error { return nil })
+	// Walk the tree to mark the pages in use. An error is only meaningful if no
+	// transaction changed the pages during the walk.
+	checkErr := before.check(func(_, _, _ []byte) error { return nil })
 
 	s.erasing.Lock()
 	defer s.erasing.Unlock()
-	present, err := openPages(f, anyLength)
-	if err == nil && present.txid != read.txid {
+	after, err := openPages(f, anyLength)
+	if err == nil && after.txid != before.txid {
 		return ErrBusy
 	}
 	if err = errors.Join(checkErr, err); err != nil {
 		return err
 	}
-	return read.eraseUnvisited(f)
+	return before.eraseUnvisited(f)
 }
 
-// eraseUnvisited makes one hole for each run of pages that check has not visited.
+// eraseUnvisited punches a hole over each run of pages that check didn't visit.
 func (p *pages) eraseUnvisited(f *os.File) (err error) {
-	start := uint64(2) // of the run; 0 and 1 are the meta pages
+	start := uint64(2) // start of the current run; pages 0 and 1 are the meta pages
 	for id := start; id <= p.end && err == nil; id++ {
 		if id < p.end && !p.wasVisited(id) {
 			continue

@@ -12,7 +12,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// markedData returns the data of an entry. Its size varies from a part of a page to more than a frame of the journal.
+// markedData returns recognizable data for an entry. Sizes range from less than
+// a page to more than a journal frame.
 func markedData(index uint64) []byte {
 	return bytes.Repeat(fmt.Appendf(nil, "<entry %d>", index), []int{1, 30, 700, 9000}[index%4])
 }
@@ -26,7 +27,7 @@ func storeMarked(t *testing.T, s *Store, first, last uint64) {
 	}
 }
 
-func TestDeletedEntriesLeaveTheFile(t *testing.T) {
+func TestDeletedEntriesAreErasedFromTheFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "raft.db")
 	s := open(t, path)
 	defer s.Close()
@@ -45,7 +46,7 @@ func TestDeletedEntriesLeaveTheFile(t *testing.T) {
 	}
 }
 
-func TestErasingHarmsNoEntryThatIsWrittenOrReadMeanwhile(t *testing.T) {
+func TestErasingIsSafeWithConcurrentReadsAndWrites(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "raft.db")
 	s := open(t, path)
 	storeMarked(t, s, 1, 10)

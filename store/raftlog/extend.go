@@ -7,12 +7,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Extend appends entries in a new term, although no leader was elected in it. Recovery without a majority and the
-// restore of a backup need this: the old boundary is given up, so there is no leader that could append the entries, and
-// this log alone decides. Raft must not be running.
+// Extend appends logs in a new term without holding an election, and sets each
+// entry's Index and Term. It is used when recovering without a quorum or
+// restoring a backup. In both cases the old cluster is being abandoned, so
+// there is no leader to append the entries and this log is authoritative. Raft
+// must not be running.
 //
-// index and term are those of the last applied entry, because the log may be empty. After a
-// crash, either all entries are in the log or none.
+// index and term identify the last applied entry, in case the log is empty. The
+// append is atomic, even across a crash.
 func (s *Store) Extend(index, term uint64, logs []*raft.Log) error {
 	last, err1 := s.LastIndex()
 	current, err2 := s.currentTerm()
@@ -28,8 +30,8 @@ func (s *Store) Extend(index, term uint64, logs []*raft.Log) error {
 	}
 	term = max(term, current) + 1
 	index = max(last, index)
-	// The term is stored first. If a crash prevents the append, the higher term does no harm: the
-	// next election skips a term.
+	// Store the term first. If we crash before the append, the only effect is
+	// that the next election skips a term.
 	if err := s.SetUint64(keyCurrentTerm, term); err != nil {
 		return err
 	}

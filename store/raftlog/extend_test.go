@@ -8,8 +8,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Extend appends after the last entry of the log and of the state, in a higher term than
-// any that the log, the state or a vote has.
+// Extend appends after the last entry in both the log and the state, using a
+// term higher than any in the log, the state or the vote.
 func TestExtend(t *testing.T) {
 	for name, c := range map[string]struct {
 		fill        func(s *Store) error

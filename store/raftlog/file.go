@@ -7,36 +7,39 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// copyMax limits the entries, in bytes, that compactFile copies, so that it does not
-// delay a start. A log with more entries keeps its free pages, and uses them again.
-const copyMax = 16 << 20
+// maxCopy is the most entry data, in bytes, that compactFile will copy. It
+// keeps compaction from delaying startup. A larger log keeps its free pages and
+// reuses them.
+const maxCopy = 16 << 20
 
-// compactFile replaces a log file that is mostly free by a copy without free pages,
-// because bbolt never shrinks a file. live is the size of all entries in bytes.
+// compactFile replaces a mostly empty database file with a compacted copy,
+// because bbolt never shrinks its file. live is the total size of the entries
+// in bytes.
 //
-// If the file cannot be replaced, the old one stays. Open syncs the directory afterwards.
+// If compaction fails, the old file is kept. The caller must sync the directory
+// afterward.
 func compactFile(o Options, live int64) {
 	info, err := os.Stat(o.Path)
 	if err != nil {
-		return // a missing file is created later
+		return // Open will create a missing file
 	}
-	if live > min(copyMax, info.Size()/4) || info.Size() <= copyMax {
+	if live > min(maxCopy, info.Size()/4) || info.Size() <= maxCopy {
 		return // too much to copy, or too little to gain
 	}
-	name := o.Path + ".new"
-	err = copyFile(name, o.Path)
+	tmpPath := o.Path + ".new"
+	err = copyFile(tmpPath, o.Path)
 	if err == nil {
-		err = os.Rename(name, o.Path)
+		err = os.Rename(tmpPath, o.Path)
 	}
 	if err != nil {
 		o.Logger.Warn("cannot compact the raft log to free disk space, will retry at the next startup", "error", err)
-		_ = os.Remove(name)
+		_ = os.Remove(tmpPath)
 	}
 }
 
-// copyFile writes all entries and the vote to a new file, and syncs it.
+// copyFile writes a compacted copy of the database to a new file, and syncs it.
 func copyFile(to, from string) error {
-	_ = os.Remove(to) // left by a crash
+	_ = os.Remove(to) // may be left over from a crash
 	src, err := bbolt.Open(from, 0o600, &bbolt.Options{Timeout: lockTimeout, ReadOnly: true})
 	if err != nil {
 		return err
@@ -51,6 +54,6 @@ func copyFile(to, from string) error {
 	if err != nil {
 		return err
 	}
-	const transaction = 1 << 20 // bytes
-	return errors.Join(bbolt.Compact(dst, src, transaction), dst.Sync(), dst.Close())
+	const maxTxSize = 1 << 20 // bytes per transaction
+	return errors.Join(bbolt.Compact(dst, src, maxTxSize), dst.Sync(), dst.Close())
 }

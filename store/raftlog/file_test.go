@@ -13,7 +13,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// newMostlyFree creates a log whose file is mostly free, and returns its entries.
+// newMostlyFree creates a log file that consists mostly of free pages, and
+// returns its entries.
 func newMostlyFree(t *testing.T, path string) map[uint64]string {
 	t.Helper()
 	s := open(t, path)
@@ -45,7 +46,7 @@ func TestStartReleasesFreePages(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		prepare func(copied string) error
-		sizeMax int64
+		maxSize int64
 	}{
 		{"nothing in the way", func(string) error { return nil }, 8 << 20},
 		{"part of a copy is left by a crash", func(copied string) error { return os.WriteFile(copied, make([]byte, 5000), 0o600) }, 8 << 20},
@@ -59,7 +60,7 @@ func TestStartReleasesFreePages(t *testing.T) {
 			}
 			s := open(t, path)
 			defer s.Close()
-			if n := s.Size(); n > c.sizeMax {
+			if n := s.Size(); n > c.maxSize {
 				t.Errorf("%d bytes for 10 entries of 300 KB", n)
 			}
 			if got := readAll(t, s); len(want) != 10 || !maps.Equal(got, want) {
@@ -77,8 +78,8 @@ func TestStartReleasesFreePages(t *testing.T) {
 	}
 }
 
-// If the directory cannot be synced, a power failure could bring back the old file, without the
-// entries that were written to the new one.
+// If the directory can't be synced, a power failure could restore the old file
+// and lose the entries written to the new one.
 func TestReplacedLogIsNotUsedUntilTheDirectoryIsSynced(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "raft.db")
 	newMostlyFree(t, path)

@@ -14,38 +14,41 @@ import (
 	"mailraft/internal/platform"
 )
 
-// This file has the format of the journal, and reads the journal after a crash. The journal is a small
-// write-ahead file for the newest entries of the Raft log, which are later moved to the database bbolt (see
-// journal.go). It has two halves with the same contents, so that one damaged place loses nothing.
+// This file defines the journal's on-disk format and reads it back at startup.
+// The journal is a small write-ahead log for the newest Raft entries (see
+// journal.go). It consists of two mirrored halves, so corruption in one place
+// loses nothing.
 //
-// A frame is the record of one append. It has a header and entries, and is filled up with zeros to
-// whole pages, so that an interrupted append cannot damage an earlier one. All numbers are little
-// endian.
+// Each append is stored as a frame: a header followed by the entries. Frames
+// are zero-padded to whole pages, so that a torn write can't corrupt an earlier
+// frame. All numbers are little-endian. The header fields are at these byte
+// offsets:
 //
-//	 0  uint32  CRC-32C of the rest, up to the length
-//	 4  uint32  length of header and entries
-//	 8  uint64  generation: increases each time the journal is overwritten from its beginning
-//	16  uint64  salt: a secret random number
-//	24  uint32  offset in its half of the file; each half has a copy of each frame
-//	28  uint32  number of entries; 0 in the first frame of a generation
+//	 0  uint32  CRC-32C of the rest of the frame, excluding padding
+//	 4  uint32  length of the header and entries
+//	 8  uint64  generation; incremented by each checkpoint
+//	16  uint64  salt; a secret random number
+//	24  uint32  offset of the frame within its half
+//	28  uint32  number of entries; 0 in a generation's first frame
 //
-// An entry consists of index, term (uint64 each), time (int64, nanoseconds since 1970),
-// type (one byte), the lengths of data and extensions (uint32 each), data, and extensions.
+// An entry consists of its index and term (uint64 each), its time (int64 Unix
+// nanoseconds), its type (one byte), the lengths of its data and extensions
+// (uint32 each), and then the data and extensions.
 //
-// After the last frame, the file still has bytes of earlier generations. Senders of mail
-// can choose some of these bytes, but they cannot forge a frame, because they do not know
-// the salt.
+// Bytes from earlier generations remain after the last frame. Mail senders
+// control some of those bytes, but can't forge a frame without knowing the
+// salt.
 const (
-	framePage = 4 << 10
-	frameHead = 32
-	entryHead = 33
+	framePage      = 4 << 10
+	frameHeaderLen = 32
+	entryHeaderLen = 33
 )
 
-// frameLen returns the length of a frame with these entries, in whole pages.
+// frameLen returns the length in bytes of a frame holding logs, including padding.
 func frameLen(logs []*raft.Log) int {
-	n := frameHead
+	n := frameHeaderLen
 	for _, l := range logs {
-		n += entryHead + len(l.Data) + len(l.Extensions)
+		n += entryHeaderLen + len(l.Data) + len(l.Extensions)
 	}
 	return roundUpToPage(n)
 }
@@ -54,11 +57,11 @@ func roundUpToPage(n int) int {
 	return (n + framePage - 1) &^ (framePage - 1)
 }
 
-// appendFrame appends a frame to b, which must be empty. The frame is valid only after
-// sealFrame.
+// appendFrame encodes logs as a frame and appends it to b, which must be empty.
+// The frame isn't valid until it has been passed to sealFrame.
 func appendFrame(b []byte, logs []*raft.Log) []byte {
 	le := binary.LittleEndian
-	b = append(b, make([]byte, frameHead)...)
+	b = append(b, make([]byte, frameHeaderLen)...)
 	for _, l := range logs {
 		var at int64
 		if !l.AppendedAt.IsZero() {
@@ -78,7 +81,8 @@ func appendFrame(b []byte, logs []*raft.Log) []byte {
 	return append(b, make([]byte, roundUpToPage(len(b))-len(b))...)
 }
 
-// sealFrame writes generation, salt, offset and checksum into the header of a frame.
+// sealFrame completes the frame in b by filling in its generation, salt, offset
+// and checksum.
 func sealFrame(b []byte, generation, salt uint64, off int64) {
 	le := binary.LittleEndian
 	le.PutUint64(b[8:], generation)
@@ -87,23 +91,24 @@ func sealFrame(b []byte, generation, salt uint64, off int64) {
 	le.PutUint32(b, crc32.Checksum(b[4:le.Uint32(b[4:])], castagnoli))
 }
 
-// journalFrame is a frame that was read and verified.
+// journalFrame is a decoded and verified frame.
 type journalFrame struct {
 	generation, salt uint64
-	size             int // in bytes, rounded up to whole pages
+	size             int // bytes, including padding
 	logs             []*raft.Log
 }
 
-// parseFrame returns the frame at off of one half, or nil if there is no valid one.
+// parseFrame decodes the frame at offset off in one half of the journal. It
+// returns nil if the frame is invalid.
 func parseFrame(half []byte, off int) *journalFrame {
 	le := binary.LittleEndian
 	b := half[off:]
 
-	if len(b) < frameHead {
+	if len(b) < frameHeaderLen {
 		return nil
 	}
 	length := int(le.Uint32(b[4:]))
-	if length < frameHead || length > len(b) {
+	if length < frameHeaderLen || length > len(b) {
 		return nil
 	}
 	if le.Uint32(b[24:]) != uint32(off) || le.Uint32(b) != crc32.Checksum(b[4:length], castagnoli) {
@@ -112,7 +117,7 @@ func parseFrame(half []byte, off int) *journalFrame {
 
 	f := &journalFrame{generation: le.Uint64(b[8:]), salt: le.Uint64(b[16:]), size: roundUpToPage(length)}
 	entries := int(le.Uint32(b[28:]))
-	b = b[frameHead:length]
+	b = b[frameHeaderLen:length]
 	for range entries {
 		l, rest, ok := parseEntry(b)
 		if !ok {
@@ -130,7 +135,7 @@ func parseFrame(half []byte, off int) *journalFrame {
 
 func parseEntry(b []byte) (l *raft.Log, rest []byte, ok bool) {
 	le := binary.LittleEndian
-	if len(b) < entryHead {
+	if len(b) < entryHeaderLen {
 		return nil, nil, false
 	}
 	l = &raft.Log{Index: le.Uint64(b), Term: le.Uint64(b[8:]), Type: raft.LogType(b[24])}
@@ -138,7 +143,7 @@ func parseEntry(b []byte) (l *raft.Log, rest []byte, ok bool) {
 		l.AppendedAt = time.Unix(0, at)
 	}
 	data, ext := uint64(le.Uint32(b[25:])), uint64(le.Uint32(b[29:]))
-	b = b[entryHead:]
+	b = b[entryHeaderLen:]
 	if data+ext > uint64(len(b)) {
 		return nil, nil, false
 	}
@@ -146,12 +151,12 @@ func parseEntry(b []byte) (l *raft.Log, rest []byte, ok bool) {
 	return l, b[data+ext:], true
 }
 
-// readJournal returns the current generation and its entries. A frame counts if it is valid
-// in one of the halves. If it is valid in neither, it was being written during a crash, so
-// it is the end.
+// readJournal returns the journal's current generation and its entries. A frame
+// only needs to be valid in one half. A frame that's invalid in both is assumed
+// to be a torn write, and marks the end of the journal.
 func readJournal(f vfs.File) (generation uint64, logs []*raft.Log, err error) {
 	if fd := f.Fd(); fd != vfs.InvalidFd {
-		platform.AdviseRandomAccess(fd) // makes the kernel cache single pages: see createJournal
+		platform.AdviseRandomAccess(fd) // have the kernel cache individual pages; see createJournal
 	}
 
 	b, err := readHalves(f)
@@ -162,10 +167,10 @@ func readJournal(f vfs.File) (generation uint64, logs []*raft.Log, err error) {
 	first := parseFrame(b[:journalHalf], 0)
 	second := parseFrame(b[journalHalf:], 0)
 	if first == nil || second != nil && second.generation > first.generation {
-		first = second // the disk has kept an old page in the first half
+		first = second // the first half's page is stale or corrupt
 	}
 	if first == nil {
-		return 0, nil, damaged("the first frame of the journal is invalid")
+		return 0, nil, corruptionErrorf("the first frame of the journal is invalid")
 	}
 
 	for off := first.size; off < journalHalf; {
@@ -175,7 +180,7 @@ func readJournal(f vfs.File) (generation uint64, logs []*raft.Log, err error) {
 		}
 		for _, l := range frame.logs {
 			if n := len(logs); n > 0 && l.Index != logs[n-1].Index+1 {
-				logs = nil // entries in between went to bbolt directly, after all earlier ones
+				logs = nil // the skipped entries were written directly to bbolt, which also has all earlier ones
 			}
 			logs = append(logs, l)
 		}
@@ -184,15 +189,15 @@ func readJournal(f vfs.File) (generation uint64, logs []*raft.Log, err error) {
 	return first.generation, logs, nil
 }
 
-// readHalves reads the file. Pages that cannot be read become zero, because the other half
-// has their contents.
+// readHalves reads the whole journal file. Unreadable pages are returned as
+// zeros, so that the other half's copy is used instead.
 func readHalves(f vfs.File) ([]byte, error) {
 	info, err := f.Stat()
 	if err != nil {
 		return nil, err
 	}
 	if info.Size() != 2*journalHalf {
-		return nil, damaged("the journal is %d bytes, expected %d", info.Size(), 2*journalHalf)
+		return nil, corruptionErrorf("the journal is %d bytes, expected %d", info.Size(), 2*journalHalf)
 	}
 	b := make([]byte, 2*journalHalf)
 	if _, err := f.ReadAt(b, 0); err == nil || errors.Is(err, io.EOF) {
@@ -206,8 +211,8 @@ func readHalves(f vfs.File) ([]byte, error) {
 	return b, nil
 }
 
-// findFrame returns the frame at off that belongs to the same generation as first, from
-// either half, or nil.
+// findFrame looks in both halves for a frame at off with the same generation
+// and salt as first. It returns nil if there is none.
 func findFrame(b []byte, off int, first *journalFrame) *journalFrame {
 	for _, half := range [][]byte{b[:journalHalf], b[journalHalf:]} {
 		if f := parseFrame(half, off); f != nil && f.generation == first.generation && f.salt == first.salt {
@@ -217,7 +222,7 @@ func findFrame(b []byte, off int, first *journalFrame) *journalFrame {
 	return nil
 }
 
-// emptyJournal returns the contents of a new journal.
+// emptyJournal returns the contents of a new journal file.
 func emptyJournal() []byte {
 	first := appendFrame(nil, nil)
 	sealFrame(first, 0, 0, 0)
@@ -227,13 +232,14 @@ func emptyJournal() []byte {
 	return b
 }
 
-// createJournal creates the file completely or not at all. The file gets its full length,
-// so that later writes change no metadata. It is written in single pages, because the
-// kernel keeps a large write as one unit in its cache, and would write all of it again when
-// a page changes.
+// createJournal atomically creates an empty journal. The file is written at its
+// full length, so that later writes don't change its metadata.
+//
+// We write one page at a time because the kernel caches a large write as a
+// single unit, and would write all of it back whenever one page changed.
 func createJournal(fs vfs.FS, path string) error {
-	name := path + ".new"
-	f, err := fs.Create(name, vfs.WriteCategoryUnspecified)
+	tmpPath := path + ".new"
+	f, err := fs.Create(tmpPath, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return fmt.Errorf("create: %w", err)
 	}
@@ -241,7 +247,7 @@ func createJournal(fs vfs.FS, path string) error {
 		_, err = f.Write(b[:framePage])
 	}
 	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
-		err = fs.Rename(name, path)
+		err = fs.Rename(tmpPath, path)
 	}
 	if err != nil {
 		return err

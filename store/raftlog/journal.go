@@ -10,56 +10,59 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// journal makes appends to the Raft log faster. It is a write-ahead log in front of bbolt.
+// journal is a write-ahead log in front of bbolt that speeds up appends.
 //
-// An append to bbolt costs two syncs in sequence and writes several pages. An append to the journal
-// writes one record, called a frame, and costs one sync, which changes no metadata of the file. When
-// the journal is full, a checkpoint moves all its entries to bbolt in one transaction. The term and
-// the vote go to bbolt directly.
+// Appending to bbolt writes several pages and takes two sequential syncs.
+// Appending to the journal writes one record, called a frame, and takes one
+// sync that doesn't touch file metadata. When the journal is full, a checkpoint
+// moves its entries to bbolt in a single transaction. The term and vote bypass
+// the journal.
 //
-// The file has a fixed length and two halves with the same frames at the same offsets, so one damaged
-// place loses nothing. After a checkpoint, new frames overwrite the file from its beginning. They have
-// a higher generation number, which tells them from the old frames that are still in the file.
+// The file has a fixed length and two mirrored halves, so corruption in one
+// place loses nothing. After a checkpoint, writing restarts at the beginning of
+// the file. A generation number distinguishes new frames from the stale ones
+// that follow them.
 type journal struct {
 	Bolt
-	file  vfs.File
-	salt  uint64      // secret number in each frame; see frame.go
-	found []*raft.Log // entries of the last process that were not in bbolt yet
+	file      vfs.File
+	salt      uint64      // secret value included in each frame; see frame.go
+	recovered []*raft.Log // entries from the previous run that weren't yet in bbolt
 
-	write      chan struct{} // a lock for changes of both files and for the fields below
-	generation uint64        // increases with each checkpoint
-	end        int64         // offset for the next frame in each half
+	writeLock  chan struct{} // mutex for changes to the log in either file; also guards the fields below
+	generation uint64        // incremented by each checkpoint
+	end        int64         // offset of the next frame within each half
 	buf        []byte        // reused for each frame
-	err        error         // the first failure; nothing is written after it
+	err        error         // the first failure; no writes happen once it's set
 
 	mu   sync.RWMutex
-	tail []*raft.Log // entries that are not in bbolt yet; to change it, hold write and mu
+	tail []*raft.Log // entries not yet in bbolt; modifying it requires both writeLock and mu
 }
 
 const (
 	journalHalf = 512 << 10
-	// frameMax limits the size of one append. Larger appends go to bbolt directly, where the
-	// cost depends on the number of appends rather than on their size.
-	frameMax = journalHalf / 8
+	// maxFrame is the size limit for a frame, in bytes. Larger appends go
+	// directly to bbolt, whose cost depends more on the number of appends than
+	// on their size.
+	maxFrame = journalHalf / 8
 )
 
-// keyJournal is set in bbolt when the journal is created. From then on, a log without its
-// journal is damaged, and so is a journal without its log.
+// keyJournal is set in bbolt when the journal is created. It lets us detect a
+// database that has lost its journal, and a journal that has lost its database.
 var keyJournal = []byte("Journal")
 
-// WithJournal puts the journal at path in fs in front of db, and moves the entries that the
-// last process left in it to db. salt must be random and secret, and a new one for each
-// start.
+// WithJournal wraps db with the journal at path in fs, creating the file if
+// necessary. Any entries left in the journal by the previous run are moved to
+// db. salt must be random, secret and different for every run.
 func WithJournal(db Bolt, fs vfs.FS, path string, salt uint64) (Bolt, error) {
 	j, err := openJournal(db, fs, path, salt)
 	if err != nil {
-		return nil, err // a nil *journal would not be a nil Bolt
+		return nil, err // avoid returning a non-nil Bolt that holds a nil pointer
 	}
 	return j, nil
 }
 
 func openJournal(db Bolt, fs vfs.FS, path string, salt uint64) (*journal, error) {
-	j := &journal{Bolt: db, salt: salt, write: make(chan struct{}, 1)}
+	j := &journal{Bolt: db, salt: salt, writeLock: make(chan struct{}, 1)}
 	if err := j.open(fs, path); err != nil {
 		if j.file != nil {
 			err = errors.Join(err, j.file.Close())
@@ -90,7 +93,8 @@ func (j *journal) open(fs vfs.FS, path string) error {
 	}
 	j.generation = generation
 	if !known {
-		// bbolt has never had a journal, so a journal with entries cannot be its own.
+		// This database has never had a journal, so these entries must belong
+		// to another one.
 		if len(logs) > 0 {
 			return fmt.Errorf("%w: the journal belongs to another log", ErrMismatch)
 		}
@@ -99,15 +103,16 @@ func (j *journal) open(fs vfs.FS, path string) error {
 		}
 	}
 
-	if j.found, err = missingInBolt(j.Bolt, logs); err != nil {
+	if j.recovered, err = missingInBolt(j.Bolt, logs); err != nil {
 		return err
 	}
-	j.tail = j.found
+	j.tail = j.recovered
 	return j.checkpoint()
 }
 
-// hasJournal returns whether db has recorded that it has a journal (known), and whether the file of
-// the journal exists (found). A known journal without its file is damage.
+// hasJournal reports whether db has recorded having a journal (known), and
+// whether the file at path exists (found). It returns ErrDamaged if a known
+// journal is missing.
 func hasJournal(db Bolt, fsys vfs.FS, path string) (known, found bool, err error) {
 	_, err = readSealed(db, keyJournal)
 	if err != nil && !errors.Is(err, ErrNotFound) {
@@ -121,13 +126,14 @@ func hasJournal(db Bolt, fsys vfs.FS, path string) (known, found bool, err error
 	case !errors.Is(err, fs.ErrNotExist):
 		return known, false, err
 	case known:
-		return true, false, damaged("the journal file is missing")
+		return true, false, corruptionErrorf("the journal file is missing")
 	}
 	return false, false, nil
 }
 
-// missingInBolt returns the entries of a journal that db does not have. It checks that each entry
-// that is in both places has the same term there.
+// missingInBolt returns the journal entries in logs that come after the end of
+// db. It returns ErrMismatch if an entry is in both with different terms, and
+// ErrDamaged if there's a gap between them.
 func missingInBolt(db Bolt, logs []*raft.Log) ([]*raft.Log, error) {
 	first, last, err := indexRange(db)
 	if err != nil {
@@ -138,13 +144,13 @@ func missingInBolt(db Bolt, logs []*raft.Log) ([]*raft.Log, error) {
 		case last == 0 || l.Index == last+1:
 			return logs[i:], nil
 		case l.Index > last:
-			return nil, damaged("entries %d to %d are missing", last+1, l.Index-1)
+			return nil, corruptionErrorf("entries %d to %d are missing", last+1, l.Index-1)
 		case l.Index < first:
-			continue // deleted from the log later
+			continue // since deleted from the log
 		}
 		var have raft.Log
 		if err := db.GetLog(l.Index, &have); err != nil {
-			return nil, damaged("entry %d cannot be read: %w", l.Index, err)
+			return nil, corruptionErrorf("entry %d cannot be read: %w", l.Index, err)
 		}
 		if have.Term != l.Term {
 			return nil, fmt.Errorf("%w: entry %d has term %d in the journal, but term %d in the log",
@@ -157,16 +163,17 @@ func missingInBolt(db Bolt, logs []*raft.Log) ([]*raft.Log, error) {
 // StoreLog implements raft.LogStore.
 func (j *journal) StoreLog(l *raft.Log) error { return j.StoreLogs([]*raft.Log{l}) }
 
-// StoreLogs implements raft.LogStore. The entries are durable when the frame is synced.
+// StoreLogs implements raft.LogStore. The entries are durable when it returns
+// successfully.
 func (j *journal) StoreLogs(logs []*raft.Log) error {
 	return j.update(func() error {
-		isNext, err := j.isNext(logs)
+		isContiguous, err := j.isContiguous(logs)
 		if err != nil {
 			return err
 		}
 
-		// Entries that do not continue the log, or do not fit into a frame, go to bbolt directly.
-		if !isNext || frameLen(logs) > frameMax {
+		// Bypass the journal if the entries follow a gap or are too large for a frame.
+		if !isContiguous || frameLen(logs) > maxFrame {
 			if err := j.moveToBolt(); err != nil {
 				return err
 			}
@@ -192,10 +199,11 @@ func (j *journal) StoreLogs(logs []*raft.Log) error {
 	})
 }
 
-// isNext reports whether entries continue the log without a gap. After a snapshot was installed,
-// there can be a gap. Entries after a gap go to bbolt, because missingInBolt would take the gap
-// for damage at the next start.
-func (j *journal) isNext(logs []*raft.Log) (bool, error) {
+// isContiguous reports whether logs continues the log without a gap. Installing
+// a snapshot can leave a gap, and the entries after it must bypass the journal.
+// Otherwise, missingInBolt would treat the gap as corruption at the next
+// startup.
+func (j *journal) isContiguous(logs []*raft.Log) (bool, error) {
 	last, err := j.LastIndex()
 	if err != nil || len(logs) == 0 {
 		return false, err
@@ -203,8 +211,9 @@ func (j *journal) isNext(logs []*raft.Log) (bool, error) {
 	return last == 0 || logs[0].Index == last+1, nil
 }
 
-// DeleteRange implements raft.LogStore. Before the end of the log is deleted, a checkpoint
-// empties the journal. Otherwise the entries would come back after a crash.
+// DeleteRange implements raft.LogStore. Before truncating the end of the log,
+// it empties the journal with a checkpoint so that the deleted entries can't
+// reappear after a crash.
 func (j *journal) DeleteRange(lo, hi uint64) error {
 	return j.update(func() error {
 		last, err := j.LastIndex()
@@ -214,7 +223,8 @@ func (j *journal) DeleteRange(lo, hi uint64) error {
 		case hi >= last:
 			err = j.checkpoint()
 		case len(j.tail) > 0 && hi >= j.tail[0].Index:
-			// The range reaches into the entries that only the journal has, and only bbolt can delete entries.
+			// Entries can only be deleted from bbolt, and some of these are
+			// still only in the journal.
 			err = j.moveToBolt()
 		}
 		if err != nil {
@@ -224,23 +234,25 @@ func (j *journal) DeleteRange(lo, hi uint64) error {
 	})
 }
 
-// update runs one change of the files. After a failure it refuses all further changes.
+// update calls do while holding writeLock. Once an update has failed, all later
+// ones return the same error without running.
 func (j *journal) update(do func() error) error {
-	j.write <- struct{}{}
-	defer func() { <-j.write }()
+	j.writeLock <- struct{}{}
+	defer func() { <-j.writeLock }()
 	if j.err == nil {
 		j.err = do()
 	}
 	return j.err
 }
 
-// checkpoint moves all entries to bbolt and starts a new generation. The halves are synced
-// one after the other, so that one of them is always valid.
+// checkpoint moves all entries to bbolt and starts a new generation. It writes
+// and syncs the two halves separately, so that one is always valid. j.writeLock
+// must be held.
 func (j *journal) checkpoint() error {
 	if err := j.moveToBolt(); err != nil {
 		return err
 	}
-	first := appendFrame(nil, nil) // a generation begins with a frame without entries
+	first := appendFrame(nil, nil) // each generation starts with an empty frame
 	sealFrame(first, j.generation+1, j.salt, 0)
 	for _, half := range []int64{0, journalHalf} {
 		if err := j.writeSynced(first, half); err != nil {
@@ -252,8 +264,9 @@ func (j *journal) checkpoint() error {
 	return nil
 }
 
-// moveToBolt stores all entries of the journal in bbolt. Their frames stay in the journal, which
-// does no harm: the next start skips entries that bbolt has.
+// moveToBolt stores j.tail in bbolt. The frames remain in the journal, which is
+// harmless because recovery skips entries that bbolt already has. j.writeLock
+// must be held.
 func (j *journal) moveToBolt() error {
 	if len(j.tail) == 0 {
 		return nil
@@ -267,7 +280,7 @@ func (j *journal) moveToBolt() error {
 	return nil
 }
 
-// writeSynced writes b at the given offsets, followed by one sync.
+// writeSynced writes b at each of the given offsets, then syncs once.
 func (j *journal) writeSynced(b []byte, at ...int64) error {
 	for _, off := range at {
 		if _, err := j.file.WriteAt(b, off); err != nil {
@@ -291,7 +304,7 @@ func (j *journal) GetLog(index uint64, log *raft.Log) error {
 
 // FirstIndex implements raft.LogStore.
 func (j *journal) FirstIndex() (uint64, error) {
-	j.mu.RLock() // moveToBolt must not clear the tail between the two reads
+	j.mu.RLock() // keep moveToBolt from clearing the tail between the two reads
 	defer j.mu.RUnlock()
 	first, err := j.Bolt.FirstIndex()
 	if err == nil && first == 0 && len(j.tail) > 0 {
@@ -310,7 +323,7 @@ func (j *journal) LastIndex() (uint64, error) {
 	return j.Bolt.LastIndex()
 }
 
-// Close moves all entries to bbolt, and closes the journal and bbolt.
+// Close moves any remaining entries to bbolt and closes both files.
 func (j *journal) Close() error {
 	err := j.update(j.moveToBolt)
 	return errors.Join(err, j.file.Close(), j.Bolt.Close())

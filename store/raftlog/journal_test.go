@@ -16,8 +16,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// fakeBolt stands in for bbolt: a change takes effect completely or not at all. It calls
-// before before each change.
+// fakeBolt is an in-memory substitute for bbolt in which every change is
+// atomic. The before hook runs ahead of each change.
 type fakeBolt struct {
 	logs   map[uint64]raft.Log
 	values map[string]string
@@ -110,8 +110,7 @@ func readAll(t *testing.T, s raft.LogStore) map[uint64]string {
 	return m
 }
 
-// history makes random changes as Raft would make them, to a log and to a map that it is
-// compared with.
+// history applies random Raft-like changes to both a log and a reference map.
 type history struct {
 	rng  *rand.Rand
 	j    Bolt
@@ -120,7 +119,7 @@ type history struct {
 	term uint64
 }
 
-// change makes one random change. Before it, it calls begin with the expected result.
+// change makes one random change, first calling begin with the expected result.
 func (h *history) change(t *testing.T, begin func(map[uint64]string)) {
 	t.Helper()
 	next := maps.Clone(h.want)
@@ -161,8 +160,8 @@ func (h *history) change(t *testing.T, begin func(map[uint64]string)) {
 	h.want = next
 }
 
-// After a power failure at any moment, the log is as it was before or after the change in
-// progress, no matter which unsynced pages reached the disk.
+// After a power failure at any point, the change in progress is either fully
+// applied or not at all, regardless of which unsynced pages reached the disk.
 func TestJournalAtEveryCrash(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
@@ -215,8 +214,8 @@ func TestJournalAtEveryCrash(t *testing.T) {
 	}
 }
 
-// A generation can fill its half of the journal up to the last page. An entry in this page must
-// survive a power failure like all others.
+// A generation can fill its half of the journal right up to the last page. An
+// entry in that page must survive a power failure like any other.
 func TestLastPageOfTheJournalSurvivesACrash(t *testing.T) {
 	mem, db := vfs.NewCrashableMem(), newFakeBolt()
 	j, err := WithJournal(db, mem, "raft.journal", 1)
@@ -237,7 +236,8 @@ func TestLastPageOfTheJournalSurvivesACrash(t *testing.T) {
 	}
 }
 
-// crashedLog returns a directory as a crash leaves it, with the entries 1 to n.
+// crashedLog returns a directory with entries 1 to n, as it would be left after
+// a crash.
 func crashedLog(t *testing.T, n uint64) (dir string) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "raft.db")
@@ -255,8 +255,8 @@ func crashedLog(t *testing.T, n uint64) (dir string) {
 	return dir
 }
 
-// One damaged place in either half loses no entry.
-func TestDamagedJournal(t *testing.T) {
+// Corruption at a single location in either half must not lose any entries.
+func TestCorruptJournal(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
 	}
@@ -280,7 +280,7 @@ func TestDamagedJournal(t *testing.T) {
 			return err
 		}
 		defer s.Close()
-		if got := readAll(t, s); len(got) != entries || s.Bytes() < entries*entryCost {
+		if got := readAll(t, s); len(got) != entries || s.Bytes() < entries*entryOverhead {
 			t.Errorf("%d entries, %d bytes", len(got), s.Bytes())
 		}
 		return nil
@@ -357,15 +357,15 @@ func TestUnreadableJournal(t *testing.T) {
 	}
 }
 
-// The file still has bytes of earlier generations, which senders of mail can choose. A
-// frame among them must not be accepted, because its salt is wrong.
+// The file still contains data from earlier generations, which mail senders can
+// control. A frame forged in that data has the wrong salt and must be rejected.
 func TestForgedFrame(t *testing.T) {
 	for salt, entries := range map[uint64]int{5: 3, 6: 2} {
 		fs, db := vfs.NewMem(), newFakeBolt()
 		forged := appendFrame(nil, logs(3, 3))
 		sealFrame(forged, 2, 5, 2*framePage)
 		long := logs(1, 1)[0]
-		long.Data = slices.Concat(make([]byte, framePage-frameHead-entryHead), forged)
+		long.Data = slices.Concat(make([]byte, framePage-frameHeaderLen-entryHeaderLen), forged)
 		for i, l := range []*raft.Log{long, logs(2, 2)[0]} {
 			j, err := WithJournal(db, fs, "raft.journal", salt+uint64(i)-1)
 			if err != nil {
@@ -385,8 +385,8 @@ func TestForgedFrame(t *testing.T) {
 	}
 }
 
-// After a snapshot was installed, the log can have a gap. Entries after it are stored in
-// bbolt directly.
+// Installing a snapshot can leave a gap in the log. Entries after the gap are
+// stored directly in bbolt.
 func TestEntriesAfterAGapAreKept(t *testing.T) {
 	fs, db := vfs.NewMem(), newFakeBolt()
 	for salt := range uint64(2) {

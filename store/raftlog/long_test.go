@@ -9,8 +9,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// BenchmarkOpenLongLog measures how long a start reads and checks a log of the largest size
-// that members keep by default. The entries have the size of those of small messages.
+// BenchmarkOpenLongLog measures how long it takes at startup to read and verify
+// a log of the default maximum size. The entries are sized like those for small
+// messages.
 func BenchmarkOpenLongLog(b *testing.B) {
 	const entrySize = 700
 	for _, size := range []int{1 << 28, 1 << 30} {
@@ -20,7 +21,7 @@ func BenchmarkOpenLongLog(b *testing.B) {
 			if err != nil {
 				b.Fatal(err)
 			}
-			entries := uint64(size / (entrySize + entryCost))
+			entries := uint64(size / (entrySize + entryOverhead))
 			for i := uint64(1); i <= entries; {
 				var l []*raft.Log
 				for ; len(l) < 10_000 && i <= entries; i++ {

@@ -7,29 +7,33 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// ErrMismatch means that the log is too old for the state tables, or the state tables for the log.
-// The cause is a file that was lost, or replaced by an older image.
+// ErrMismatch means that the log and the state tables, or the log's two files,
+// are inconsistent with each other. This happens when a file is lost or
+// replaced with an older copy.
 var ErrMismatch = errors.New("the raft log does not match the state")
 
-// MatchState checks that the log belongs to a state whose last applied entry is (index,
-// term). The log and the state are separate files, so a crash or a restored file can make them
-// disagree. installed means that the state may come from another member's snapshot.
+// MatchState checks that the log is consistent with a state whose last applied
+// entry is (index, term). They are stored separately, so a crash or a restored
+// file can make them disagree. installed indicates that the state may have come
+// from another member's snapshot.
 //
-// An applied entry is committed. If the log has it, all entries before it are right as well
-// (the log matching property of Raft). There are two good reasons why the log may not have
-// the entry:
+// An applied entry is committed, so if the log contains it, Raft's log matching
+// property guarantees that all earlier entries are correct too. There are two
+// legitimate reasons for the entry to be missing:
 //
-//  1. The log was compacted and begins after the entry.
-//  2. The state was installed from a snapshot. Then no entry of the log is known to be right.
-//     Raft would keep those after the snapshot (hashicorp/raft #697) and those before it, and
-//     this member could send them as committed when it is the leader. Therefore discard is
-//     true, and the caller must delete all entries with Empty (section 7 of the Raft paper).
+//  1. The log was compacted and starts right after the entry.
+//  2. The state was installed from a snapshot, so none of the log's entries can
+//     be trusted. Raft would keep both those before the snapshot and those
+//     after it (hashicorp/raft #697), and could replicate them as committed if
+//     this member became leader. MatchState sets discard, and the caller must
+//     delete all entries with Empty (see section 7 of the Raft paper).
 //
-// restart is true as well if the log reaches up to index or beyond, but has an entry of another term there.
-// A running Raft then relies on entries that will be deleted, and must be started again. If the log ends before
-// index, the snapshot is newer than all its entries, and Raft can go on.
+// In the second case, restart is also set if the log has an entry from another
+// term at index. A running Raft instance depends on entries that are about to
+// be deleted, so it must be restarted. If the log ends before index, the
+// snapshot supersedes all of it and Raft can continue.
 //
-// If the log lacks the entry for any other reason, the error is ErrMismatch.
+// If the entry is missing for any other reason, the error wraps ErrMismatch.
 func (s *Store) MatchState(index, term uint64, installed bool) (discard, restart bool, err error) {
 	first, last, err1 := indexRange(s)
 	current, err2 := s.currentTerm()
@@ -38,17 +42,17 @@ func (s *Store) MatchState(index, term uint64, installed bool) (discard, restart
 	}
 
 	switch {
-	case index == 0 && first <= 1: // nothing was applied yet, and the log is empty (first is 0) or complete
+	case index == 0 && first <= 1: // nothing applied yet, and the log is empty or complete
 		return false, false, nil
-	case first > index+1: // the entries in between are in neither
+	case first > index+1: // gap between the state and the log
 		return false, false, fmt.Errorf("%w: the state ends at entry %d, but the log starts at entry %d",
 			ErrMismatch, index, first)
-	case current < term: // the log, with the vote, is an older image
+	case current < term: // the log and vote were rolled back
 		return false, false, fmt.Errorf("%w: the state is at term %d, but the log is only at term %d",
 			ErrMismatch, term, current)
-	case first == index+1 || first == 0: // reason 1, or the log was emptied before
+	case first == index+1 || first == 0: // compacted (case 1), or already emptied
 		return false, false, nil
-	case last >= index: // the log has an entry at index, which must be of the same term
+	case last >= index: // the entry at index must have the same term
 		var l raft.Log
 		if err := s.GetLog(index, &l); err != nil {
 			return false, false, fmt.Errorf("compare the raft log with the state: %w", err)
@@ -62,11 +66,11 @@ func (s *Store) MatchState(index, term uint64, installed bool) (discard, restart
 		return false, false, fmt.Errorf("%w: the state ends at entry %d of term %d, which is missing from the log (entries %d to %d)",
 			ErrMismatch, index, term, first, last)
 	}
-	return true, last >= index, nil // reason 2
+	return true, last >= index, nil // installed snapshot (case 2)
 }
 
-// Empty deletes all entries of l. Pass the log that Raft uses, so that its cache forgets
-// them too.
+// Empty deletes all entries in l. Pass the same LogStore that Raft uses, so
+// that its cache is invalidated too.
 func Empty(l raft.LogStore) error {
 	first, last, err := indexRange(l)
 	if err != nil || first == 0 {

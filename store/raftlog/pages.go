@@ -11,16 +11,19 @@ import (
 	"slices"
 )
 
-// This file checks the pages of a bbolt file (format: internal/common in bbolt) before
-// bbolt opens it, because bbolt trusts them:
+// This file validates a bbolt file before bbolt opens it, because bbolt trusts
+// its pages:
 //
-//   - A damaged page causes a panic in a goroutine of bbolt, which ends the process.
-//   - A truncated file causes a fault in the memory map.
-//   - If the newer meta page is damaged, bbolt uses the older one. This undoes the last
-//     transaction, such as an append or a vote that was already reported.
+//   - A corrupt page causes a panic in one of bbolt's goroutines, which kills
+//     the process.
+//   - A truncated file causes a fault when the memory map is accessed.
+//   - If the newer meta page is corrupt, bbolt silently uses the older one.
+//     That rolls back the last transaction, which may be an append or vote that
+//     we've already acknowledged.
 //
-// A bbolt file begins with two meta pages, which point to a B+ tree of buckets. Each bucket is another
-// B+ tree, with the keys and values in its leaves. The check walks all these trees.
+// A bbolt file starts with two meta pages, which point to a B+ tree of buckets.
+// Each bucket is itself a B+ tree, with keys and values in its leaves. We walk
+// all of these trees. The format is defined in bbolt's internal/common package.
 const (
 	pageHeaderLen  = 16 // id, flags, count, overflow
 	pageElementLen = 16
@@ -33,47 +36,48 @@ const (
 	leafBucket  = 0x01
 	boltMagic   = 0xED0CDAED
 	boltVersion = 2
-	depthMax    = 32
+	maxDepth    = 32
 )
 
-// ErrDamaged means that the files of the log are not as they were written.
+// ErrDamaged means that one of the log's files is corrupt or missing.
 var ErrDamaged = errors.New("the raft log is corrupt")
 
-func damaged(format string, a ...any) error {
+// corruptionErrorf returns a formatted error that wraps ErrDamaged.
+func corruptionErrorf(format string, a ...any) error {
 	return fmt.Errorf("%w: "+format, append([]any{ErrDamaged}, a...)...)
 }
 
-// Pages that are close together are read together, because reading them one by one takes
-// most of the time.
+// Nearby pages are fetched in a single read, because reading them individually
+// would dominate the running time.
 const (
-	readMax = 256 << 10 // bytes
-	gapMax  = 8         // largest distance, in pages, between two needed pages that are read together
+	maxRead = 256 << 10 // maximum read-ahead in bytes
+	maxGap  = 8         // maximum distance, in pages, between two pages that are read together
 )
 
 var native = binary.NativeEndian
 
-// pages reads the pages of one bbolt file.
+// pages reads and validates the pages of a bbolt file.
 type pages struct {
-	meta // the newer one
-	f    io.ReaderAt
-	size uint64   // of a page, in bytes
-	seen []uint64 // a bit for each page that was visited
-	buf  []byte   // the pages that were read last
-	at   uint64   // id of the first page in buf
+	meta     // the newer of the two meta pages
+	f        io.ReaderAt
+	size     uint64   // page size in bytes
+	seen     []uint64 // bitmap of visited pages
+	buf      []byte   // most recently read pages
+	bufStart uint64   // ID of the first page in buf
 }
 
-// meta is the contents of a meta page.
+// meta is a decoded meta page.
 type meta struct {
 	pageSize uint64
-	root     uint64 // root page of the tree of buckets
+	root     uint64 // root page of the bucket tree
 	end      uint64 // number of pages
-	txid     uint64 // number of the transaction; the meta page with the higher number counts
+	txid     uint64 // transaction ID; the meta page with the higher one is current
 }
 
 func readMeta(f io.ReaderAt, at int64, id uint64) (meta, error) {
 	b := make([]byte, pageHeaderLen+metaLen)
 	if _, err := f.ReadAt(b, at); err != nil {
-		return meta{}, damaged("meta page %d: %w", id, err)
+		return meta{}, corruptionErrorf("meta page %d: %w", id, err)
 	}
 	h := fnv.New64a()
 	m := b[pageHeaderLen:]
@@ -81,7 +85,7 @@ func readMeta(f io.ReaderAt, at int64, id uint64) (meta, error) {
 	isMeta := native.Uint64(b) == id && native.Uint16(b[8:]) == pageMeta
 	isKnownFormat := native.Uint32(m) == boltMagic && native.Uint32(m[4:]) == boltVersion
 	if !isMeta || !isKnownFormat || native.Uint64(m[metaLen-8:]) != h.Sum64() {
-		return meta{}, damaged("checksum mismatch in meta page %d", id)
+		return meta{}, corruptionErrorf("checksum mismatch in meta page %d", id)
 	}
 	return meta{
 		pageSize: uint64(native.Uint32(m[8:])),
@@ -91,14 +95,15 @@ func readMeta(f io.ReaderAt, at int64, id uint64) (meta, error) {
 	}, nil
 }
 
-// openPages reads the meta pages of a file with the given length.
+// openPages validates both meta pages, and checks that length, the file's size
+// in bytes, covers all of its pages.
 func openPages(f io.ReaderAt, length int64) (*pages, error) {
 	first, err := readMeta(f, 0, 0)
 	if err != nil {
 		return nil, err
 	}
 	if first.pageSize < 1024 || bits.OnesCount64(first.pageSize) != 1 {
-		return nil, damaged("invalid page size %d", first.pageSize)
+		return nil, corruptionErrorf("invalid page size %d", first.pageSize)
 	}
 	m, err := readMeta(f, int64(first.pageSize), 1)
 	if err != nil {
@@ -108,45 +113,46 @@ func openPages(f io.ReaderAt, length int64) (*pages, error) {
 		m = first
 	}
 	if m.end > uint64(length)/first.pageSize {
-		return nil, damaged("the file is %d bytes, expected at least %d", length, m.end*first.pageSize)
+		return nil, corruptionErrorf("the file is %d bytes, expected at least %d", length, m.end*first.pageSize)
 	}
 	return &pages{f: f, meta: m, size: first.pageSize, seen: make([]uint64, m.end/64+1)}, nil
 }
 
-// check checks all pages in use. It calls visit with each key and value of every bucket. Both
-// are valid only until visit returns.
+// check validates every page in use, calling visit for each key and value in
+// every bucket. The slices are only valid until visit returns.
 func (p *pages) check(visit func(bucket, key, value []byte) error) error {
 	return p.walkTree(p.root, func(flags uint32, name, value []byte) error {
 		if flags&leafBucket == 0 {
-			return damaged("%q is not a bucket", name)
+			return corruptionErrorf("%q is not a bucket", name)
 		}
 		return p.walkBucket(bytes.Clone(name), bytes.Clone(value), visit)
 	})
 }
 
-// walkBucket visits all keys of a bucket. entry is its value in the root bucket, which
-// contains either the id of a page or, for a small bucket, the page itself.
+// walkBucket visits every key in a bucket. entry is the bucket's value in the
+// root bucket. It holds either a root page ID or, for a small bucket, an inline
+// page.
 func (p *pages) walkBucket(name, entry []byte, visit func(bucket, key, value []byte) error) error {
 	each := func(flags uint32, key, value []byte) error {
 		if flags != 0 {
-			return damaged("key %q of bucket %q has flags %x", key, name, flags)
+			return corruptionErrorf("key %q of bucket %q has flags %x", key, name, flags)
 		}
 		return visit(name, key, value)
 	}
 	if len(entry) < bucketLen {
-		return damaged("bucket %q is only %d bytes", name, len(entry))
+		return corruptionErrorf("bucket %q is only %d bytes", name, len(entry))
 	}
 	if root := native.Uint64(entry); root != 0 {
 		return p.walkTree(root, each)
 	}
 	if len(entry) < bucketLen+pageHeaderLen || native.Uint16(entry[bucketLen+8:]) != pageLeaf {
-		return damaged("bucket %q is malformed", name)
+		return corruptionErrorf("bucket %q is malformed", name)
 	}
 	var last []byte
 	return walkLeaf(entry[bucketLen:], 0, nil, &last, each)
 }
 
-// leafVisitor is called for each element in the leaves of a tree.
+// leafVisitor is called for each leaf element in a tree.
 type leafVisitor func(flags uint32, key, value []byte) error
 
 func (p *pages) walkTree(root uint64, visit leafVisitor) error {
@@ -154,12 +160,13 @@ func (p *pages) walkTree(root uint64, visit leafVisitor) error {
 	return p.walkNode(root, 1, 0, nil, &last, visit)
 }
 
-// walkNode visits the tree below page id in order, and checks the order of the keys: no key may be
-// less than low, and each key must be greater than last, the key that was visited before. ahead is
-// the number of pages to read at once.
+// walkNode does an in-order walk of the subtree at page id, checking that its
+// keys are sorted. Each key must be at least low, and greater than *last, the
+// previously visited key. ahead is the number of pages to fetch if a read is
+// needed.
 func (p *pages) walkNode(id, ahead uint64, depth int, low []byte, last *[]byte, visit leafVisitor) error {
-	if depth > depthMax {
-		return damaged("tree depth exceeds %d", depthMax)
+	if depth > maxDepth {
+		return corruptionErrorf("tree depth exceeds %d", maxDepth)
 	}
 
 	b, err := p.readTreePage(id, ahead)
@@ -170,10 +177,10 @@ func (p *pages) walkNode(id, ahead uint64, depth int, low []byte, last *[]byte, 
 		return walkLeaf(b, id, low, last, visit)
 	}
 
-	b = bytes.Clone(b) // the buffer is used again for the children
+	b = bytes.Clone(b) // walking the children overwrites the buffer
 	n := int(native.Uint16(b[10:]))
 	if n == 0 || pageHeaderLen+n*pageElementLen > len(b) {
-		return damaged("page %d has %d elements", id, n)
+		return corruptionErrorf("page %d has %d elements", id, n)
 	}
 
 	for i := range n {
@@ -181,7 +188,7 @@ func (p *pages) walkNode(id, ahead uint64, depth int, low []byte, last *[]byte, 
 		k, ok := sliceAt(b, at, native.Uint32(b[at:]), native.Uint32(b[at+4:]))
 		isOrdered := bytes.Compare(k, low) >= 0 && (i == 0 || bytes.Compare(k, *last) > 0)
 		if !ok || !isOrdered {
-			return damaged("page %d: key %d is out of bounds or out of order", id, i)
+			return corruptionErrorf("page %d: key %d is out of bounds or out of order", id, i)
 		}
 		if err := p.walkNode(childID(b, i), p.countNearby(b, i, n), depth+1, k, last, visit); err != nil {
 			return err
@@ -190,11 +197,12 @@ func (p *pages) walkNode(id, ahead uint64, depth int, low []byte, last *[]byte, 
 	return nil
 }
 
-// childID returns the page that element i of branch page b points to.
+// childID returns the page ID in element i of branch page b.
 func childID(b []byte, i int) uint64 { return native.Uint64(b[pageHeaderLen+i*pageElementLen+8:]) }
 
-// countNearby returns how many pages to read at once from child i on, so that they include
-// the next children that are close to it. n is the number of children.
+// countNearby returns the number of pages to read, starting at child i of
+// branch page b, in order to also cover any nearby children that follow it. n
+// is the number of children.
 func (p *pages) countNearby(b []byte, i, n int) uint64 {
 	first := childID(b, i)
 	if p.isBuffered(first, 1) {
@@ -203,7 +211,7 @@ func (p *pages) countNearby(b []byte, i, n int) uint64 {
 	last := first
 	for i++; i < n; i++ {
 		next := childID(b, i)
-		if next <= last || next-last > gapMax || next-first >= readMax/p.size {
+		if next <= last || next-last > maxGap || next-first >= maxRead/p.size {
 			break
 		}
 		last = next
@@ -211,10 +219,11 @@ func (p *pages) countNearby(b []byte, i, n int) uint64 {
 	return last - first + 1
 }
 
+// walkLeaf visits each element of leaf page b. low and last are as for walkNode.
 func walkLeaf(b []byte, id uint64, low []byte, last *[]byte, visit leafVisitor) error {
 	n := int(native.Uint16(b[10:]))
 	if pageHeaderLen+n*pageElementLen > len(b) {
-		return damaged("page %d has %d elements", id, n)
+		return corruptionErrorf("page %d has %d elements", id, n)
 	}
 	for i := range n {
 		at := pageHeaderLen + i*pageElementLen
@@ -224,7 +233,7 @@ func walkLeaf(b []byte, id uint64, low []byte, last *[]byte, visit leafVisitor) 
 		v, valueFits := sliceAt(b, at+int(keyLen), pos, valueLen)
 		isOrdered := bytes.Compare(k, *last) > 0 && bytes.Compare(k, low) >= 0
 		if !keyFits || !valueFits || keyLen == 0 || !isOrdered {
-			return damaged("page %d: element %d is out of bounds or out of order", id, i)
+			return corruptionErrorf("page %d: element %d is out of bounds or out of order", id, i)
 		}
 		*last = append((*last)[:0], k...)
 		if err := visit(flags, k, v); err != nil {
@@ -234,7 +243,8 @@ func walkLeaf(b []byte, id uint64, low []byte, last *[]byte, visit leafVisitor) 
 	return nil
 }
 
-// sliceAt returns n bytes of b at offset at+pos, and whether b is long enough.
+// sliceAt returns the n bytes of b at offset at+pos, and reports whether
+// they're in bounds.
 func sliceAt(b []byte, at int, pos, n uint32) ([]byte, bool) {
 	from := int64(at) + int64(pos)
 	if to := from + int64(n); to <= int64(len(b)) {
@@ -243,11 +253,12 @@ func sliceAt(b []byte, at int, pos, n uint32) ([]byte, bool) {
 	return nil, false
 }
 
-// readTreePage returns a page with its overflow pages, and marks them as visited. The slice
-// is valid until the next call. ahead is the number of pages to read at once.
+// readTreePage returns a branch or leaf page, including its overflow pages, and
+// marks them as visited. The slice is only valid until the next call. ahead is
+// the number of pages to fetch if a read is needed.
 func (p *pages) readTreePage(id, ahead uint64) ([]byte, error) {
-	if id < 2 || id >= p.end { // 0 and 1 are the meta pages
-		return nil, damaged("page %d is out of range (file has %d pages)", id, p.end)
+	if id < 2 || id >= p.end { // pages 0 and 1 are the meta pages
+		return nil, corruptionErrorf("page %d is out of range (file has %d pages)", id, p.end)
 	}
 	b, err := p.readPages(id, 1, ahead)
 	if err != nil {
@@ -257,11 +268,11 @@ func (p *pages) readTreePage(id, ahead uint64) ([]byte, error) {
 	overflow := uint64(native.Uint32(b[12:]))
 	isTreePage := kind == pageLeaf || kind == pageBranch
 	if native.Uint64(b) != id || !isTreePage || overflow >= p.end-id {
-		return nil, damaged("page %d is not a valid tree page", id)
+		return nil, corruptionErrorf("page %d is not a valid tree page", id)
 	}
 	for i := id; i <= id+overflow; i++ {
 		if p.wasVisited(i) {
-			return nil, damaged("page %d is referenced twice", i)
+			return nil, corruptionErrorf("page %d is referenced twice", i)
 		}
 		p.seen[i/64] |= 1 << (i % 64)
 	}
@@ -273,22 +284,22 @@ func (p *pages) readTreePage(id, ahead uint64) ([]byte, error) {
 
 func (p *pages) wasVisited(id uint64) bool { return p.seen[id/64]&(1<<(id%64)) != 0 }
 
-// readPages returns n pages from id on. If they are not in the buffer, it reads at least
-// ahead pages.
+// readPages returns n pages starting at id. If they aren't buffered, it reads
+// max(n, ahead) pages, stopping at the end of the file.
 func (p *pages) readPages(id, n, ahead uint64) ([]byte, error) {
 	if !p.isBuffered(id, n) {
 		size := min(max(n, ahead), p.end-id) * p.size
-		p.at = id
+		p.bufStart = id
 		p.buf = slices.Grow(p.buf[:0], int(size))[:size]
 		if _, err := p.f.ReadAt(p.buf, int64(id*p.size)); err != nil {
-			return nil, damaged("read page %d: %w", id, err)
+			return nil, corruptionErrorf("read page %d: %w", id, err)
 		}
 	}
-	from := (id - p.at) * p.size
+	from := (id - p.bufStart) * p.size
 	return p.buf[from : from+n*p.size], nil
 }
 
-// isBuffered reports whether n pages from id on are in the buffer.
+// isBuffered reports whether the n pages starting at id are in the buffer.
 func (p *pages) isBuffered(id, n uint64) bool {
-	return id >= p.at && id+n <= p.at+uint64(len(p.buf))/p.size
+	return id >= p.bufStart && id+n <= p.bufStart+uint64(len(p.buf))/p.size
 }

@@ -9,19 +9,20 @@ import (
 )
 
 const (
-	blockEntries = 1024
-	entryCost    = 128 // approximate size of an entry without its data, in bytes
+	blockEntries  = 1024
+	entryOverhead = 128 // approximate overhead per entry, in bytes
 )
 
-// sizes estimates how many bytes the entries of the log need. Raft limits the log only by the number
-// of entries, but the disk needs a limit in bytes (see Store.EntriesToKeep). The size of the file
-// does not help, because the file never shrinks.
+// sizeTracker estimates the total size of the log's entries. Raft only limits
+// the number of entries, but we need a limit in bytes (see
+// Store.EntriesToKeep). The file's size is no guide, because bbolt never
+// shrinks it.
 //
-// sizes counts in blocks of blockEntries indexes, which is exact enough to decide how many entries
-// to keep.
-type sizes struct {
+// Sizes are tracked per block of blockEntries indexes, which is accurate enough
+// for deciding how many entries to keep.
+type sizeTracker struct {
 	mu     sync.Mutex
-	blocks map[uint64]block // by index/blockEntries
+	blocks map[uint64]block // keyed by index/blockEntries
 }
 
 type block struct {
@@ -29,7 +30,7 @@ type block struct {
 	bytes   int64
 }
 
-func (s *sizes) addEntry(index uint64, n int64) {
+func (s *sizeTracker) addEntry(index uint64, n int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.blocks == nil {
@@ -39,18 +40,18 @@ func (s *sizes) addEntry(index uint64, n int64) {
 	s.blocks[index/blockEntries] = block{entries: b.entries + 1, bytes: b.bytes + n}
 }
 
-func (s *sizes) addLogs(logs []*raft.Log) {
+func (s *sizeTracker) addLogs(logs []*raft.Log) {
 	for _, l := range logs {
-		s.addEntry(l.Index, int64(len(l.Data))+entryCost)
+		s.addEntry(l.Index, int64(len(l.Data))+entryOverhead)
 	}
 }
 
-// removeRange subtracts the entries from lo to hi. If only a part of a block is removed, it
-// assumes that its entries have equal sizes.
-func (s *sizes) removeRange(lo, hi uint64) {
+// removeRange subtracts entries lo through hi. When removing part of a block,
+// it assumes that the block's entries are all the same size.
+func (s *sizeTracker) removeRange(lo, hi uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for i, b := range s.blocks { // in any order
+	for i, b := range s.blocks { // order doesn't matter
 		first := max(lo, i*blockEntries)
 		last := min(hi, i*blockEntries+blockEntries-1)
 		if first > last {
@@ -65,7 +66,7 @@ func (s *sizes) removeRange(lo, hi uint64) {
 	}
 }
 
-func (s *sizes) total() (n int64) {
+func (s *sizeTracker) total() (n int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, b := range s.blocks {
@@ -74,9 +75,9 @@ func (s *sizes) total() (n int64) {
 	return n
 }
 
-// countNewest returns how many of the newest entries fit into limit bytes, in whole blocks.
-// It returns at least the newest block.
-func (s *sizes) countNewest(limit int64) (n uint64) {
+// countNewest returns how many of the newest entries fit in limit bytes,
+// counting whole blocks. The newest block is always included.
+func (s *sizeTracker) countNewest(limit int64) (n uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	keys := slices.Sorted(maps.Keys(s.blocks))

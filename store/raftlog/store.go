@@ -22,22 +22,23 @@ var ErrInUse = errors.New("the data directory is in use by another process")
 
 const lockTimeout = time.Second
 
-// ErrNotFound is the error of Bolt.Get for a missing key.
+// ErrNotFound is returned by Bolt.Get and Store.Get for a missing key.
 var ErrNotFound = raftboltdb.ErrKeyNotFound
 
-// Options configure a log.
+// Options configures a Store.
 type Options struct {
 	Path   string
-	Salt   uint64      // keeps senders of mail from forging journal frames; random, secret, and new for each start
-	Fatal  func(error) // called when the log cannot be used any more; must end the process
+	Salt   uint64      // stops mail senders from forging journal frames; must be random, secret and new for every run
+	Fatal  func(error) // called when the log becomes unusable; must terminate the process
 	Logger hclog.Logger
-	// FS has the journal and the directory. Nil is the file system of the host. The database
-	// file is always there, because bbolt needs a real file.
+	// FS is used for the journal and for syncing the directory, and defaults to
+	// the host's file system. The database is always on the host's file system,
+	// because bbolt needs a real file.
 	FS vfs.FS
 }
 
-// Bolt is the part of raft-boltdb that the log needs. Tests replace it by a disk that fails
-// or hangs.
+// Bolt is the subset of raft-boltdb that Store uses. Tests implement it to
+// simulate a disk that fails or hangs.
 type Bolt interface {
 	raft.LogStore
 	Set(key, val []byte) error
@@ -45,28 +46,33 @@ type Bolt interface {
 	Close() error
 }
 
-// Store is the log and the vote of one member, as Raft uses them: it implements raft.LogStore and
-// raft.StableStore. Raft counts on everything that it has stored. Therefore Store verifies what it
-// reads, and stops the process if a write fails or hangs.
+// Store holds a member's Raft log, term and vote. It implements raft.LogStore
+// and raft.StableStore, and is safe for concurrent use.
+//
+// Raft assumes that whatever it stores is never lost or altered. Store
+// therefore verifies what it reads, and stops the process if a write fails or
+// hangs.
 type Store struct {
 	path     string
 	db       Bolt
 	fatal    func(error)
 	watchdog *watchdog
-	sizes    sizes
-	erasing  sync.RWMutex // each use of db holds it for reading, so that EraseDeleted can exclude them all
+	sizes    sizeTracker
+	erasing  sync.RWMutex // read-locked around each use of db, so that EraseDeleted can exclude them
 
 	mu          sync.Mutex
-	broken      error  // the first failed write; nothing is written after it
-	voteTerm    uint64 // set by Raft; written together with the candidate
-	votePending bool   // voteTerm is only in memory so far, and waits for its candidate; see vote.go
+	writeErr    error  // the first failed write; no writes happen once it's set
+	voteTerm    uint64 // set by Raft, and written along with the candidate
+	votePending bool   // voteTerm hasn't been written yet; see vote.go
 }
 
-// Open checks and opens the log at o.Path. It creates a missing one.
+// Open validates and opens the log at o.Path, creating it if necessary. The
+// error wraps ErrInUse if another process has the log open, ErrDamaged if it's
+// corrupt, and ErrMismatch if the journal belongs to another log.
 func Open(o Options) (*Store, error) {
 	o.setDefaults()
 
-	var sizes sizes
+	var sizes sizeTracker
 	_, err := checkFile(o.Path, func(index uint64, value []byte) {
 		sizes.addEntry(index, int64(len(value))+pageElementLen)
 	})
@@ -83,8 +89,9 @@ func Open(o Options) (*Store, error) {
 		return nil, fmt.Errorf("open raft log %s: %w", o.Path, err)
 	}
 
-	// The directory entry of a new or replaced file may not be on disk yet. Without it, a power
-	// failure would remove the file, with all votes and entries that are written from now on.
+	// If the file was just created or replaced, its directory entry may not be
+	// on disk yet. A power failure could then lose the file, along with every
+	// vote and entry written to it.
 	if err := syncDir(o.FS, filepath.Dir(o.Path)); err != nil {
 		return nil, errors.Join(fmt.Errorf("open raft log %s: %w", o.Path, err), db.Close())
 	}
@@ -96,23 +103,23 @@ func Open(o Options) (*Store, error) {
 
 	s := Guard(j, o)
 	s.sizes.blocks = sizes.blocks
-	s.sizes.addLogs(j.found)
-	j.found = nil
+	s.sizes.addLogs(j.recovered)
+	j.recovered = nil
 	return s, nil
 }
 
-// journalPath returns the path of a log's journal.
+// journalPath returns the journal's path for the database at path.
 func journalPath(path string) string { return strings.TrimSuffix(path, ".db") + ".journal" }
 
-// openBolt opens the database file. bbolt reads the whole file to find the free pages, because
-// their list is not stored.
+// openBolt opens the database file. The free list isn't persisted, so bbolt
+// scans the whole file to rebuild it.
 func openBolt(path string) (*raftboltdb.BoltStore, error) {
 	return raftboltdb.New(raftboltdb.Options{
 		Path: path,
 		BoltOptions: &bbolt.Options{
 			Timeout: lockTimeout,
-			// Otherwise each append writes the free list, which makes it ten times
-			// slower after a large DeleteRange.
+			// Writing the free list on every append is ten times slower after a
+			// large DeleteRange.
 			NoFreelistSync: true,
 			FreelistType:   bbolt.FreelistMapType,
 		},
@@ -120,8 +127,8 @@ func openBolt(path string) (*raftboltdb.BoltStore, error) {
 	})
 }
 
-// Guard returns a Store for a log that is already open. Simulations use it with their own
-// disks.
+// Guard wraps an already open db in a Store and starts its watchdog.
+// Simulations call it directly to supply their own disks.
 func Guard(db Bolt, o Options) *Store {
 	o.setDefaults()
 	stop := func(err error) {
@@ -129,7 +136,7 @@ func Guard(db Bolt, o Options) *Store {
 		o.Fatal(err)
 	}
 	s := &Store{path: o.Path, db: db, fatal: stop}
-	s.watchdog = newWatchdog(time.NewTicker(hangTime/ticksMax), stop)
+	s.watchdog = newWatchdog(time.NewTicker(writeTimeout/maxTicks), stop)
 	return s
 }
 
@@ -151,27 +158,32 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// Bytes returns the approximate size of all entries.
+// Bytes returns the approximate total size of the entries in bytes.
 func (s *Store) Bytes() int64 { return s.sizes.total() }
 
-// A member that needs more than stateRatio times the size of the state from the log is
-// faster with a snapshot. Therefore a longer log is not kept, even if sizeMax allows it.
+// A member that is behind by more than stateRatio times the state's size
+// catches up faster from a snapshot, so we don't keep a longer log even if
+// maxSize allows it.
 const (
-	stateRatio = 2
-	keptLeast  = 12 << 20 // bytes; about 10,000 messages, enough for a member that restarts
+	stateRatio   = 2
+	minSizeLimit = 12 << 20 // bytes; about 10,000 messages, enough to cover a member's restart
 )
 
-// EntriesToKeep returns how many of the newest entries to keep, and whether the log is
-// larger than it may be. stateSize is the size of the state tables, and sizeMax the
-// configured limit of the log, in bytes. The kept entries fill three quarters of the limit, so that
-// the log has room to grow before it is shortened again.
-func (s *Store) EntriesToKeep(stateSize, sizeMax int64) (entries uint64, over bool) {
-	sizeMax = min(sizeMax, max(keptLeast, stateRatio*stateSize))
-	return s.sizes.countNewest(sizeMax - sizeMax/4), s.Bytes() > sizeMax
+// EntriesToKeep returns how many of the newest entries to keep, and reports
+// whether the log is over its size limit. stateSize is the size of the state
+// tables and maxSize is the configured limit, both in bytes.
+//
+// The effective limit is twice stateSize or 12 MiB, whichever is larger, capped
+// at maxSize. The retained entries fill three quarters of it, so that the log
+// can grow for a while before it's trimmed again.
+func (s *Store) EntriesToKeep(stateSize, maxSize int64) (entries uint64, over bool) {
+	maxSize = min(maxSize, max(minSizeLimit, stateRatio*stateSize))
+	return s.sizes.countNewest(maxSize - maxSize/4), s.Bytes() > maxSize
 }
 
-// Size returns the size of the file in bytes. Pages that DeleteRange frees are used again.
-// The next start frees them if most of the file is free.
+// Size returns the size of the database file in bytes, or 0 on error. Pages
+// freed by DeleteRange are reused, but the file only shrinks at startup, and
+// only if most of it is free.
 func (s *Store) Size() int64 {
 	fi, err := os.Stat(s.path)
 	if err != nil {
@@ -194,7 +206,7 @@ func (s *Store) LastIndex() (uint64, error) {
 	return s.db.LastIndex()
 }
 
-// indexRange returns the indexes of the first and the last entry of l, or zeros if it is empty.
+// indexRange returns the first and last entry index in l, or zeros if l is empty.
 func indexRange(l raft.LogStore) (first, last uint64, err error) {
 	if first, err = l.FirstIndex(); err == nil {
 		last, err = l.LastIndex()
@@ -202,11 +214,11 @@ func indexRange(l raft.LogStore) (first, last uint64, err error) {
 	return first, last, err
 }
 
-// GetLog implements raft.LogStore. It returns raft.ErrLogNotFound unwrapped, because Raft
-// compares it. A damaged entry stops the process, so that it is neither applied nor sent to
-// other members.
+// GetLog implements raft.LogStore. It returns raft.ErrLogNotFound unwrapped,
+// because Raft compares it directly. A corrupt entry stops the process, so that
+// it's never applied or sent to other members.
 func (s *Store) GetLog(index uint64, log *raft.Log) error {
-	*log = raft.Log{} // it may share memory with an entry of the journal, which the decoder would overwrite
+	*log = raft.Log{} // log may alias a journal entry, which the decoder would overwrite
 	s.erasing.RLock()
 	err := s.db.GetLog(index, log)
 	s.erasing.RUnlock()
@@ -214,7 +226,7 @@ func (s *Store) GetLog(index uint64, log *raft.Log) error {
 		return err
 	}
 	if err != nil {
-		err = damaged("entry %d cannot be read: %w", index, err)
+		err = corruptionErrorf("entry %d cannot be read: %w", index, err)
 	} else {
 		err = checkEntry(index, log)
 	}
@@ -228,7 +240,7 @@ func (s *Store) GetLog(index uint64, log *raft.Log) error {
 // StoreLog implements raft.LogStore.
 func (s *Store) StoreLog(log *raft.Log) error { return s.StoreLogs([]*raft.Log{log}) }
 
-// StoreLogs implements raft.LogStore. It stores all entries or none, and syncs them.
+// StoreLogs implements raft.LogStore. It stores the entries atomically and syncs them.
 func (s *Store) StoreLogs(logs []*raft.Log) error {
 	err := s.runWrite("append to the raft log", func() error { return s.db.StoreLogs(withChecksums(logs)) })
 	if err == nil {
@@ -237,16 +249,19 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 	return err
 }
 
-// deleteBatch is how many entries DeleteRange deletes in one transaction. Appends wait for each
-// transaction, and deleting 50,000 entries at once would take longer than a heartbeat timeout.
+// deleteBatch is the number of entries that DeleteRange deletes per
+// transaction. Each transaction blocks appends, and deleting 50,000 entries in
+// one would exceed the heartbeat timeout.
 const deleteBatch = 1000
 
-// DeleteRange implements raft.LogStore. It deletes the entries from lo to hi.
+// DeleteRange implements raft.LogStore. It deletes entries lo through hi,
+// inclusive.
 //
-// The beginning of the log is deleted in several transactions, so that appends can run in
-// between. After a crash, some of these old entries are still there, which does no harm. The end of the
-// log is deleted in one transaction, because a crash in between would leave a gap, or
-// entries of an old leader behind the gap.
+// A prefix of the log is deleted in batches, so that appends can run in
+// between. A crash may leave some of those old entries behind, which is
+// harmless. Any other range, including the entire log, is deleted in one
+// transaction, because a crash partway through would leave a gap, possibly
+// followed by a former leader's entries.
 func (s *Store) DeleteRange(lo, hi uint64) error {
 	first, last, err := indexRange(s)
 	if err != nil {
@@ -271,9 +286,10 @@ func (s *Store) deleteEntries(lo, hi uint64) error {
 	return err
 }
 
-// runWrite makes one change under the watchdog. After the first failure it refuses all
-// further writes, even if Fatal returns, because the contents of the file and Raft's idea
-// of them may differ.
+// runWrite calls change under the watchdog, and calls Fatal if it fails. All
+// later writes are then rejected, even if Fatal returns, because the file may
+// no longer contain what Raft thinks it does. what describes the operation for
+// error messages.
 func (s *Store) runWrite(what string, change func() error) error {
 	if err := s.checkWritable(); err != nil {
 		return err
@@ -288,20 +304,20 @@ func (s *Store) runWrite(what string, change func() error) error {
 	}
 	err = fmt.Errorf("%s %s: %w", what, s.path, err)
 	s.mu.Lock()
-	if s.broken == nil {
-		s.broken = err
+	if s.writeErr == nil {
+		s.writeErr = err
 	}
 	s.mu.Unlock()
 	s.fatal(err)
 	return err
 }
 
-// checkWritable returns an error if a write has failed before.
+// checkWritable returns an error if an earlier write failed.
 func (s *Store) checkWritable() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.broken != nil {
-		return fmt.Errorf("writes disabled after an earlier failure: %w", s.broken)
+	if s.writeErr != nil {
+		return fmt.Errorf("writes disabled after an earlier failure: %w", s.writeErr)
 	}
 	return nil
 }

@@ -98,7 +98,7 @@ func TestSecondProcessIsRejected(t *testing.T) {
 	}
 }
 
-func TestOtherFileIsRejected(t *testing.T) {
+func TestNonLogFileIsRejected(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "raft.db")
 	if err := os.WriteFile(path, []byte(strings.Repeat("x", 8192)), 0o600); err != nil {
 		t.Fatal(err)
@@ -108,7 +108,7 @@ func TestOtherFileIsRejected(t *testing.T) {
 	}
 }
 
-// disk is a store in memory that can fail or hang.
+// disk is an in-memory store that can be made to fail or hang.
 type disk struct {
 	*raft.InmemStore
 	fail   error
@@ -185,7 +185,7 @@ func TestFailedWriteIsFatalAndNeverRetried(t *testing.T) {
 	}
 }
 
-// A real file is used here. It is closed, so that the write fails.
+// This test uses a real file, and closes it to make the write fail.
 func TestFailedWriteToFileIsFatal(t *testing.T) {
 	var f fatals
 	s, err := Open(Options{Path: filepath.Join(t.TempDir(), "raft.db"), Fatal: f.add})
@@ -240,7 +240,7 @@ func TestSlowWritesAreAllowed(t *testing.T) {
 	})
 }
 
-// A process that was paused gets one late tick, no matter how long the pause was.
+// A paused process receives a single late tick, however long it was paused.
 func TestPausedProcessContinues(t *testing.T) {
 	ticks := make(chan time.Time)
 	d := &disk{InmemStore: raft.NewInmemStore(), hang: make(chan struct{})}
@@ -262,8 +262,9 @@ func TestPausedProcessContinues(t *testing.T) {
 	s.Close()
 }
 
-// The newest entries are read from memory, and older ones are decoded from the file.
-func TestReadingIntoAUsedEntryDamagesNoOther(t *testing.T) {
+// Reusing a raft.Log must be safe even though the newest entries are served
+// from memory and older ones are decoded from the file.
+func TestReusingAnEntryDoesNotCorruptOthers(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "raft.db")
 	s := open(t, path)
 	if err := errors.Join(s.StoreLogs(logs(1, 1)), s.Close()); err != nil {

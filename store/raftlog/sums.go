@@ -8,12 +8,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// bbolt has no checksums, so it would return damaged values without an error. Therefore entries,
-// term and vote have checksums of their own.
+// bbolt doesn't checksum its data and would silently return corrupt values, so
+// we add our own checksums to entries, the term and the vote.
 //
-// The checksum of an entry is in its Extensions, a field that Raft leaves to the log store. The
-// checksum is added when the entry is stored, and verified and removed when the entry is read. So
-// other members never get the checksum.
+// An entry's checksum is stored in its Extensions field, which Raft itself
+// doesn't use. It's added on write, and verified and stripped on read, so it's
+// never sent to other members.
 const sumLen = 4
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -26,7 +26,8 @@ func entrySum(l *raft.Log) uint32 {
 	return crc32.Update(crc32.Checksum(head[:], castagnoli), castagnoli, l.Data)
 }
 
-// withChecksums returns copies of entries with their checksums.
+// withChecksums returns shallow copies of logs, with each entry's Extensions
+// replaced by its checksum.
 func withChecksums(logs []*raft.Log) []*raft.Log {
 	copies := make([]raft.Log, len(logs))
 	sums := make([]byte, 0, sumLen*len(logs))
@@ -40,32 +41,34 @@ func withChecksums(logs []*raft.Log) []*raft.Log {
 	return out
 }
 
-// checkEntry verifies the checksum of the entry that was read at index, and removes it.
+// checkEntry verifies that l has the expected index and a valid checksum, and
+// strips the checksum.
 func checkEntry(index uint64, l *raft.Log) error {
 	sum := l.Extensions
 	l.Extensions = nil
 	if l.Index != index || len(sum) != sumLen || binary.BigEndian.Uint32(sum) != entrySum(l) {
-		return damaged("checksum mismatch in entry %d", index)
+		return corruptionErrorf("checksum mismatch in entry %d", index)
 	}
 	return nil
 }
 
-// seal appends the checksum to a value that is not an entry, such as the term or the vote.
+// seal returns a copy of val with a checksum of key and val appended. It's used
+// for values other than log entries, such as the term and the vote.
 func seal(key, val []byte) []byte {
 	return binary.BigEndian.AppendUint32(slices.Clone(val), recordSum(key, val))
 }
 
-// unseal verifies and removes the checksum that seal has appended. All values begin with a
-// number of 8 bytes.
+// unseal verifies and strips the checksum added by seal. Every sealed value
+// starts with a uint64, so the result is at least 8 bytes long.
 func unseal(key, rec []byte) ([]byte, error) {
 	n := len(rec) - sumLen
 	if n < 8 || binary.BigEndian.Uint32(rec[n:]) != recordSum(key, rec[:n]) {
-		return nil, damaged("checksum mismatch in %q", key)
+		return nil, corruptionErrorf("checksum mismatch in %q", key)
 	}
 	return rec[:n], nil
 }
 
-// readSealed returns the verified value of a key, or ErrNotFound.
+// readSealed returns the verified value for key, or ErrNotFound.
 func readSealed(db Bolt, key []byte) ([]byte, error) {
 	rec, err := db.Get(key)
 	if err != nil {

@@ -6,24 +6,26 @@ import (
 	"errors"
 )
 
-// This file stores Raft's term and vote, and makes sure that a crash cannot leave half a vote.
+// This file stores Raft's term and vote, and ensures that a crash can't leave a
+// vote half written.
 //
-// Raft v1.7.3 writes a vote under two keys (persistVote in raft.go): first the term with
-// SetUint64, then the candidate with Set. After a crash between the two, the new term would
-// be stored with the old candidate. Raft would then grant a repeated request of that
-// candidate without comparing its log (hashicorp/raft #661).
+// Raft v1.7.3 writes a vote in two steps (persistVote in raft.go): the term
+// with SetUint64, then the candidate with Set. A crash in between would pair
+// the new term with the old candidate. Raft would then grant that candidate's
+// repeated vote request without comparing logs (hashicorp/raft #661).
 //
-// Therefore the term is kept in memory until the candidate is written, and both become one
-// record. Until then, both keys return the old vote.
+// To prevent this, we hold the term in memory until the candidate arrives, and
+// write both as a single record. Until then, both keys return the old vote.
 var (
 	keyVoteTerm = []byte("LastVoteTerm")
 	keyVoteCand = []byte("LastVoteCand")
-	keyVote     = []byte("Vote") // the record: 8 bytes of term, big endian, then the candidate
+	keyVote     = []byte("Vote") // combined record: the term as a big-endian uint64, then the candidate
 )
 
 var errNoTerm = errors.New("unsupported Raft library version: vote candidate stored without a term")
 
-// SetUint64 implements raft.StableStore.
+// SetUint64 implements raft.StableStore. A vote's term isn't written until the
+// matching call to Set.
 func (s *Store) SetUint64(key []byte, val uint64) error {
 	if bytes.Equal(key, keyVoteTerm) {
 		s.mu.Lock()
@@ -34,7 +36,9 @@ func (s *Store) SetUint64(key []byte, val uint64) error {
 	return s.Set(key, seal(key, binary.BigEndian.AppendUint64(nil, val)))
 }
 
-// Set implements raft.StableStore.
+// Set implements raft.StableStore. Setting a vote's candidate also writes the
+// term from the preceding call to SetUint64. Values for other keys are stored
+// as is, so they must already include a checksum.
 func (s *Store) Set(key, val []byte) error {
 	if !bytes.Equal(key, keyVoteCand) {
 		return s.runWrite("write to the raft store", func() error { return s.db.Set(key, val) })
@@ -66,8 +70,8 @@ func (s *Store) GetUint64(key []byte) (uint64, error) {
 	return binary.BigEndian.Uint64(val), nil
 }
 
-// Get implements raft.StableStore. It returns ErrNotFound unwrapped for a missing key,
-// because Raft compares its text.
+// Get implements raft.StableStore. For a missing key, it returns ErrNotFound
+// unwrapped, because Raft compares the error's text.
 func (s *Store) Get(key []byte) ([]byte, error) {
 	s.erasing.RLock()
 	defer s.erasing.RUnlock()
@@ -81,10 +85,10 @@ func (s *Store) Get(key []byte) ([]byte, error) {
 	return vote[8:], nil
 }
 
-// keyCurrentTerm is the key that Raft uses for its term.
+// keyCurrentTerm is the key under which Raft stores its current term.
 var keyCurrentTerm = []byte("CurrentTerm")
 
-// currentTerm returns the highest term that Raft has stored, or 0.
+// currentTerm returns Raft's stored term, or 0 if there is none.
 func (s *Store) currentTerm() (uint64, error) {
 	term, err := s.GetUint64(keyCurrentTerm)
 	if errors.Is(err, ErrNotFound) {
@@ -93,7 +97,8 @@ func (s *Store) currentTerm() (uint64, error) {
 	return term, err
 }
 
-// RaiseTerm stores a term as Raft's own, unless that is higher. Raft must not be running.
+// RaiseTerm sets Raft's current term to term, unless it's already at least that
+// high. Raft must not be running.
 func (s *Store) RaiseTerm(term uint64) error {
 	current, err := s.currentTerm()
 	if err != nil || current >= term {

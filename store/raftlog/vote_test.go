@@ -91,7 +91,7 @@ func TestCandidateWithoutTermIsFatal(t *testing.T) {
 	}
 }
 
-// A real node is started twice. It must read the vote that it has written.
+// A real Raft node must read back its own vote after a restart.
 func TestRaftFindsItsState(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "raft.db")
 	s := open(t, path)

@@ -7,21 +7,24 @@ import (
 	"time"
 )
 
-// hangTime limits how long a write to the log may take. Raft does not notice a longer one (hashicorp/raft #503).
-const hangTime = 10 * time.Second
+// writeTimeout is how long a write to the log may take. Raft doesn't detect
+// hung writes itself (hashicorp/raft #503).
+const writeTimeout = 10 * time.Second
 
-// ticksMax is how many ticks a write may take. The time limit is divided into ticksMax
-// ticks, so that a hanging write is noticed after the limit, at most one tick late.
-const ticksMax = 10
+// maxTicks is the number of watchdog ticks in writeTimeout. A hung write is
+// detected at most one tick after the timeout.
+const maxTicks = 10
 
-// watchdog stops the process if a write to the log does not end. Otherwise a leader with a hanging
-// disk would keep sending heartbeats and stay the leader, although it can commit nothing.
+// watchdog stops the process if a write to the log hangs. Otherwise, a leader
+// with a hung disk would keep sending heartbeats and remain leader, even though
+// it can't commit anything.
 //
-// The watchdog counts ticks instead of reading a clock, because a clock also counts the time while
-// the process or the virtual machine was paused. A ticker drops all ticks of a pause except one.
+// It counts ticks instead of reading a clock, so that pausing the process or VM
+// doesn't cause a false timeout. A ticker only delivers one tick for the whole
+// pause.
 type watchdog struct {
 	fatal   func(error)
-	quit    context.CancelFunc // ends run
+	quit    context.CancelFunc // stops run
 	running sync.WaitGroup
 
 	mu      sync.Mutex
@@ -33,7 +36,7 @@ type pendingWrite struct {
 	ticks int
 }
 
-// newWatchdog starts a watchdog. t must tick ticksMax times in hangTime.
+// newWatchdog starts a watchdog. t must tick maxTicks times per writeTimeout.
 func newWatchdog(t *time.Ticker, fatal func(error)) *watchdog {
 	ctx, quit := context.WithCancel(context.Background())
 	w := &watchdog{fatal: fatal, quit: quit, pending: map[*pendingWrite]struct{}{}}
@@ -41,8 +44,8 @@ func newWatchdog(t *time.Ticker, fatal func(error)) *watchdog {
 	return w
 }
 
-// begin registers a write. The caller must call the returned function when the write has
-// ended.
+// begin starts timing a write. The caller must call the returned function when
+// the write finishes.
 func (w *watchdog) begin(what string) func() {
 	p := &pendingWrite{what: what}
 	w.mu.Lock()
@@ -63,21 +66,21 @@ func (w *watchdog) run(ctx context.Context, t *time.Ticker) {
 			return
 		case <-t.C:
 			if what, over := w.countTick(); over {
-				w.fatal(fmt.Errorf("%s: timed out after %v, disk is not responding", what, hangTime))
+				w.fatal(fmt.Errorf("%s: timed out after %v, disk is not responding", what, writeTimeout))
 				return
 			}
 		}
 	}
 }
 
-// countTick counts a tick for each pending write. If a write has taken too long, over is true and
-// what describes the write.
+// countTick advances every pending write by one tick. If one has timed out,
+// over is true and what describes it.
 func (w *watchdog) countTick() (what string, over bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for p := range w.pending {
 		p.ticks++
-		if p.ticks > ticksMax {
+		if p.ticks > maxTicks {
 			what, over = p.what, true
 		}
 	}

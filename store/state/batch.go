@@ -7,48 +7,54 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Batch collects changes that become visible together, and that a crash keeps or loses together. The
-// state machine relies on this: it stores the index of the applied log entry in the same batch as
-// the changes of the entry. A batch must be ended by Commit or Discard.
+// A Batch is a set of changes that are committed atomically: they become
+// visible together, and a crash keeps either all or none of them. The state
+// machine relies on this to store a log entry's index along with the changes
+// that the entry made.
+//
+// Every Batch must be finished by calling either Commit or Discard. Write
+// errors are reported to [Options.Fatal].
 type Batch struct {
 	Reader
-	b  any // a *pebble.Batch, see engine
+	b  any // *pebble.Batch; see pebbleDB for why the type is hidden
 	db *DB
 }
 
-// NewBatch returns an empty batch. Reads from it also see its own changes.
+// NewBatch returns an empty batch. Reads from the batch see its uncommitted changes.
 func (d *DB) NewBatch() *Batch {
-	b := engine(d).NewIndexedBatch()
+	b := pebbleDB(d).NewIndexedBatch()
 	return &Batch{Reader: reader{src: b, fatal: d.fatal}, b: b, db: d}
 }
 
-// changes returns the batch of Pebble.
-func changes(b *Batch) *pebble.Batch { return b.b.(*pebble.Batch) }
+// pebbleBatch returns b's underlying Pebble batch.
+func pebbleBatch(b *Batch) *pebble.Batch { return b.b.(*pebble.Batch) }
 
-// Set writes a row.
-func (b *Batch) Set(key, value []byte) { b.checkError(changes(b).Set(key, value, nil)) }
+// Set inserts or overwrites a row.
+func (b *Batch) Set(key, value []byte) { b.checkError(pebbleBatch(b).Set(key, value, nil)) }
 
-// Delete deletes a row. A missing row is no error.
-func (b *Batch) Delete(key []byte) { b.checkError(changes(b).Delete(key, nil)) }
+// Delete deletes a row, if it exists.
+func (b *Batch) Delete(key []byte) { b.checkError(pebbleBatch(b).Delete(key, nil)) }
 
-// DeleteRange deletes the rows with lower <= key < upper. Use it only for the keys of an index.
-// Other rows refer to further rows, so the caller must read such rows before it deletes them.
+// DeleteRange deletes the rows with lower <= key < upper. Use it only for index
+// keys. Other rows refer to further rows, so the caller must read them before
+// deleting them.
 func (b *Batch) DeleteRange(lower, upper []byte) {
-	b.checkError(changes(b).DeleteRange(lower, upper, nil))
+	b.checkError(pebbleBatch(b).DeleteRange(lower, upper, nil))
 }
 
-// Commit makes all changes visible at once, and frees the batch. They are durable
-// after the next Sync. Batches become durable in the order of their commits.
+// Commit applies the changes atomically and releases the batch. The changes are
+// visible immediately, but aren't guaranteed to be durable until the next
+// [DB.Sync]. Batches become durable in commit order.
 func (b *Batch) Commit() {
 	defer handleWritePanic(b.db.fatal)
-	b.checkError(b.db.countCommit(func(tally []byte) error {
-		return errors.Join(changes(b).Merge(keyTally, tally, nil), changes(b).Commit(pebble.NoSync))
+	b.checkError(b.db.countCommit(func(delta []byte) error {
+		return errors.Join(pebbleBatch(b).Merge(counterKey, delta, nil), pebbleBatch(b).Commit(pebble.NoSync))
 	}))
 	b.Discard()
 }
 
-// Discard frees the batch without its changes.
-func (b *Batch) Discard() { _ = changes(b).Close() }
+// Discard releases the batch without applying its changes.
+func (b *Batch) Discard() { _ = pebbleBatch(b).Close() }
 
 func (b *Batch) checkError(err error) {
 	if err != nil {

@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// withWritePanic panics where Pebble would, and returns the fatal error, if any.
+// withWritePanic simulates a Pebble panic during a write, and returns the fatal
+// error that was reported, if any.
 func withWritePanic(v any) (reported error) {
 	defer handleWritePanic(func(err error) { reported = err })
 	if v != nil {

@@ -6,39 +6,40 @@ import (
 	"fmt"
 )
 
-// Size returns the disk space of the tables in bytes.
-func (d *DB) Size() int64 { return int64(engine(d).Metrics().DiskSpaceUsage()) }
+// Size returns the total disk space used by the database, in bytes.
+func (d *DB) Size() int64 { return int64(pebbleDB(d).Metrics().DiskSpaceUsage()) }
 
-// LiveSize returns the approximate size of the rows on disk in bytes. It does not
-// include the changes of the last minutes, which are not in a table file yet, or files
-// that are kept for reuse.
+// LiveSize returns the approximate on-disk size of the rows, in bytes. It
+// excludes recent changes that haven't been flushed to an SSTable, and files
+// kept for reuse.
 func (d *DB) LiveSize() (n int64) {
-	for _, l := range engine(d).Metrics().Levels {
+	for _, l := range pebbleDB(d).Metrics().Levels {
 		n += l.TablesSize
 	}
 	return n
 }
 
-// compactPiece is the size of the tables that one compaction of Compact rewrites.
-const compactPiece = 64 << 20
+// compactChunkSize is roughly how many bytes Compact rewrites at a time.
+const compactChunkSize = 64 << 20
 
-// Compact frees the disk space of deleted rows by rewriting the tables. Pebble does
-// this only when further rows are written, so after the last large deletion it may never
-// happen.
+// Compact reclaims the disk space used by deleted rows. Pebble only compacts in
+// response to new writes, so an idle database might otherwise never shrink
+// after a large deletion.
 //
-// Compact works in pieces, because Pebble runs only one compaction at a time. A long compaction
-// would keep Pebble from compacting the newest rows (level 0), and then all writes would stop.
-func (d *DB) Compact(ctx context.Context) error { return d.compactPieces(ctx, compactPiece) }
+// The work is split into chunks because Pebble runs one compaction at a time. A
+// long one would keep level 0 from being compacted, which eventually stalls all
+// writes.
+func (d *DB) Compact(ctx context.Context) error { return d.compactInChunks(ctx, compactChunkSize) }
 
-func (d *DB) compactPieces(ctx context.Context, pieceSize uint64) error {
-	// All keys begin with 'l' or 'r', so the range from "l" to "s" contains all rows.
+func (d *DB) compactInChunks(ctx context.Context, chunkSize uint64) error {
+	// Every key starts with 'l' or 'r', so "l" to "s" covers the whole database.
 	from := []byte("l")
-	ends, err := d.splitTables(pieceSize)
+	ends, err := d.chunkBoundaries(chunkSize)
 	for _, to := range append(ends, []byte("s")) {
 		if err == nil && bytes.Compare(from, to) < 0 {
-			err = engine(d).Compact(ctx, from, to, false)
+			err = pebbleDB(d).Compact(ctx, from, to, false)
 		}
-		from = append(bytes.Clone(to), 0) // the first key after to
+		from = append(bytes.Clone(to), 0) // the smallest key greater than to
 	}
 	if err != nil {
 		return fmt.Errorf("compact state tables: %w", err)
@@ -46,16 +47,17 @@ func (d *DB) compactPieces(ctx context.Context, pieceSize uint64) error {
 	return nil
 }
 
-// splitTables returns keys that divide the tables into pieces of about the given size.
-func (d *DB) splitTables(pieceSize uint64) (ends [][]byte, err error) {
-	levels, err := engine(d).SSTables()
+// chunkBoundaries returns keys that split the database into chunks of about
+// chunkSize bytes. Each key is the last one in its chunk.
+func (d *DB) chunkBoundaries(chunkSize uint64) (ends [][]byte, err error) {
+	levels, err := pebbleDB(d).SSTables()
 	if err != nil {
 		return nil, err
 	}
 	size := uint64(0)
-	for _, t := range levels[len(levels)-1] { // the last level has most of the rows
+	for _, t := range levels[len(levels)-1] { // the bottom level holds most of the data
 		size += t.Size
-		if size >= pieceSize {
+		if size >= chunkSize {
 			ends = append(ends, bytes.Clone(t.Largest.UserKey))
 			size = 0
 		}

@@ -9,30 +9,39 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Pebble takes a manifest whose end is cut off or damaged for an interrupted write. It drops the tables that the end
-// names, and applies its newest write-ahead log to the older ones. The state then lacks commits in the middle, although
-// it has the last one. This file notices such a hole: each commit merges a tally into one row, so that the row
-// knows how many commits are present, and how many there should be.
+// This file detects commits that Pebble has silently lost.
+//
+// If the end of the manifest is truncated or corrupt, Pebble assumes that a
+// write was interrupted. It drops the SSTables listed in that part and replays
+// its newest write-ahead log on top of the remaining, older SSTables. The
+// result looks up to date because it includes the last commit, but some earlier
+// commits are missing.
+//
+// To catch this, we number the commits and have each one merge into a counter
+// row. The row records both how many commits are present and the highest commit
+// number. If the two differ, there's a gap.
 
-var keyTally = []byte("lcommits")
+var counterKey = []byte("lcommits")
 
-// tally counts commits. It implements pebble.ValueMerger.
-type tally struct {
-	Present uint64 // the number of commits that were merged
-	Last    uint64 // the highest of their numbers, which begin with 1
+// commitCounter is the value of the counter row. It implements pebble.ValueMerger.
+type commitCounter struct {
+	Present uint64 // number of commits merged into the row
+	Last    uint64 // highest commit number, starting from 1
 }
 
-// tallyMerger has the name of Pebble's default, so that the tools of Pebble can open the tables. No other row is merged.
-var tallyMerger = &pebble.Merger{
+// counterMerger is the merge operator for the counter row, which is the only
+// row we merge. It uses the default merger's name so that Pebble's tools can
+// open the database.
+var counterMerger = &pebble.Merger{
 	Name: pebble.DefaultMerger.Name,
 	Merge: func(_, value []byte) (pebble.ValueMerger, error) {
-		t := new(tally)
+		t := new(commitCounter)
 		return t, t.MergeNewer(value)
 	},
 }
 
-func (t *tally) MergeNewer(value []byte) error {
-	if len(value) != len(encodeTally(*t)) {
+func (t *commitCounter) MergeNewer(value []byte) error {
+	if len(value) != len(encodeCounter(*t)) {
 		return fmt.Errorf("%w: commit counter has invalid length %d", ErrDamaged, len(value))
 	}
 	t.Present += binary.BigEndian.Uint64(value)
@@ -40,30 +49,32 @@ func (t *tally) MergeNewer(value []byte) error {
 	return nil
 }
 
-func (t *tally) MergeOlder(value []byte) error { return t.MergeNewer(value) }
+func (t *commitCounter) MergeOlder(value []byte) error { return t.MergeNewer(value) }
 
-func (t *tally) Finish(bool) ([]byte, io.Closer, error) { return encodeTally(*t), nil, nil }
+func (t *commitCounter) Finish(bool) ([]byte, io.Closer, error) { return encodeCounter(*t), nil, nil }
 
-func encodeTally(t tally) []byte {
+func encodeCounter(t commitCounter) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(make([]byte, 0, 16), t.Present), t.Last)
 }
 
-// countCommit calls commit with the tally that it must merge. Commits run one at a time, so that a crash
-// can only lose those with the highest numbers.
-func (d *DB) countCommit(commit func(tally []byte) error) error {
-	d.committing.Lock()
-	defer d.committing.Unlock()
-	err := commit(encodeTally(tally{Present: 1, Last: d.commits + 1}))
+// countCommit assigns the next commit number and calls commit, which must merge
+// delta into the counter row atomically with its other changes. Commits are
+// serialized, so a crash can only lose the highest-numbered ones.
+func (d *DB) countCommit(commit func(delta []byte) error) error {
+	d.commitMu.Lock()
+	defer d.commitMu.Unlock()
+	err := commit(encodeCounter(commitCounter{Present: 1, Last: d.commits + 1}))
 	if err == nil {
 		d.commits++
 	}
 	return err
 }
 
-// readTally continues the count of commits. It returns ErrDamaged if commits before the last one are missing.
-func (d *DB) readTally() error {
-	var t tally
-	value, closer, err := engine(d).Get(keyTally)
+// loadCommitCount initializes d.commits from the counter row. It returns an
+// error wrapping ErrDamaged if there's a gap in the commits.
+func (d *DB) loadCommitCount() error {
+	var t commitCounter
+	value, closer, err := pebbleDB(d).Get(counterKey)
 	if errors.Is(err, pebble.ErrNotFound) {
 		return nil
 	}

@@ -9,13 +9,17 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// format is fixed, so that only a change of mailraft upgrades the directory. Pebble's
-// default is the oldest format that it supports, which may rise with a new version.
+// format pins the on-disk format so that it's only upgraded when we choose.
+// Pebble defaults to the oldest format it supports, which can change in a new
+// release.
 const format = pebble.FormatValueSeparation
 
-// pebbleOptions tunes Pebble for the rows of mail, mainly so that it writes less for each message.
-// Pebble keeps rows in files on several levels. New rows begin in level 0, and compactions merge
-// them into the lower levels, which rewrites the files there.
+// pebbleOptions returns Pebble options tuned for mail, mainly to reduce write
+// amplification.
+//
+// Pebble is an LSM tree: it stores rows in sorted files (SSTables) arranged in
+// levels. New rows are flushed to level 0, and compactions merge them into
+// lower levels by rewriting the files there.
 func pebbleOptions(o Options) *pebble.Options {
 	log := logger{Logger: o.Logger.Named("state"), fatal: o.Fatal}
 	po := &pebble.Options{
@@ -23,64 +27,76 @@ func pebbleOptions(o Options) *pebble.Options {
 		FormatMajorVersion:          format,
 		MemTableSize:                8 << 20,
 		MemTableStopWritesThreshold: 4,
-		// Some index keys have a random order, such as hashes of Message-IDs. So a
-		// compaction of level 0 rewrites most of the next level. Half as many
-		// compactions write a quarter less per message.
+		// Some index keys, such as Message-ID hashes, arrive in random order,
+		// so each level 0 compaction rewrites most of the next level.
+		// Compacting half as often cuts the bytes written per message by a
+		// quarter.
 		L0CompactionThreshold: 8,
 		L0StopWritesThreshold: 24,
-		// The level after level 0 gets an eighth of its default size. It is rewritten by nearly
-		// every compaction of level 0, the lower levels rarely. With five million
-		// messages, compactions write a third of what they would write otherwise.
+		// Nearly every level 0 compaction rewrites the base level (the next one
+		// down), while lower levels are rarely touched. Shrinking it to an
+		// eighth of the default cuts compaction writes by two thirds with five
+		// million messages.
 		LBaseMaxBytes: 8 << 20,
 		CacheSize:     32 << 20,
 		MaxOpenFiles:  512,
-		Merger:        tallyMerger,
-		Cleaner:       logDeleter{},
+		Merger:        counterMerger,
+		Cleaner:       walDeleter{},
 		Logger:        log,
 		EventListener: &pebble.EventListener{
 			BackgroundError: log.backgroundError,
-			// By default, Pebble calls Fatalf for damage. We leave the report to the read or
-			// compaction that finds the damage.
+			// The default handler calls Fatalf. Let the read or compaction that
+			// hit the corruption report it instead.
 			DataCorruption: func(pebble.DataCorruptionInfo) {},
 		},
 	}
 
-	// Half of the default file size. New keys are at the end of each index, and a
-	// compaction rewrites whole files. Smaller files write a quarter less.
+	// New keys go at the end of each index, but compactions rewrite whole
+	// files. Halving the default file size reduces writes by a quarter.
 	po.TargetFileSizes[0] = 1 << 20 // doubles with each level
 	for i := range po.Levels {
-		// Most lookups of a content id find nothing. The filter avoids reading a block
-		// of each level for them.
+		// Most content ID lookups are misses. Bloom filters save them from
+		// reading a block at every level.
 		po.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
-		// Rows of mail are similar. Blocks of 16 KiB instead of 4 need a fifth less
-		// space, and reading many rows takes a third less processor time.
+		// Mail rows are similar to each other and compress well. Compared with
+		// the default of 4 KiB, this saves a fifth of the disk space and a
+		// third of the CPU time for bulk reads.
 		po.Levels[i].BlockSize = 16 << 10
 	}
 
 	po.Experimental.CompactionScheduler = NewScheduler()
-	po.EnsureDefaults() // because Replace uses the same options
+	po.EnsureDefaults() // Replace derives its SSTable options from po
 	return po
 }
 
-// NewScheduler returns the scheduler of compactions for one Pebble database. It is Pebble's default without the timer,
-// which would wake an idle member ten times a second. The timer only notices that more compactions may run at once.
-// Our databases always allow one, and the end of each compaction starts the next.
+// NewScheduler returns a compaction scheduler for a single Pebble database.
+// It's Pebble's default scheduler without the timer, which would wake an idle
+// member ten times a second.
+//
+// The timer only exists to detect increases in the allowed compaction
+// concurrency. Ours is always one, and each finished compaction starts the
+// next.
 func NewScheduler() pebble.CompactionScheduler {
 	return pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
 }
 
-// logDeleter makes Pebble delete its old write-ahead logs. By default, Pebble keeps them for reuse, with
-// the addresses and subjects of messages that have long expired. No option turns this off, but Pebble reuses no
-// log if the cleaner has a private method of ArchiveCleaner. logDeleter inherits only that method, because the
-// methods of DeleteCleaner are embedded less deeply.
-type logDeleter struct {
+// walDeleter makes Pebble delete old write-ahead logs instead of recycling
+// them. Recycled logs would retain the addresses and subjects of messages that
+// expired long ago.
+//
+// There's no option for this, but Pebble disables recycling if the cleaner has
+// a certain unexported method of ArchiveCleaner. We inherit that method by
+// embedding. All other methods come from DeleteCleaner, which takes precedence
+// because it's embedded less deeply.
+type walDeleter struct {
 	pebble.DeleteCleaner
 	archiver
 }
 
+// archiver adds a level of embedding for walDeleter.
 type archiver struct{ pebble.ArchiveCleaner }
 
-// logger passes Pebble's log to hclog.
+// logger adapts hclog to pebble.Logger.
 type logger struct {
 	hclog.Logger
 	fatal func(error)
@@ -90,10 +106,11 @@ func (l logger) Infof(format string, a ...any)  { l.Trace(fmt.Sprintf(format, a.
 func (l logger) Errorf(format string, a ...any) { l.Error(fmt.Sprintf(format, a...)) }
 func (l logger) Fatalf(format string, a ...any) { l.fatal(fmt.Errorf("state tables: "+format, a...)) }
 
-// backgroundError is called when a flush or a compaction has failed. Pebble retries for ever.
-// That helps if the disk was full, but not if a table is damaged, so damage stops the process.
+// backgroundError handles a failed flush or compaction. Pebble retries forever,
+// which is right for a full disk but can't fix a corrupt SSTable, so we treat
+// corruption as fatal.
 func (l logger) backgroundError(err error) {
-	if err = markDamage(err); errors.Is(err, ErrDamaged) {
+	if err = wrapCorruption(err); errors.Is(err, ErrDamaged) {
 		l.fatal(fmt.Errorf("compact state tables: %w", err))
 		return
 	}

@@ -10,27 +10,28 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// No read in this file returns an error, because no caller could continue without its tables. A failed
-// read stops the process through Options.Fatal instead.
+// Reads don't return errors, because no caller could recover from an unreadable
+// table. A failed read stops the process via Options.Fatal instead.
 
-// Getter looks up rows.
+// A Getter looks up rows by key.
 type Getter interface {
-	// Get returns a copy of the value, and whether the key exists.
+	// Get returns a copy of key's value and reports whether the key exists.
 	Get(key []byte) ([]byte, bool)
-	// GetAll yields the values of the keys that exist, with their positions in keys.
-	// The keys must be sorted. A value is valid until the next step. For many keys this
-	// is faster than Get.
+	// GetAll looks up keys, which must be sorted, and yields the index and
+	// value of each one that exists. The value is only valid until the next
+	// iteration. For many keys, GetAll is faster than calling Get repeatedly.
 	GetAll(keys [][]byte) iter.Seq2[int, []byte]
 }
 
-// Reader reads the tables as they were at one moment. It is a View, or a Batch, which
-// also shows its own changes.
+// A Reader provides a consistent view of the rows. It's implemented by [View]
+// and by [Batch], which also sees its own uncommitted changes.
 type Reader interface {
 	Getter
-	// Scan yields the rows with lower <= key < upper in ascending order. Key and value
-	// are valid until the next step. A batch must not be changed during its scan.
+	// Scan yields the rows with lower <= key < upper in ascending key order.
+	// The key and value are only valid until the next iteration. A batch must
+	// not be modified while it's being scanned.
 	Scan(lower, upper []byte) iter.Seq2[[]byte, []byte]
-	// ScanBack is like Scan, in descending order.
+	// ScanBack is like Scan, but in descending key order.
 	ScanBack(lower, upper []byte) iter.Seq2[[]byte, []byte]
 }
 
@@ -46,7 +47,7 @@ func (r reader) Get(key []byte) ([]byte, bool) {
 		return nil, false
 	}
 	if err != nil {
-		r.fatal(fmt.Errorf("read state tables: %w", markDamage(err)))
+		r.fatal(fmt.Errorf("read state tables: %w", wrapCorruption(err)))
 		return nil, false
 	}
 	defer c.Close()
@@ -58,7 +59,7 @@ func (r reader) GetAll(keys [][]byte) iter.Seq2[int, []byte] {
 		r.withIterator(nil, nil, func(it *pebble.Iterator) error {
 			for i, k := range keys {
 				if !it.SeekGE(k) {
-					return nil // at the end; withIterator reports an error, if any
+					return nil // no more rows, or an error that withIterator will report
 				}
 				if !bytes.Equal(it.Key(), k) {
 					continue
@@ -93,36 +94,37 @@ func (r reader) scan(lower, upper []byte, first, next func(*pebble.Iterator) boo
 	}
 }
 
-// withIterator calls f with an iterator over lower <= key < upper. Errors are fatal.
+// withIterator calls f with an iterator over the rows with lower <= key <
+// upper. Any error is fatal.
 func (r reader) withIterator(lower, upper []byte, f func(*pebble.Iterator) error) {
 	it, err := r.src.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err == nil {
 		err = useAndClose(it, f)
 	}
 	if err != nil {
-		r.fatal(fmt.Errorf("scan state tables: %w", markDamage(err)))
+		r.fatal(fmt.Errorf("scan state tables: %w", wrapCorruption(err)))
 	}
 }
 
-// useAndClose closes the iterator even if f panics.
+// useAndClose calls f and then closes the iterator, even if f panics.
 func useAndClose(it *pebble.Iterator, f func(*pebble.Iterator) error) (err error) {
 	defer func() { err = errors.Join(err, it.Error(), it.Close()) }()
 	return f(it)
 }
 
-// View shows the tables as they were when it was opened, so that several reads are consistent while
-// further log entries are applied. Until the view is closed, the disk space of rows that were deleted
-// since then is not freed.
+// A View is a point-in-time snapshot of the database. Reads from it remain
+// consistent while new log entries are applied. Close it promptly, since rows
+// deleted after it was opened keep using disk space until then.
 type View struct {
 	Reader
 	snap io.Closer
 }
 
-// View opens a view of all committed changes.
+// View returns a snapshot of everything committed so far. The caller must close it.
 func (d *DB) View() *View {
-	s := engine(d).NewSnapshot()
+	s := pebbleDB(d).NewSnapshot()
 	return &View{Reader: reader{src: s, fatal: d.fatal}, snap: s}
 }
 
-// Close frees the view.
+// Close releases the snapshot.
 func (v *View) Close() { _ = v.snap.Close() }

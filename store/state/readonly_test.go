@@ -8,7 +8,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-func TestReadOnlyFileSystemRefusesAllChanges(t *testing.T) {
+func TestReadOnlyFileSystemRejectsAllChanges(t *testing.T) {
 	const category = vfs.WriteCategoryUnspecified
 	errorOf := func(_ vfs.File, err error) error { return err }
 	for name, change := range map[string]func(vfs.FS) error{

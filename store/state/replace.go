@@ -12,21 +12,24 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// This file installs a Raft snapshot: it replaces the replicated rows of this member by those of the
-// leader. The new rows are written to new Pebble table files, which Pebble then adopts in one step.
+// This file installs Raft snapshots, replacing the member's replicated rows
+// with the leader's. We write the new rows to temporary SSTables, then have
+// Pebble ingest them all atomically.
 
-// installFile is the name of a table that Replace has written but not installed yet.
-const installFile = "install-%06d.tmp"
+// installFileFormat is the filename pattern for SSTables that haven't been
+// ingested yet.
+const installFileFormat = "install-%06d.tmp"
 
-// installSize is the size in bytes after which Replace begins another table.
-const installSize = 64 << 20
+// installFileSize is how many bytes of rows Replace writes before starting a
+// new SSTable.
+const installFileSize = 64 << 20
 
-// Replace replaces all rows with lower <= key < upper by the given ones, which must be
-// sorted by key. The change is atomic and durable: after a crash there are either the
-// old rows or all new ones.
+// Replace replaces all rows with lower <= key < upper with rows, which must be
+// sorted by key. The change is atomic, and is durable once Replace returns. A
+// crash leaves either all the old rows or all the new ones.
 //
-// readError is called after the last row. If it returns an error, because the source
-// could not be read to its end, nothing is changed.
+// readError is called after the last row to check that the source was read in
+// full. If it returns an error, the database is left unchanged.
 func (d *DB) Replace(lower, upper []byte, rows iter.Seq2[[]byte, []byte], readError func() error) error {
 	w := installWriter{d: d, from: bytes.Clone(lower), upper: upper}
 	if err := w.writeRows(rows); err != nil {
@@ -41,24 +44,25 @@ func (d *DB) Replace(lower, upper []byte, rows iter.Seq2[[]byte, []byte], readEr
 	return nil
 }
 
-// installWriter writes rows to new tables. Together, the tables cover the whole range
-// that is replaced.
+// installWriter writes rows to a series of SSTables, which together cover the
+// whole key range being replaced.
 type installWriter struct {
 	d     *DB
-	table *sstable.Writer // nil between two tables
-	size  int             // of the current table
+	table *sstable.Writer // SSTable being written, or nil between files
+	size  int             // bytes of keys and values in table
 	paths []string
-	from  []byte // start of the range that the current table covers
+	from  []byte // start of the key range that table covers
 	upper []byte
 }
 
-// writeRows writes the rows to tables. The last table covers the rest of the range, even if there are no rows.
+// writeRows writes rows to one or more SSTables. Even with no rows it writes
+// one, since the old rows still have to be deleted.
 func (w *installWriter) writeRows(rows iter.Seq2[[]byte, []byte]) error {
 	if err := w.createTable(); err != nil {
 		return err
 	}
 	for k, v := range rows {
-		if w.size > installSize {
+		if w.size > installFileSize {
 			if err := w.closeTable(bytes.Clone(k)); err != nil {
 				return err
 			}
@@ -74,21 +78,22 @@ func (w *installWriter) writeRows(rows iter.Seq2[[]byte, []byte]) error {
 	return w.closeTable(w.upper)
 }
 
-// ingest installs the tables, together with one that has the tally of this commit.
-func (w *installWriter) ingest(tally []byte) error {
+// ingest atomically adds the SSTables to the database, along with an extra one
+// that merges delta into the commit counter.
+func (w *installWriter) ingest(delta []byte) error {
 	if err := w.createTable(); err != nil {
 		return err
 	}
-	err := errors.Join(w.table.Merge(keyTally, tally), w.table.Close())
+	err := errors.Join(w.table.Merge(counterKey, delta), w.table.Close())
 	w.table = nil
 	if err != nil {
 		return err
 	}
-	return engine(w.d).Ingest(context.Background(), w.paths)
+	return pebbleDB(w.d).Ingest(context.Background(), w.paths)
 }
 
 func (w *installWriter) createTable() error {
-	path := w.d.fs.PathJoin(w.d.dir, fmt.Sprintf(installFile, len(w.paths)))
+	path := w.d.fs.PathJoin(w.d.dir, fmt.Sprintf(installFileFormat, len(w.paths)))
 	f, err := w.d.fs.Create(path, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
@@ -99,9 +104,10 @@ func (w *installWriter) createTable() error {
 	return nil
 }
 
-// closeTable syncs and closes the current table. The table gets a range deletion, which hides the old
-// rows from w.from to the given key, but not the rows of the table itself. Pebble could also cut the
-// old rows out ("excise"), but that would remove them from open views too.
+// closeTable syncs and closes the current SSTable, after adding a range
+// deletion for w.from <= key < to. This hides the old rows without affecting
+// those in the SSTable itself. We don't use Pebble's excise operation, because
+// that would also remove the old rows from open views.
 func (w *installWriter) closeTable(to []byte) error {
 	err := errors.Join(w.table.DeleteRange(w.from, to), w.table.Close())
 	w.from = to
@@ -109,7 +115,7 @@ func (w *installWriter) closeTable(to []byte) error {
 	return err
 }
 
-// discard removes all files.
+// discard removes the files written so far.
 func (w *installWriter) discard() error {
 	if w.table != nil {
 		_ = w.table.Close()
@@ -121,15 +127,15 @@ func (w *installWriter) discard() error {
 	return err
 }
 
-// removeUninstalled removes files that a crash during Replace has left.
-func removeUninstalled(fs vfs.FS, dir string) error {
+// removeInstallFiles removes any temporary SSTables left by a crash during Replace.
+func removeInstallFiles(fs vfs.FS, dir string) error {
 	names, err := fs.List(dir)
 	if err != nil {
 		return err
 	}
 	for _, name := range names {
 		var n int
-		if _, mismatch := fmt.Sscanf(name, installFile, &n); mismatch == nil {
+		if _, scanErr := fmt.Sscanf(name, installFileFormat, &n); scanErr == nil {
 			err = errors.Join(err, fs.Remove(fs.PathJoin(dir, name)))
 		}
 	}

@@ -56,8 +56,8 @@ func TestReplaceIsDurable(t *testing.T) {
 	}
 }
 
-// If a view became empty during Replace, the search for unused content would find that
-// all content is unused.
+// If a view became empty during Replace, a sweep would conclude that all
+// content is unused.
 func TestReplaceDoesNotChangeOpenViews(t *testing.T) {
 	for _, flushed := range []bool{false, true} {
 		t.Run(fmt.Sprint("flushed ", flushed), func(t *testing.T) {
@@ -70,7 +70,7 @@ func TestReplaceDoesNotChangeOpenViews(t *testing.T) {
 				setRows(d, k, "old")
 			}
 			if flushed {
-				if err := engine(d).Flush(); err != nil {
+				if err := pebbleDB(d).Flush(); err != nil {
 					t.Fatal(err)
 				}
 			}

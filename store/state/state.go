@@ -1,18 +1,22 @@
-// Package state stores the state tables of one member in Pebble, a key-value store. The state
-// tables are the rows that result from applying the Raft log, such as messages and queues.
+// Package state stores a member's state tables: the messages, queues and other
+// rows that result from applying the Raft log. It's a thin layer over the
+// Pebble key-value store.
 //
-// A commit is not synced, so a crash may undo the latest commits. Their changes are then
-// applied again from the Raft log. For this, the caller stores the index of the applied
-// entry in the same batch as its changes. Sync makes all commits durable. The caller must
-// call it before it deletes log entries or message content, because the tables after a
-// crash may still need them.
+// Start with [Open], which returns a [DB]. Use a [View] to read rows, a [Batch]
+// to change them, and [DB.Replace] to install a Raft snapshot.
 //
-// Keys begin with 'r' for replicated rows, which snapshots contain and Replace
-// replaces, or with 'l' for rows of this member only. The package knows nothing else
-// about the rows.
+// Keys start with 'r' for replicated rows, which are included in snapshots, or
+// 'l' for rows that are local to this member. Apart from that, keys and values
+// are opaque to this package.
 //
-// A table that cannot be read or written stops the process through Options.Fatal.
-// Therefore reads return no errors.
+// Commits aren't synced, so a crash can lose the most recent ones. The caller
+// recovers them by replaying the Raft log, and must therefore store each
+// entry's index in the same batch as its changes. It must also call [DB.Sync]
+// before deleting log entries or message content, because the state recovered
+// after a crash may otherwise still need them.
+//
+// Reads, commits and syncs don't return errors. If one fails, [Options.Fatal]
+// is called to stop the process.
 package state
 
 import (
@@ -32,112 +36,123 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// ErrDamaged reports that the tables on disk are not as they were written.
+// ErrDamaged means that the database's files are corrupt or missing.
 var ErrDamaged = errors.New("the state tables are corrupt")
 
 // Options configures a DB.
 type Options struct {
 	FS     vfs.FS // vfs.Default in production
 	Dir    string
-	Fatal  func(error) // called when a read, write or sync fails; must not return in production
+	Fatal  func(error) // called if a read, write or sync fails; must not return in production
 	Logger hclog.Logger
 }
 
-// DB has the open tables. All methods may be called concurrently.
+// A DB is an open database of state tables. It is safe for concurrent use.
 type DB struct {
-	db           any // a *pebble.DB, see engine
+	db           any // *pebble.DB; see pebbleDB for why the type is hidden
 	fs           vfs.FS
 	dir          string
-	tableOptions sstable.WriterOptions // for Replace
+	tableOptions sstable.WriterOptions // for the SSTables that Replace writes
 	fatal        func(error)
 
-	committing sync.Mutex
-	commits    uint64 // guarded by committing; the number of the last commit
+	commitMu sync.Mutex
+	commits  uint64 // number of the most recent commit; guarded by commitMu
 }
 
-// Open opens the tables in o.Dir, and creates them if there are none.
+// Open opens the database in o.Dir, creating it if necessary. The rows it
+// recovers are durable by the time it returns. If the database is found to be
+// corrupt, the error wraps [ErrDamaged].
 func Open(o Options) (*DB, error) {
 	po := pebbleOptions(o)
-	// If the manifest is lost, Pebble would begin anew and delete the tables.
-	names, _ := o.FS.List(o.Dir) // Pebble reports why the directory cannot be read
+	// If the manifest has been lost, don't let Pebble create an empty database
+	// and delete the existing SSTables.
+	names, _ := o.FS.List(o.Dir) // Pebble will report an unreadable directory
 	po.ErrorIfNotExists = slices.ContainsFunc(names, func(name string) bool { return strings.HasSuffix(name, ".sst") })
-	d, err := openEngine(o, po)
+	d, err := openPebble(o, po)
 	if err != nil {
 		return nil, err
 	}
-	if err := d.readTally(); err != nil {
-		return nil, errors.Join(describeOpenError(o.Dir, err), d.Close())
+	if err := d.loadCommitCount(); err != nil {
+		return nil, errors.Join(wrapOpenError(o.Dir, err), d.Close())
 	}
-	// The caller relies on the commits that it finds here. After a crash of the process
-	// they may be only in the page cache, so sync them.
-	if err := engine(d).LogData(nil, pebble.Sync); err != nil {
+	// After a process crash, the recovered commits may only be in the page
+	// cache. Sync them before the caller starts relying on them.
+	if err := pebbleDB(d).LogData(nil, pebble.Sync); err != nil {
 		return nil, errors.Join(fmt.Errorf("sync state tables in %s: %w", o.Dir, err), d.Close())
 	}
-	if err := removeUninstalled(o.FS, o.Dir); err != nil {
+	if err := removeInstallFiles(o.FS, o.Dir); err != nil {
 		return nil, errors.Join(fmt.Errorf("remove unfinished files from %s: %w", o.Dir, err), d.Close())
 	}
 	return d, nil
 }
 
-// openEngine opens the Pebble database. The caller must check that no commits are missing.
-func openEngine(o Options, po *pebble.Options) (*DB, error) {
+// openPebble opens the Pebble database. The caller must then call
+// loadCommitCount to check for missing commits.
+func openPebble(o Options, po *pebble.Options) (*DB, error) {
 	db, err := pebble.Open(o.Dir, po)
 	if err != nil {
-		return nil, describeOpenError(o.Dir, err)
+		return nil, wrapOpenError(o.Dir, err)
 	}
 	return &DB{db: db, fs: o.FS, dir: o.Dir, tableOptions: po.MakeWriterOptions(0, format.MaxTableFormat()), fatal: o.Fatal}, nil
 }
 
-// engine returns the database of d. No field or method of an exported type may lead to pebble.DB or pebble.Batch. Otherwise
-// the compiler instantiates Pebble's generic code anew in each package that uses the state, which takes two seconds each time.
-func engine(d *DB) *pebble.DB { return d.db.(*pebble.DB) }
+// pebbleDB returns d's underlying Pebble database.
+//
+// To keep builds fast, pebble.DB and pebble.Batch must not be reachable from
+// any field or method of an exported type. Otherwise the compiler
+// reinstantiates Pebble's generic code in every package that uses this one, at
+// a cost of two seconds each.
+func pebbleDB(d *DB) *pebble.DB { return d.db.(*pebble.DB) }
 
-// describeOpenError returns the error of opening the tables. Pebble marks only some of the faults in its files as
-// corruption, so each error counts as damage unless it comes from the operating system, such as a full disk.
-func describeOpenError(dir string, err error) error {
+// wrapOpenError adds context to an error from opening the database. Pebble
+// doesn't flag every kind of corruption, so we wrap the error in ErrDamaged
+// unless it's an ordinary OS error, such as a full disk.
+func wrapOpenError(dir string, err error) error {
 	var errno syscall.Errno
-	if (IsDamage(err) || !errors.As(err, &errno)) && !errors.Is(err, ErrDamaged) {
+	if (IsCorruption(err) || !errors.As(err, &errno)) && !errors.Is(err, ErrDamaged) {
 		err = fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
 	return fmt.Errorf("open state tables in %s: %w", dir, err)
 }
 
-// markDamage wraps err with ErrDamaged if it is due to damage.
-func markDamage(err error) error {
-	if IsDamage(err) {
+// wrapCorruption wraps err in ErrDamaged if it indicates corruption.
+func wrapCorruption(err error) error {
+	if IsCorruption(err) {
 		return fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
 	return err
 }
 
-// IsDamage reports whether an error of Pebble is due to a wrong checksum, to a block that cannot be read, or to a
-// file that is missing or too short.
-func IsDamage(err error) bool {
+// IsCorruption reports whether a Pebble error indicates corruption: a checksum
+// mismatch, an unreadable disk block, or a missing or truncated file.
+func IsCorruption(err error) bool {
 	if err == nil {
 		return false
 	}
-	wrongSize := strings.Contains(err.Error(), "object size mismatch") // Pebble has no error value for it
+	wrongSize := strings.Contains(err.Error(), "object size mismatch") // Pebble has no sentinel error for this
 	isTruncated := errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF)
 	isMissing := errors.Is(err, fs.ErrNotExist)
-	var access *fs.PathError
-	isBadBlock := errors.As(err, &access) && access.Op == "read" && errors.Is(err, syscall.EIO)
+	var pathErr *fs.PathError
+	isBadBlock := errors.As(err, &pathErr) && pathErr.Op == "read" && errors.Is(err, syscall.EIO)
 	return wrongSize || pebble.IsCorruptionError(err) || isMissing || isTruncated || isBadBlock
 }
 
-// Close closes the tables. All views and batches must be closed before.
-func (d *DB) Close() error { return engine(d).Close() }
+// Close closes the database. All views and batches must be released first.
+func (d *DB) Close() error { return pebbleDB(d).Close() }
 
-// Sync returns when everything that was committed before the call is on disk.
+// Sync blocks until everything committed before the call is on disk. A failure
+// is reported to [Options.Fatal].
 func (d *DB) Sync() {
 	defer handleWritePanic(d.fatal)
-	if err := engine(d).LogData(nil, pebble.Sync); err != nil {
+	if err := pebbleDB(d).LogData(nil, pebble.Sync); err != nil {
 		d.fatal(fmt.Errorf("sync state tables: %w", err))
 	}
 }
 
-// handleWritePanic turns a failed write into a call of fatal. It must be deferred. Pebble panics with
-// an error when it cannot write its log, for example because the disk is full. Since Pebble's locks
-// are still held, the process cannot continue. Other panics are not changed.
+// handleWritePanic must be deferred around writes. Pebble panics with an error
+// if it can't write its write-ahead log, for example on a full disk. It still
+// holds its locks at that point, so the process can't continue. We pass the
+// error to fatal instead. Any other panic is propagated.
 func handleWritePanic(fatal func(error)) {
 	switch v := recover().(type) {
 	case nil:

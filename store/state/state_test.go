@@ -31,7 +31,7 @@ func readRows(r Reader, lower, upper string) map[string]string {
 	return m
 }
 
-// checkRows compares all replicated rows.
+// checkRows fails the test unless the replicated rows match want.
 func checkRows(t *testing.T, d *DB, want map[string]string) {
 	t.Helper()
 	v := d.View()
@@ -41,7 +41,7 @@ func checkRows(t *testing.T, d *DB, want map[string]string) {
 	}
 }
 
-// setRows commits the given keys, each followed by its value.
+// setRows commits rows given as alternating keys and values.
 func setRows(d *DB, keysAndValues ...string) {
 	b := d.NewBatch()
 	for i := 0; i < len(keysAndValues); i += 2 {
@@ -107,8 +107,8 @@ func TestViewDoesNotShowLaterCommits(t *testing.T) {
 	}
 }
 
-// After a crash, the tables must have all changes up to some commit, which is at least
-// the last synced one.
+// After a crash, the tables must contain every commit up to some point,
+// including at least the last synced one.
 func TestCrashLosesOnlyTheLastCommits(t *testing.T) {
 	for _, unsynced := range []int{0, 50, 100} { // percent of the unsynced data that survive
 		fs := vfs.NewCrashableMem()
@@ -148,7 +148,7 @@ func TestCompactReleasesTheSpaceOfDeletedRows(t *testing.T) {
 	const pieceSize = 1 << 17
 	compact := func() (liveSize int64) {
 		t.Helper()
-		if err := d.compactPieces(t.Context(), pieceSize); err != nil {
+		if err := d.compactInChunks(t.Context(), pieceSize); err != nil {
 			t.Fatal(err)
 		}
 		return d.LiveSize()
@@ -163,7 +163,7 @@ func TestCompactReleasesTheSpaceOfDeletedRows(t *testing.T) {
 	if n := compact(); n < 10_000 {
 		t.Errorf("2000 rows have %d bytes", n)
 	}
-	ends, err := d.splitTables(pieceSize)
+	ends, err := d.chunkBoundaries(pieceSize)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -15,8 +15,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 )
 
-// The test writes newer and newer versions of a few records, and makes a copy of the disk before each operation that
-// changes it. Each copy is a possible state after a power cut.
+// The test repeatedly updates a few records, and clones the disk before every
+// operation that modifies it. Each clone is a state that a power failure could
+// leave behind.
 func TestFlushedRecordsSurviveACrashAtAnyTime(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")
@@ -86,7 +87,7 @@ func TestFlushedRecordsSurviveACrashAtAnyTime(t *testing.T) {
 	}
 }
 
-func TestFlushedRecordsSurviveACrashAfterRenew(t *testing.T) {
+func TestFlushedRecordsSurviveACrashAfterReset(t *testing.T) {
 	disk := vfs.NewCrashableMem()
 	s := mustOpen(t, disk)
 	defer s.Close()
@@ -98,7 +99,7 @@ func TestFlushedRecordsSurviveACrashAfterRenew(t *testing.T) {
 		}
 	}
 	save("old")
-	if err := s.Renew(); err != nil {
+	if err := s.Reset(); err != nil {
 		t.Fatal(err)
 	}
 	save("new")

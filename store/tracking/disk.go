@@ -14,61 +14,68 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// This file keeps problems of the disk away from the member. Mail does not depend on the tracking records, so
-// a full disk, a slow disk or a damaged file may cost records, but must not block or stop the process.
+// This file isolates the member from problems with the tracking store's disk.
+// Mail doesn't depend on tracking, so a full or slow disk or a corrupt file may
+// lose records, but must never block or crash the process.
 
 const (
-	tableBytes  = 16 << 20         // of records in memory, before they are written to disk
-	memoryMax   = 3 * tableBytes   // if more bytes than this wait for the disk, Write rejects further records
-	indexBytes  = 64 << 10         // at the end of a table file, with its index
-	retryPause  = time.Minute      // before Pebble may write again after a failure
-	flushTime   = 10 * time.Second // longest wait for the disk
-	neverStalls = 1 << 20          // a limit that is never reached, so that Pebble never blocks a write; see errMemory
+	memTableSize     = 16 << 20         // bytes buffered in memory before a flush
+	maxBacklog       = 3 * memTableSize // Write fails when more bytes than this are waiting to be flushed
+	prefetchSize     = 64 << 10         // bytes to prefetch from the end of an SSTable
+	retryDelay       = time.Minute      // wait after a failed flush or compaction
+	flushTimeout     = 10 * time.Second // limit on waiting for a flush or compaction
+	noStallThreshold = 1 << 20          // a write stall threshold too high to reach; see errDiskBacklog
 )
 
-// errMemory is returned when the disk does not keep up. By default, Pebble would block the write until the disk
-// has caught up, which a full disk never does. So its limits are turned off, and checkMemory replaces them.
-var errMemory = errors.New("cannot store tracking records: disk is full or too slow")
+// errDiskBacklog means that the disk isn't keeping up with writes. Pebble would
+// normally stall writes until it catches up, which on a full disk is never. We
+// disable those stalls and fail fast in checkBacklog instead.
+var errDiskBacklog = errors.New("cannot store tracking records: disk is full or too slow")
 
-// tableFS changes how Pebble creates and opens table files.
+// tableFS wraps a vfs.FS to add a retry delay and prefetching for SSTables,
+// Pebble's sorted data files.
 type tableFS struct {
 	vfs.FS
-	failed  atomic.Bool   // a flush or compaction has failed
-	closing chan struct{} // closed when the database is closed, which ends a pause
+	failed  atomic.Bool   // set when a flush or compaction fails
+	closing chan struct{} // closed on shutdown to interrupt the retry delay
 }
 
-// Create implements vfs.FS. It waits before it creates a table file if writing one has failed. Otherwise, Pebble
-// would try again at once and without end, and use the last free space of the disk each time.
+// Create implements vfs.FS. After a failed flush or compaction, it waits for
+// retryDelay before creating the next SSTable. Otherwise Pebble would retry in
+// a tight loop, using up the last of the disk's free space each time.
 func (f *tableFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	if strings.HasSuffix(name, ".sst") && f.failed.Swap(false) {
 		select {
-		case <-time.After(retryPause):
+		case <-time.After(retryDelay):
 		case <-f.closing:
 		}
 	}
 	return f.FS.Create(name, category)
 }
 
-// Open implements vfs.FS. Pebble reads the parts at the end of a table file one after the other, before it can find a
-// key: footer, metaindex, properties and index. Open reads them all at once, so that a search waits only once for them.
+// Open implements vfs.FS. Before Pebble can look up a key in an SSTable, it
+// reads the footer, metaindex, properties and index one after another. They're
+// all at the end of the file, so we prefetch them and only wait for the disk
+// once.
 func (f *tableFS) Open(name string, options ...vfs.OpenOption) (vfs.File, error) {
 	file, err := f.FS.Open(name, options...)
 	if err != nil || !strings.HasSuffix(name, ".sst") {
 		return file, err
 	}
-	if info, err := file.Stat(); err == nil { // otherwise, Pebble gets the error
-		begin := max(0, info.Size()-indexBytes)
-		_ = file.Prefetch(begin, info.Size()-begin)
+	if info, err := file.Stat(); err == nil { // on error, let Pebble run into it and report it
+		start := max(0, info.Size()-prefetchSize)
+		_ = file.Prefetch(start, info.Size()-start)
 	}
 	return file, nil
 }
 
-// Flush writes all records to disk. If this takes too long, it returns an error, and the records are
+// Flush writes all buffered records to disk. It returns an error if the disk is
+// backlogged or takes more than 10 seconds, in which case the records are
 // written later.
-func (s *Store) Flush() error { return s.use(flush) }
+func (s *Store) Flush() error { return s.withDB(flush) }
 
 func flush(db *pebble.DB) error {
-	if err := checkMemory(db); err != nil {
+	if err := checkBacklog(db); err != nil {
 		return err
 	}
 	flushed, err := db.AsyncFlush()
@@ -78,20 +85,20 @@ func flush(db *pebble.DB) error {
 	select {
 	case <-flushed:
 		return nil
-	case <-time.After(flushTime):
-		return errMemory
+	case <-time.After(flushTimeout):
+		return errDiskBacklog
 	}
 }
 
-// checkMemory returns an error if too many records wait to be written to disk.
-func checkMemory(db *pebble.DB) error {
-	if db.Metrics().MemTable.Size > memoryMax {
-		return errMemory
+// checkBacklog returns errDiskBacklog if too much data is waiting to be flushed.
+func checkBacklog(db *pebble.DB) error {
+	if db.Metrics().MemTable.Size > maxBacklog {
+		return errDiskBacklog
 	}
 	return nil
 }
 
-// Close writes all records to disk, and closes the store.
+// Close flushes and closes the store.
 func (s *Store) Close() error {
 	err := s.Flush()
 	s.mu.Lock()
@@ -99,7 +106,7 @@ func (s *Store) Close() error {
 	return errors.Join(err, s.close())
 }
 
-// close closes the database if it is open. The caller must hold mu.
+// close closes the database if it's open. s.mu must be held.
 func (s *Store) close() error {
 	if s.db == nil {
 		return nil
@@ -110,27 +117,28 @@ func (s *Store) close() error {
 	return db.Close()
 }
 
-// Damaged reports whether records could not be read, because a file is missing or does not have what was
-// written. Renew is the remedy.
-func (s *Store) Damaged() bool { return s.damaged.Load() }
+// Corrupted reports whether the store has encountered a corrupt or missing
+// file. Call [Store.Reset] to recover.
+func (s *Store) Corrupted() bool { return s.corrupted.Load() }
 
-// noteDamage reports whether an error is due to damage, and remembers it for Damaged.
-func (s *Store) noteDamage(err error) bool {
-	if !state.IsDamage(err) {
+// recordCorruption reports whether err indicates corruption, and if so marks
+// the store as corrupted.
+func (s *Store) recordCorruption(err error) bool {
+	if !state.IsCorruption(err) {
 		return false
 	}
-	s.damaged.Store(true)
+	s.corrupted.Store(true)
 	return true
 }
 
-// Renew deletes all records, including damaged files, and starts with an empty store. If it fails, the store
-// cannot be used until Renew is called again.
-func (s *Store) Renew() error {
+// Reset deletes the store's files, including any corrupt ones, and reopens it
+// empty. If it fails, the store is unusable until a later Reset succeeds.
+func (s *Store) Reset() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	_ = s.close() // it may fail because of the damage
+	_ = s.close() // expected to fail if files are corrupt
 	names, err := s.fs.List(s.dir)
-	for _, name := range names { // the directory stays, because it has the right permissions
+	for _, name := range names { // keep the directory itself to preserve its permissions
 		err = errors.Join(err, s.fs.RemoveAll(s.fs.PathJoin(s.dir, name)))
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -139,6 +147,6 @@ func (s *Store) Renew() error {
 	if err := s.open(); err != nil {
 		return err
 	}
-	s.damaged.Store(false)
+	s.corrupted.Store(false)
 	return nil
 }

@@ -12,66 +12,74 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// This file finds tracking records for an administrator who asks what became of a message. Each day has
-// its own index: for each term, such as an address, a sorted list of references to records (see key.go).
-// A search intersects the lists of its terms, day by day, and then reads the records.
+// This file implements searching. Each day has its own inverted index (see
+// key.go), which maps a term to a posting list: the sorted refs of the records
+// that contain it. Starting with the newest day, we intersect the posting lists
+// for the query's terms and then read the matching records.
 
-// Query selects records.
+// A Query selects records. The zero Query matches all of them.
 type Query struct {
-	Terms  [][]string // a record must have at least one term of each list
-	Since  mail.Time  // only records from this time on
-	Before mail.ID    // only records with a lower ID; zero: all
+	Terms  [][]string // a record must contain at least one term from each inner slice
+	Since  mail.Time  // earliest time, inclusive
+	Before mail.ID    // exclusive upper bound on IDs, or zero for none
 }
 
-// Search calls yield with the selected records, the newest first, until yield returns false. The
-// index has only hashes of terms, and seek may give up, so in rare cases a record does not match, and the caller must check
-// each record. Record.Terms is not set. yield must not call methods of the store.
+// Search calls yield for each record that matches q, newest first, until yield
+// returns false. Record.Terms isn't populated. yield must not call the Store's
+// methods.
+//
+// The caller must check each record, because there are occasional false
+// positives. They come from hash collisions in the index, and from limiting the
+// work done between calls to yield.
 func (s *Store) Search(q Query, yield func(Record) bool) error {
-	return s.use(func(db *pebble.DB) error { return searchDays(db, q, yield) })
+	return s.withDB(func(db *pebble.DB) error { return searchDays(db, q, yield) })
 }
 
-// A search waits for the disk most of the time, because it reads a few blocks in each day and one for each record.
-// So it reads several days and records at the same time.
+// Searches are I/O bound, reading a few blocks per day and one per record. To
+// hide the latency, we read ahead across both days and records.
 const (
-	daysAhead    = 32 // days that are searched at once; covers the default tracking-hold-time
-	recordsAhead = 50 // records that are read at once; as many as administrators usually request
-	firstRecords = 4  // records that are read at first from an older day, because newer days may have enough
+	daysAhead        = 32 // days searched concurrently; covers the default tracking-hold-time
+	recordsAhead     = 50 // records read concurrently; about what a typical search asks for
+	initialBatchSize = 4  // first batch for older days, kept small because newer days may be enough
 )
 
-// dayResults has the records that were found in one day.
+// dayResults streams the matches from one day.
 type dayResults struct {
 	records chan Record
-	err     error // valid when records is closed
+	err     error // valid once records is closed
 }
 
+// searchDays implements Search. It searches days concurrently, but yields their
+// results in order.
 func searchDays(db *pebble.DB, q Query, yield func(Record) bool) error {
 	view := db.NewSnapshot()
 	defer view.Close()
-	days, err := daysFor(view, q)
+	days, err := daysToSearch(view, q)
 	if err != nil {
 		return err
 	}
 
-	// Each day is searched by a goroutine of its own.
+	// Each day is searched in its own goroutine.
 	stopped := make(chan struct{})
-	var searching sync.WaitGroup
-	defer searching.Wait() // before the view is closed
+	var wg sync.WaitGroup
+	defer wg.Wait() // the goroutines must exit before view is closed
 	defer close(stopped)
 
 	var results []*dayResults
 	found := 0
 	for i := range days {
-		// The newest day is searched alone, because it often has enough records. Then the search reads as many days
-		// as probably have recordsAhead records together.
+		// The newest day often has enough matches, so search it alone. After
+		// that, use the match rate so far to estimate how many days it will
+		// take to find recordsAhead more.
 		ahead := min(daysAhead, 1+recordsAhead*i/(found+1))
 		for len(results) < min(i+ahead, len(days)) {
-			d, batch := days[len(results)], firstRecords
+			d, batch := days[len(results)], initialBatchSize
 			if d == days[0] {
 				batch = recordsAhead
 			}
 			r := &dayResults{records: make(chan Record)}
 			results = append(results, r)
-			searching.Go(func() {
+			wg.Go(func() {
 				defer close(r.records)
 				r.err = searchDay(view, d, q, batch, func(record Record) bool {
 					select {
@@ -97,9 +105,10 @@ func searchDays(db *pebble.DB, q Query, yield func(Record) bool) error {
 	return nil
 }
 
-// daysFor returns the days in which a query can select records, the newest first. Some of the days may have no
-// records, because searching an empty day is faster than finding out first which days are empty.
-func daysFor(view *pebble.Snapshot, q Query) (days []day, err error) {
+// daysToSearch returns the days that could contain matches for q, newest first.
+// It may include empty days, since searching them is cheaper than ruling them
+// out.
+func daysToSearch(view *pebble.Snapshot, q Query) (days []day, err error) {
 	first, last, err := firstAndLastDay(view)
 	if err != nil {
 		return nil, err
@@ -107,14 +116,14 @@ func daysFor(view *pebble.Snapshot, q Query) (days []day, err error) {
 	if !q.Before.IsZero() {
 		last = min(last, dayOf(q.Before))
 	}
-	for d := int(last); d >= int(first) && day(d).begin()+dayLength > q.Since; d-- {
+	for d := int(last); d >= int(first) && day(d).start()+dayLength > q.Since; d-- {
 		days = append(days, day(d))
 	}
 	return days, nil
 }
 
-// searchDay calls yield with the selected records of a day, until it returns false. Before the first call, it reads at
-// most batch records.
+// searchDay calls yield for each matching record on day d, until yield returns
+// false. It reads at most batch records before the first call.
 func searchDay(view *pebble.Snapshot, d day, q Query, batch int, yield func(Record) bool) error {
 	var at ref
 	if !q.Before.IsZero() && d == dayOf(q.Before) {
@@ -124,7 +133,7 @@ func searchDay(view *pebble.Snapshot, d day, q Query, batch int, yield func(Reco
 		return scanDay(view, d, at, q.Since, yield)
 	}
 
-	matches, err := openLists(view, d, q.Terms, at)
+	matches, err := openPostingLists(view, d, q.Terms, at)
 	defer matches.close()
 	if err != nil {
 		return err
@@ -151,7 +160,7 @@ func searchDay(view *pebble.Snapshot, d day, q Query, batch int, yield func(Reco
 
 		for _, r := range records {
 			if r.ID.IsZero() {
-				continue // Trim has deleted the record, but not its terms
+				continue // stale index entry for a record that Trim deleted
 			}
 			if r.ID.Time() < q.Since || !yield(r) {
 				return nil
@@ -161,16 +170,18 @@ func searchDay(view *pebble.Snapshot, d day, q Query, batch int, yield func(Reco
 	return nil
 }
 
-// scanDay calls yield with all records of a day, from a reference on. This is much faster than looking up each record.
+// scanDay calls yield for each of day d's records, starting at from, until it
+// reaches one older than since or yield returns false. This is much faster than
+// looking them up individually.
 func scanDay(view *pebble.Snapshot, d day, from ref, since mail.Time, yield func(Record) bool) error {
-	all := recordsOf(d)
-	rows, err := view.NewIter(&pebble.IterOptions{LowerBound: all, UpperBound: all.ref(noRef)})
+	prefix := recordPrefix(d)
+	rows, err := view.NewIter(&pebble.IterOptions{LowerBound: prefix, UpperBound: prefix.withRef(noRef)})
 	if err != nil {
 		return err
 	}
 	defer rows.Close()
-	for rows.SeekGE(all.ref(from)); rows.Valid(); rows.Next() {
-		r := decodeRecord(d, ref(rows.Key()[len(all):]), slices.Clone(rows.Value()))
+	for rows.SeekGE(prefix.withRef(from)); rows.Valid(); rows.Next() {
+		r := decodeRecord(d, ref(rows.Key()[len(prefix):]), slices.Clone(rows.Value()))
 		if r.ID.IsZero() {
 			continue
 		}
@@ -181,60 +192,62 @@ func scanDay(view *pebble.Snapshot, d day, from ref, since mail.Time, yield func
 	return rows.Error()
 }
 
-// readRecords returns records in the order of their references.
+// readRecords reads records concurrently and returns them in the same order as
+// refs. Missing records have a zero ID.
 func readRecords(view *pebble.Snapshot, d day, refs []ref) ([]Record, error) {
 	records := make([]Record, len(refs))
-	var reading errgroup.Group
+	var g errgroup.Group
 	for i, at := range refs {
-		reading.Go(func() (err error) {
+		g.Go(func() (err error) {
 			records[i], err = readRecord(view, d, at)
 			return err
 		})
 	}
-	return records, reading.Wait()
+	return records, g.Wait()
 }
 
-// noRef is greater than the references of all records.
+// noRef sorts after the refs of all records, and marks the end of a list.
 var noRef = ref{0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 
-// list iterates over the references of the records of one day that have a term.
-type list struct {
+// postingList iterates over the refs of the records that contain one term on one day.
+type postingList struct {
 	rows   *pebble.Iterator
 	prefix key
-	at     ref // the present reference, or noRef at the end of the list
+	at     ref // current position, or noRef at the end
 }
 
-// seek moves the list to the first reference that is not before target.
-func (l *list) seek(target ref) error {
+// seek moves to the first ref >= target.
+func (l *postingList) seek(target ref) error {
 	l.at = noRef
-	if l.rows.SeekGE(l.prefix.ref(target)) {
+	if l.rows.SeekGE(l.prefix.withRef(target)) {
 		l.at = ref(l.rows.Key()[len(l.prefix):])
 	}
 	return l.rows.Error()
 }
 
-// conditions has the lists of the terms of a query. A record must be in one list of each
-// condition.
-type conditions [][]*list
+// conditions holds a query's posting lists as an AND of ORs. To match, a record
+// must appear in at least one list from each inner slice.
+type conditions [][]*postingList
 
-// openLists opens the lists for the terms of a query, and moves them to the first reference from target on. It moves
-// the lists concurrently, because each list waits for the disk. The caller must close them, also after an error.
-func openLists(view *pebble.Snapshot, d day, terms [][]string, target ref) (conditions, error) {
+// openPostingLists opens a posting list for each term and positions it at the
+// first ref >= target. The seeks run concurrently because each one waits for
+// the disk. The caller must close the result, even on error.
+func openPostingLists(view *pebble.Snapshot, d day, terms [][]string, target ref) (conditions, error) {
 	c := make(conditions, len(terms))
-	var seeking errgroup.Group
+	var g errgroup.Group
 	for i, alternatives := range terms {
-		for _, text := range alternatives {
-			prefix := termOf(d, text)
-			rows, err := view.NewIter(&pebble.IterOptions{LowerBound: prefix, UpperBound: prefix.ref(noRef)})
+		for _, term := range alternatives {
+			prefix := termPrefix(d, term)
+			rows, err := view.NewIter(&pebble.IterOptions{LowerBound: prefix, UpperBound: prefix.withRef(noRef)})
 			if err != nil {
-				return c, errors.Join(err, seeking.Wait())
+				return c, errors.Join(err, g.Wait())
 			}
-			l := &list{rows: rows, prefix: prefix}
+			l := &postingList{rows: rows, prefix: prefix}
 			c[i] = append(c[i], l)
-			seeking.Go(func() error { return l.seek(target) })
+			g.Go(func() error { return l.seek(target) })
 		}
 	}
-	return c, seeking.Wait()
+	return c, g.Wait()
 }
 
 func (c conditions) close() {
@@ -245,13 +258,17 @@ func (c conditions) close() {
 	}
 }
 
-// seek returns the first reference from target on that meets all conditions, or noRef. The conditions take
-// turns, and each skips ahead to the reference that the previous condition has found. So if one term is
-// rare, most references of a frequent term are never read. Two frequent terms may have no record in common for
-// millions of turns. So after turnsMax, seek returns the reference that it has reached, and the caller of Search can stop.
+// seek returns the first ref >= target that satisfies all conditions, or noRef
+// if there is none.
+//
+// This is a leapfrog join: the conditions take turns skipping ahead to the ref
+// that the previous one found. If one term is rare, we never read most of a
+// common term's list. However, two common terms can go for millions of turns
+// without a match. After maxTurns, seek therefore returns its current position
+// as a false positive, giving Search's caller a chance to stop.
 func (c conditions) seek(target ref) (ref, error) {
-	const turnsMax = 1000
-	for turn, met := 0, 0; met < len(c) && target != noRef && turn < turnsMax; turn++ {
+	const maxTurns = 1000
+	for turn, met := 0, 0; met < len(c) && target != noRef && turn < maxTurns; turn++ {
 		first := noRef
 		for _, l := range c[turn%len(c)] {
 			if compareRefs(l.at, target) < 0 {
@@ -263,7 +280,7 @@ func (c conditions) seek(target ref) (ref, error) {
 				first = l.at
 			}
 		}
-		met++ // conditions in a row that target meets
+		met++ // number of consecutive conditions that target satisfies
 		if first != target {
 			target = first
 			met = 1

@@ -1,17 +1,21 @@
-// Package tracking stores one record for each message, so that administrators can find out
-// weeks later what became of it.
+// Package tracking stores a searchable record of each message, so that
+// administrators can find out what happened to it weeks later.
 //
-// The records must never put mail at risk. So the oldest records are deleted if the store needs too
-// much space, and the caller continues without the store if it fails.
+// A [Store] holds one member's records in a Pebble database. Each [Record] has
+// an opaque body and a set of search terms chosen by the caller, such as
+// addresses. Use [Store.Write] to add records, [Store.Search] to find them by
+// time and term, and [Store.Trim] to expire them. The key layout is described
+// in key.go.
 //
-// Writes are not synced. With its records, the caller stores a position: how far it has read the
-// messages. A crash loses the latest records together with their position, so the caller can write
-// them again. Records that the caller could not write again are safe only after Flush.
+// Tracking must never put mail at risk. The oldest records are deleted when the
+// store grows too large, and the caller is expected to carry on if the store
+// fails.
 //
-// The package does not interpret records. It finds them by time and by terms, which the caller
-// chooses, such as addresses.
-//
-// A record is one key with its body. Each term is a further key, which refers to the record. key.go has the layout.
+// Writes aren't synced. Instead, the caller saves a position with each batch of
+// records to mark how far it has read through the messages. A crash loses the
+// latest records and their position together, so the caller can resume from
+// [Store.Position] and write them again. Records that can't be recreated that
+// way are only safe after [Store.Flush].
 package tracking
 
 import (
@@ -32,26 +36,26 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// Record describes one message.
+// A Record is the tracking information for one message.
 type Record struct {
-	ID    mail.ID  // the records are sorted by the time in it
-	Terms []string // Search finds the record by each of them; they may be repeated
+	ID    mail.ID  // records are ordered by the ID's timestamp
+	Terms []string // search terms to index; duplicates are allowed
 	Body  []byte
 }
 
-// Store has the records of one member. All methods may be called concurrently.
+// A Store holds one member's tracking records. It is safe for concurrent use.
 type Store struct {
-	fs      vfs.FS
-	dir     string
-	log     quietLogger
-	damaged atomic.Bool
+	fs        vfs.FS
+	dir       string
+	log       quietLogger
+	corrupted atomic.Bool
 
-	mu   sync.RWMutex // held while db is used, so that Renew can replace it
-	db   *pebble.DB   // guarded by mu; nil after Renew has failed
-	disk *tableFS     // guarded by mu; the file system of db
+	mu   sync.RWMutex // read-locked while db is in use, write-locked to close or replace it
+	db   *pebble.DB   // guarded by mu; nil after Close or a failed Reset
+	disk *tableFS     // guarded by mu; db's file system
 }
 
-// Open opens the store in dir, and creates it if there is none.
+// Open opens the store in dir, creating it if necessary.
 func Open(fs vfs.FS, dir string, log hclog.Logger) (*Store, error) {
 	s := &Store{fs: fs, dir: dir, log: quietLogger{log.Named("tracking")}}
 	if err := s.open(); err != nil {
@@ -60,26 +64,26 @@ func Open(fs vfs.FS, dir string, log hclog.Logger) (*Store, error) {
 	return s, nil
 }
 
-// open opens the database. The caller must hold mu, unless no other goroutine uses the store yet.
+// open opens the database. s.mu must be held, unless the store isn't shared yet.
 func (s *Store) open() error {
 	disk := &tableFS{FS: s.fs, closing: make(chan struct{})}
 	o := &pebble.Options{
 		FS:                          disk,
 		FormatMajorVersion:          pebble.FormatValueSeparation,
-		DisableWAL:                  true, // otherwise a full disk would stop the process
-		MemTableSize:                tableBytes,
-		MemTableStopWritesThreshold: neverStalls,
+		DisableWAL:                  true, // a failed write-ahead log write, as on a full disk, would crash the process
+		MemTableSize:                memTableSize,
+		MemTableStopWritesThreshold: noStallThreshold,
 		L0CompactionThreshold:       8,
-		L0StopWritesThreshold:       neverStalls,
+		L0StopWritesThreshold:       noStallThreshold,
 		CacheSize:                   16 << 20,
 		MaxOpenFiles:                256,
 		Logger:                      s.log,
 		EventListener: &pebble.EventListener{
-			DataCorruption: func(pebble.DataCorruptionInfo) { s.damaged.Store(true) },
+			DataCorruption: func(pebble.DataCorruptionInfo) { s.corrupted.Store(true) },
 			BackgroundError: func(err error) {
 				disk.failed.Store(true)
-				if s.noteDamage(err) {
-					return // not logged, because Pebble retries without end
+				if s.recordCorruption(err) {
+					return // Pebble retries forever, so logging this would flood the log
 				}
 				s.log.Warn("cannot write tracking records to disk, will retry", "error", err)
 			},
@@ -90,8 +94,8 @@ func (s *Store) open() error {
 		o.Levels[i].BlockSize = 32 << 10 // larger blocks compress better
 		o.Levels[i].Compression = func() *block.CompressionProfile { return block.FastestCompression }
 	}
-	// Only the last level is worth good compression. Nearly all records end there, and the other levels
-	// are rewritten soon.
+	// Only spend CPU time on compressing the bottom level. Nearly all records
+	// end up there, and the other levels are soon rewritten.
 	o.Levels[len(o.Levels)-1].Compression = func() *block.CompressionProfile { return block.GoodCompression }
 	o.Experimental.CompactionScheduler = state.NewScheduler()
 
@@ -103,38 +107,41 @@ func (s *Store) open() error {
 	return nil
 }
 
-// use calls f with the database.
-func (s *Store) use(f func(*pebble.DB) error) error {
+// withDB calls f with the database while holding the read lock. If f's error
+// indicates corruption, the store is marked as corrupted.
+func (s *Store) withDB(f func(*pebble.DB) error) error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.db == nil {
 		return errors.New("tracking records are unavailable")
 	}
 	err := f(s.db)
-	s.noteDamage(err)
+	s.recordCorruption(err)
 	return err
 }
 
-// quietLogger passes Pebble's log to hclog. Even a fatal error does not stop the process, because
-// mail does not depend on the records.
+// quietLogger adapts hclog to pebble.Logger. Its Fatalf doesn't exit, because
+// mail doesn't depend on tracking.
 type quietLogger struct{ hclog.Logger }
 
 func (l quietLogger) Infof(format string, a ...any)  { l.Trace(fmt.Sprintf(format, a...)) }
 func (l quietLogger) Errorf(format string, a ...any) { l.Warn(fmt.Sprintf(format, a...)) }
 func (l quietLogger) Fatalf(format string, a ...any) { l.Error(fmt.Sprintf(format, a...)) }
 
-// Write stores records, and the position that the caller has reached with them. If the position is
-// nil, the last one stays. A record replaces an earlier one with the same ID.
+// Write atomically stores records and the caller's new position. A nil position
+// leaves the previous one in place. A record replaces any existing one with the
+// same ID. If the disk isn't keeping up, Write returns an error instead of
+// blocking.
 func (s *Store) Write(records []Record, position []byte) error {
-	return s.use(func(db *pebble.DB) error {
-		if err := checkMemory(db); err != nil {
+	return s.withDB(func(db *pebble.DB) error {
+		if err := checkBacklog(db); err != nil {
 			return err
 		}
 		b := db.NewBatch()
 		defer b.Close()
 		err := addRecords(b, records)
 		if err == nil && position != nil {
-			err = b.Set(keyPosition, position, nil)
+			err = b.Set(positionKey, position, nil)
 		}
 		if err == nil {
 			err = b.Commit(pebble.NoSync)
@@ -146,18 +153,18 @@ func (s *Store) Write(records []Record, position []byte) error {
 	})
 }
 
-// addRecords adds the records, and then their terms.
+// addRecords adds records and their index entries to b.
 func addRecords(b *pebble.Batch, records []Record) error {
 	for _, r := range records {
-		// The value begins with the high bytes of the log index, which are not in the key.
+		// The key omits the high bytes of the log index, so store them before the body.
 		value := binary.BigEndian.AppendUint32(make([]byte, 0, 4+len(r.Body)), uint32(r.ID.Index()>>24))
 		value = append(value, r.Body...)
-		recordKey := recordsOf(dayOf(r.ID)).ref(refOf(r.ID)) // the day, and the short form of the ID
+		recordKey := recordPrefix(dayOf(r.ID)).withRef(refOf(r.ID))
 		if err := b.Set(recordKey, value, nil); err != nil {
 			return err
 		}
 	}
-	for _, k := range makeTermKeys(records) {
+	for _, k := range indexKeys(records) {
 		if err := b.Set(k, nil, nil); err != nil {
 			return err
 		}
@@ -165,23 +172,24 @@ func addRecords(b *pebble.Batch, records []Record) error {
 	return nil
 }
 
-// makeTermKeys returns the keys by which Search finds the records. The keys are sorted, because Pebble inserts
-// a key faster if it is near the previous key.
-func makeTermKeys(records []Record) (keys [][]byte) {
+// indexKeys returns the index entries for records, without duplicates. They're
+// sorted because Pebble inserts nearby keys faster.
+func indexKeys(records []Record) (keys [][]byte) {
 	for _, r := range records {
 		day, at := dayOf(r.ID), refOf(r.ID)
-		for _, text := range r.Terms {
-			keys = append(keys, append(termOf(day, text), at[:]...))
+		for _, term := range r.Terms {
+			keys = append(keys, append(termPrefix(day, term), at[:]...))
 		}
 	}
 	slices.SortFunc(keys, bytes.Compare)
 	return slices.CompactFunc(keys, bytes.Equal)
 }
 
-// Position returns the position that was stored last. It is nil in a new store.
+// Position returns the last non-nil position stored by [Store.Write], or nil if
+// there is none.
 func (s *Store) Position() (position []byte, err error) {
-	err = s.use(func(db *pebble.DB) (err error) {
-		position, err = get(db, keyPosition)
+	err = s.withDB(func(db *pebble.DB) (err error) {
+		position, err = get(db, positionKey)
 		return err
 	})
 	if err != nil {
@@ -190,9 +198,9 @@ func (s *Store) Position() (position []byte, err error) {
 	return position, nil
 }
 
-// Get returns the body of the record with an ID, or nil if there is none.
+// Get returns the body of the record with the given ID, or nil if it doesn't exist.
 func (s *Store) Get(id mail.ID) (body []byte, err error) {
-	err = s.use(func(db *pebble.DB) error {
+	err = s.withDB(func(db *pebble.DB) error {
 		r, err := readRecord(db, dayOf(id), refOf(id))
 		if r.ID == id {
 			body = r.Body
@@ -202,13 +210,14 @@ func (s *Store) Get(id mail.ID) (body []byte, err error) {
 	return body, err
 }
 
-// readRecord returns a record. Its ID is zero if there is no such record.
+// readRecord reads one record. It returns the zero Record if it doesn't exist.
 func readRecord(r pebble.Reader, d day, at ref) (Record, error) {
-	value, err := get(r, recordsOf(d).ref(at))
+	value, err := get(r, recordPrefix(d).withRef(at))
 	return decodeRecord(d, at, value), err
 }
 
-// decodeRecord returns the record with a value that addRecords has written. The ID is zero if there is no value.
+// decodeRecord decodes a value written by addRecords. It returns the zero
+// Record if value is missing or too short.
 func decodeRecord(d day, at ref, value []byte) Record {
 	if len(value) < 4 {
 		return Record{}
@@ -216,7 +225,7 @@ func decodeRecord(d day, at ref, value []byte) Record {
 	return Record{ID: at.id(d, binary.BigEndian.Uint32(value)), Body: value[4:]}
 }
 
-// get returns a copy of a value, or nil if the key does not exist.
+// get returns a copy of k's value, or nil if k doesn't exist.
 func get(r pebble.Reader, k key) ([]byte, error) {
 	v, closer, err := r.Get(k)
 	if errors.Is(err, pebble.ErrNotFound) {

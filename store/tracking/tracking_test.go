@@ -33,7 +33,8 @@ func mustOpen(t *testing.T, fs vfs.FS) *Store {
 // monday is the time of the first record.
 var monday = mail.At(time.Date(2026, 12, 21, 6, 0, 0, 0, time.UTC))
 
-// write stores records, one for each hour since monday. Each text has the terms of a record.
+// write stores one record per text, at hourly intervals starting at monday.
+// Each text lists the record's terms.
 func write(t *testing.T, s *Store, texts ...string) (ids []mail.ID) {
 	t.Helper()
 	var records []Record
@@ -56,7 +57,8 @@ func search(t *testing.T, s *Store, q Query) (bodies []string) {
 	return bodies
 }
 
-// The caller can end a search only when it gets a record.
+// The caller can only stop a search from its callback, so a long search must
+// yield records periodically even if nothing matches.
 func TestFrequentTermsWithoutACommonRecordLetTheCallerStop(t *testing.T) {
 	s := mustOpen(t, vfs.NewMem())
 	defer s.Close()
@@ -141,7 +143,7 @@ func TestSearchFindsAllRecordsOfDistantDays(t *testing.T) {
 	}
 }
 
-// Some records are written again with a further term.
+// Some records are rewritten with an additional term.
 func TestSearchFindsRecordsOfBurstsOnce(t *testing.T) {
 	s := mustOpen(t, vfs.NewMem())
 	defer s.Close()
@@ -184,9 +186,9 @@ func TestSearchFindsRecordsOfBurstsOnce(t *testing.T) {
 	}
 }
 
-// Records on disk are found only as long as the key of a term stays the same.
-func TestKeyOfATerm(t *testing.T) {
-	keys := makeTermKeys([]Record{{ID: mail.NewID(monday, 7, 1), Terms: []string{"r:anna@example.org"}}})
+// A term's key encoding must not change, or existing records could no longer be found.
+func TestTermKeyIsStable(t *testing.T) {
+	keys := indexKeys([]Record{{ID: mail.NewID(monday, 7, 1), Terms: []string{"r:anna@example.org"}}})
 	if got, want := fmt.Sprintf("%x", keys), "[5148742703032243feb668fffffff8fffe]"; got != want {
 		t.Errorf("the keys are %s, expected %s", got, want)
 	}
@@ -222,7 +224,7 @@ func TestRecordsAndPositionSurviveACrashTogether(t *testing.T) {
 	}
 }
 
-func TestAFullDiskStopsNeitherTheCallerNorClose(t *testing.T) {
+func TestFullDiskDoesNotBlockCallerOrClose(t *testing.T) {
 	var full atomic.Bool
 	var attempts atomic.Int64
 	fs := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -253,7 +255,7 @@ func TestAFullDiskStopsNeitherTheCallerNorClose(t *testing.T) {
 func TestTrim(t *testing.T) {
 	for name, c := range map[string]struct {
 		before  mail.Time
-		sizeMax int64
+		maxSize int64
 		want    int // records
 	}{
 		"nothing to delete":        {monday, 1 << 30, 60},
@@ -268,7 +270,7 @@ func TestTrim(t *testing.T) {
 			if err := s.Flush(); err != nil {
 				t.Fatal(err)
 			}
-			if err := s.Trim(c.before, c.sizeMax); err != nil {
+			if err := s.Trim(c.before, c.maxSize); err != nil {
 				t.Fatal(err)
 			}
 			got := search(t, s, Query{})
@@ -302,13 +304,13 @@ func TestTrimReleasesTheSpaceOfTheOldestDays(t *testing.T) {
 				synctest.Wait()
 			}
 		}
-		const sizeMax = daySize * 5 / 2
-		if err := s.Trim(0, sizeMax); err != nil {
+		const maxSize = daySize * 5 / 2
+		if err := s.Trim(0, maxSize); err != nil {
 			t.Fatal(err)
 		}
 		synctest.Wait()
-		if size, err := s.Size(); err != nil || size > sizeMax {
-			t.Errorf("the store needs %d bytes, expected at most %d (%v)", size, sizeMax, err)
+		if size, err := s.Size(); err != nil || size > maxSize {
+			t.Errorf("the store needs %d bytes, expected at most %d (%v)", size, maxSize, err)
 		}
 		if oldest, err := s.Oldest(); err != nil || oldest != monday.Add(48*time.Hour) {
 			t.Errorf("the records begin at %s, expected the last two days (%v)", oldest, err)
@@ -316,7 +318,7 @@ func TestTrimReleasesTheSpaceOfTheOldestDays(t *testing.T) {
 	})
 }
 
-func TestDamagedRecordsAreNoticedAndReplaced(t *testing.T) {
+func TestCorruptRecordsAreDetectedAndReplaced(t *testing.T) {
 	for name, damage := range map[string]func(table string) error{
 		"wrong content": func(table string) error {
 			b, err := os.ReadFile(table)
@@ -339,19 +341,19 @@ func TestDamagedRecordsAreNoticedAndReplaced(t *testing.T) {
 				t.Fatal(err)
 			}
 			found, err := filepath.Glob(filepath.Join(dir, "*.sst"))
-			if err != nil || len(found) == 0 || s.Damaged() {
-				t.Fatalf("tables %q, damaged: %t, %v", found, s.Damaged(), err)
+			if err != nil || len(found) == 0 || s.Corrupted() {
+				t.Fatalf("tables %q, damaged: %t, %v", found, s.Corrupted(), err)
 			}
 			for _, table := range found {
 				if err := damage(table); err != nil {
 					t.Fatal(err)
 				}
 			}
-			if err := s.Search(Query{}, func(Record) bool { return true }); err == nil || !s.Damaged() {
+			if err := s.Search(Query{}, func(Record) bool { return true }); err == nil || !s.Corrupted() {
 				t.Fatalf("the damage was not noticed: %v", err)
 			}
-			if err := s.Renew(); err != nil || s.Damaged() {
-				t.Fatalf("damaged: %t, %v", s.Damaged(), err)
+			if err := s.Reset(); err != nil || s.Corrupted() {
+				t.Fatalf("damaged: %t, %v", s.Corrupted(), err)
 			}
 			if got := search(t, s, Query{}); got != nil {
 				t.Errorf("new records: %q", got)

@@ -12,17 +12,15 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Trim keeps the tracking records within their limits of age and size, so that they do not take the disk
-// space that mail needs. It deletes the records of all days that ended before the given time. Then it
-// deletes the oldest days until the store needs at most sizeMax bytes. If the newest day alone is larger,
-// its older half is deleted.
-//
-// All keys begin with their day, so whole days are one range of keys. Within a day, the key of a record ends
-// with a reference (ref), which sorts the newest record first.
-func (s *Store) Trim(before mail.Time, sizeMax int64) error {
-	err := s.use(func(db *pebble.DB) error {
-		surplus, err := findSurplus(db, before, sizeMax)
-		for _, keys := range surplus {
+// Trim deletes old records so that tracking doesn't take up disk space needed
+// for mail. It drops every day that ended at or before the given time, then
+// drops the oldest remaining days until the store fits in maxSize bytes. The
+// newest day is never dropped for size. If it's too large on its own, the older
+// half of its records is deleted instead.
+func (s *Store) Trim(before mail.Time, maxSize int64) error {
+	err := s.withDB(func(db *pebble.DB) error {
+		spans, err := spansToTrim(db, before, maxSize)
+		for _, keys := range spans {
 			err = errors.Join(err, deleteSpan(db, keys))
 		}
 		return err
@@ -33,130 +31,138 @@ func (s *Store) Trim(before mail.Time, sizeMax int64) error {
 	return nil
 }
 
-// span is the keys from begin up to, but not including, end.
-type span struct{ begin, end key }
+// span is the half-open key range [start, end).
+type span struct{ start, end key }
 
-// findSurplus returns the keys that Trim must delete.
-func findSurplus(db *pebble.DB, before mail.Time, sizeMax int64) (surplus []span, err error) {
+// spansToTrim returns the key ranges that Trim should delete. Keys are prefixed
+// by day, so any number of whole days form a single range.
+func spansToTrim(db *pebble.DB, before mail.Time, maxSize int64) (spans []span, err error) {
 	var size int64
-	for i, end := 0, keyPosition; ; i++ { // the days that have records, the newest first
-		last, err := findKey(db, span{end: end}, (*pebble.Iterator).Last)
+	for i, end := 0, positionKey; ; i++ { // visit each day that has records, newest first
+		last, err := edgeKey(db, span{end: end}, (*pebble.Iterator).Last)
 		if last == nil {
-			return surplus, err
+			return spans, err
 		}
-		d := dayIn(last)
-		end = d.key()
-		used, err := db.EstimateDiskUsage(d.key(), (d + 1).key())
+		d := dayOfKey(last)
+		end = d.prefix()
+		used, err := db.EstimateDiskUsage(d.prefix(), (d + 1).prefix())
 		if err != nil {
 			return nil, err
 		}
 		size += int64(used)
-		isExpired := d.begin()+dayLength <= before
+		isExpired := d.start()+dayLength <= before
 		switch {
-		case isExpired, i > 0 && size > sizeMax: // this day and all older days
-			return append(surplus, span{begin: day(0).key(), end: (d + 1).key()}), nil
-		case size > sizeMax: // the newest day alone is too large
-			// Half of the limit is left for the terms, the keys by which a search finds the records.
-			if surplus, err = findOlderHalf(db, d, uint64(sizeMax/2)); err != nil {
+		case isExpired, i > 0 && size > maxSize: // drop this day and all older ones
+			return append(spans, span{start: day(0).prefix(), end: (d + 1).prefix()}), nil
+		case size > maxSize: // the newest day is too large on its own
+			// Leave half of the limit for the day's index entries.
+			if spans, err = olderHalf(db, d, uint64(maxSize/2)); err != nil {
 				return nil, err
 			}
 		}
 	}
 }
 
-// findOlderHalf returns the older half of the records of a day if they need more than sizeMax bytes. Their terms stay
-// until the whole day is deleted.
-func findOlderHalf(db *pebble.DB, d day, sizeMax uint64) ([]span, error) {
-	all := recordsOf(d)
-	if used, err := db.EstimateDiskUsage(all, all.ref(noRef)); err != nil || used <= sizeMax {
+// olderHalf returns the key range for the older half of day d's records,
+// measured by time, or nil if the records fit in maxSize bytes. Their index
+// entries remain until the whole day is deleted.
+func olderHalf(db *pebble.DB, d day, maxSize uint64) ([]span, error) {
+	prefix := recordPrefix(d)
+	if used, err := db.EstimateDiskUsage(prefix, prefix.withRef(noRef)); err != nil || used <= maxSize {
 		return nil, err
 	}
-	newest, newestErr := findTime(db, d, (*pebble.Iterator).First)
-	oldest, oldestErr := findTime(db, d, (*pebble.Iterator).Last)
+	newest, newestErr := edgeTime(db, d, (*pebble.Iterator).First)
+	oldest, oldestErr := edgeTime(db, d, (*pebble.Iterator).Last)
 	if err := errors.Join(newestErr, oldestErr); err != nil || oldest == 0 {
 		return nil, err
 	}
 	middle := mail.NewID((newest+oldest)/2+1, 0, 0)
 	if dayOf(middle) != d {
-		return nil, nil // all records are from the last millisecond of the day
+		return nil, nil // every record is from the day's last millisecond
 	}
-	return []span{{begin: all.ref(refOf(middle)), end: all.ref(noRef)}}, nil // older records have higher keys
+	return []span{{start: prefix.withRef(refOf(middle)), end: prefix.withRef(noRef)}}, nil // older records sort last
 }
 
-// deleteSpan deletes keys, and rewrites the files that have them, because Pebble would keep their space for long. If
-// rewriting takes longer than flushTime, Pebble does the rest later.
+// deleteSpan deletes a key range and compacts it, since Pebble could otherwise
+// take a long time to reclaim the space. If the compaction exceeds
+// flushTimeout, we leave the rest for Pebble to do later.
 func deleteSpan(db *pebble.DB, keys span) error {
-	if err := db.DeleteRange(keys.begin, keys.end, pebble.NoSync); err != nil {
+	if err := db.DeleteRange(keys.start, keys.end, pebble.NoSync); err != nil {
 		return err
 	}
 	if err := flush(db); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), flushTime)
+	ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
 	defer cancel()
-	if err := db.Compact(ctx, keys.begin, keys.end, false); !errors.Is(err, context.DeadlineExceeded) {
+	if err := db.Compact(ctx, keys.start, keys.end, false); !errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
 	return nil
 }
 
-// Size returns the bytes that the store needs on disk, including deleted records whose space is not freed yet.
+// Size returns the store's disk usage in bytes, including deleted records whose
+// space hasn't been reclaimed yet.
 func (s *Store) Size() (bytes int64, err error) {
-	err = s.use(func(db *pebble.DB) error {
+	err = s.withDB(func(db *pebble.DB) error {
 		bytes = int64(db.Metrics().DiskSpaceUsage())
 		return nil
 	})
 	return bytes, err
 }
 
-// Oldest returns the time of the oldest record, or zero if there are no records.
+// Oldest returns the time of the oldest record, or zero if the store is empty.
 func (s *Store) Oldest() (at mail.Time, err error) {
-	err = s.use(func(db *pebble.DB) error {
+	err = s.withDB(func(db *pebble.DB) error {
 		d, _, err := firstAndLastDay(db)
 		if err == nil {
-			at, err = findTime(db, d, (*pebble.Iterator).Last)
+			at, err = edgeTime(db, d, (*pebble.Iterator).Last)
 		}
 		return err
 	})
 	return at, err
 }
 
-// firstAndLastDay returns the first and the last day that have records. Both are zero if there are none.
+// firstAndLastDay returns the oldest and newest days that have records, or
+// zeros if the store is empty.
 func firstAndLastDay(r pebble.Reader) (first, last day, err error) {
-	var reading errgroup.Group
-	findDay := func(d *day, move edge) {
-		reading.Go(func() error {
-			k, err := findKey(r, span{end: keyPosition}, move)
+	var g errgroup.Group
+	readDay := func(d *day, move edge) {
+		g.Go(func() error {
+			k, err := edgeKey(r, span{end: positionKey}, move)
 			if k != nil {
-				*d = dayIn(k)
+				*d = dayOfKey(k)
 			}
 			return err
 		})
 	}
-	findDay(&first, (*pebble.Iterator).First)
-	findDay(&last, (*pebble.Iterator).Last)
-	if err = reading.Wait(); err != nil {
+	readDay(&first, (*pebble.Iterator).First)
+	readDay(&last, (*pebble.Iterator).Last)
+	if err = g.Wait(); err != nil {
 		err = fmt.Errorf("find date range of tracking records: %w", err)
 	}
 	return first, last, err
 }
 
-// edge moves an iterator to its first or its last key.
+// edge selects one end of a key range. It's either (*pebble.Iterator).First or
+// (*pebble.Iterator).Last.
 type edge func(*pebble.Iterator) bool
 
-// findTime returns the time of the record at an edge of a day, or zero if the day has none. The first record is the newest.
-func findTime(r pebble.Reader, d day, move edge) (mail.Time, error) {
-	all := recordsOf(d)
-	k, err := findKey(r, span{begin: all, end: all.ref(noRef)}, move)
+// edgeTime returns the time of day d's first (newest) or last (oldest) record,
+// or zero if the day is empty.
+func edgeTime(r pebble.Reader, d day, move edge) (mail.Time, error) {
+	prefix := recordPrefix(d)
+	k, err := edgeKey(r, span{start: prefix, end: prefix.withRef(noRef)}, move)
 	if k == nil {
 		return 0, err
 	}
-	return ref(k[len(all):]).id(d, 0).Time(), nil
+	return ref(k[len(prefix):]).id(d, 0).Time(), nil
 }
 
-// findKey returns the key at an edge of a span. It returns nil if the span is empty, and after an error.
-func findKey(r pebble.Reader, keys span, move edge) (key, error) {
-	rows, err := r.NewIter(&pebble.IterOptions{LowerBound: keys.begin, UpperBound: keys.end})
+// edgeKey returns the first or last key in a range. The key is nil if the range
+// is empty or there's an error.
+func edgeKey(r pebble.Reader, keys span, move edge) (key, error) {
+	rows, err := r.NewIter(&pebble.IterOptions{LowerBound: keys.start, UpperBound: keys.end})
 	if err != nil {
 		return nil, err
 	}

@@ -10,32 +10,35 @@ import (
 	"strings"
 )
 
-// csvColumns has the names that spreadsheets and other mail systems use for the columns of a list of addresses.
-// record.go has the rules for other columns.
+// csvColumns maps each column we understand to the lowercase header names that
+// spreadsheets and other mail systems use for it. See record.go for how other
+// columns are handled.
 var csvColumns = map[string][]string{
 	"address":  {"address", "email", "e-mail", "mail", "email address", "primary smtp address", "primarysmtpaddress"},
 	"aliases":  {"aliases", "alias"},
-	"proxies":  {"emailaddresses", "proxyaddresses"}, // all addresses, as Exchange writes them
+	"proxies":  {"emailaddresses", "proxyaddresses"}, // Exchange's list of all of a recipient's addresses
 	"class":    {"recipienttype", "recipienttypedetails"},
 	"database": {"database"},
 	"members":  {"members", "member"},
 }
 
-// readCSV reads a table whose first row has the names of the columns. A row with members is a
-// group. If the first row names no column for the address, it is data, and the first column has the addresses.
+// readCSV reads a CSV or TSV file. Rows with members become groups, and the
+// rest become mailboxes. The header row is optional. Without one, the first
+// column must contain the addresses.
 func (r *reader) readCSV(content []byte) {
-	// PowerShell writes a line with a type above the names. Its line end stays, so that the numbers of lines are right.
+	// Skip the #TYPE line that PowerShell writes above the header, but keep its
+	// newline so that line numbers stay correct.
 	if end := bytes.IndexByte(content, '\n'); end >= 0 && bytes.HasPrefix(content, []byte("#TYPE ")) {
 		content = content[end:]
 	}
 
 	c := csv.NewReader(bytes.NewReader(content))
-	c.Comma = findSeparator(content)
-	c.FieldsPerRecord = -1 // rows may differ in length
+	c.Comma = detectSeparator(content)
+	c.FieldsPerRecord = -1 // allow rows of different lengths
 	c.TrimLeadingSpace = true
 
-	var columns map[string]int // nil until the first row is read
-	var names []string         // of all columns; nil if the first row is data
+	var columns map[string]int // nil until the first row has been read
+	var names []string         // the header row, or nil if there isn't one
 	for {
 		row, err := c.Read()
 		var syntax *csv.ParseError
@@ -54,9 +57,9 @@ func (r *reader) readCSV(content []byte) {
 
 		r.line, _ = c.FieldPos(0)
 
-		// The first row either names the columns, or is data already.
+		// The first row may be either a header or data.
 		if columns == nil {
-			columns = findColumns(row)
+			columns = parseHeader(row)
 			if _, ok := columns["address"]; ok {
 				names = row
 				continue
@@ -72,14 +75,15 @@ func (r *reader) readCSV(content []byte) {
 	}
 }
 
-// addRow adds the mailbox or group of a row. Without a column for aliases, a mailbox keeps those that it has.
+// addRow adds the mailbox or group described by row. If the file has no alias
+// column, a mailbox keeps its existing aliases.
 func (r *reader) addRow(columns map[string]int, names, row []string) {
 	if strings.TrimSpace(strings.Join(row, "")) == "" {
 		return
 	}
 
-	cells := map[string]string{} // of the known columns
-	rest := slices.Clone(row)    // only the unknown columns stay in it
+	cells := map[string]string{} // known columns
+	rest := slices.Clone(row)    // the row with the known columns blanked out
 	for column, i := range columns {
 		if i < len(row) {
 			cells[column] = strings.TrimSpace(row[i])
@@ -92,7 +96,8 @@ func (r *reader) addRow(columns map[string]int, names, row []string) {
 		return
 	}
 
-	// Addresses of other systems may contain spaces, so the words without "@" are no aliases.
+	// Drop words without an "@". They're fragments of non-SMTP addresses, which
+	// can contain spaces.
 	proxies := slices.DeleteFunc(splitCell(cells["proxies"]), func(word string) bool { return !strings.Contains(word, "@") })
 	if len(proxies) == 0 && cells["proxies"] != "" {
 		r.fail("%s has %q instead of its addresses; export them as a space-separated list", address, cells["proxies"])
@@ -115,7 +120,7 @@ func (r *reader) addRow(columns map[string]int, names, row []string) {
 	_, hasAliases := columns["aliases"]
 	_, hasProxies := columns["proxies"]
 	switch {
-	case !r.isUnderstood(x):
+	case !r.checkRecord(x):
 	case len(x.targets) > 0:
 		r.addForwarding(x)
 	case hasAliases || hasProxies:
@@ -125,19 +130,21 @@ func (r *reader) addRow(columns map[string]int, names, row []string) {
 	}
 }
 
-// splitCell returns the words of a list in a cell.
+// splitCell splits a cell that contains a list separated by whitespace, commas,
+// semicolons or "|".
 func splitCell(text string) []string {
 	return strings.FieldsFunc(text, func(c rune) bool { return strings.ContainsRune(" \t\r\n,;|", c) })
 }
 
-// findColumns returns the position of each known column in the first row. The first match counts.
-func findColumns(row []string) map[string]int {
+// parseHeader returns the index of each known column in row. If a column
+// appears more than once, the first wins.
+func parseHeader(row []string) map[string]int {
 	columns := map[string]int{}
 	isExchange := containsFold(row, "PrimarySmtpAddress")
 	for i, name := range row {
 		name = strings.ToLower(strings.TrimSpace(name))
 		if isExchange && name == "alias" {
-			continue // a nickname, which is no address
+			continue // in Exchange, this is a nickname rather than an address
 		}
 		for column, names := range csvColumns {
 			if _, isKnown := columns[column]; !isKnown && slices.Contains(names, name) {
@@ -148,9 +155,9 @@ func findColumns(row []string) map[string]int {
 	return columns
 }
 
-// findSeparator returns the separator that is most frequent in the first line. Spreadsheets of some
-// countries write semicolons.
-func findSeparator(content []byte) rune {
+// detectSeparator returns whichever of comma, semicolon and tab is most
+// frequent in the first line. Spreadsheets use semicolons in some locales.
+func detectSeparator(content []byte) rune {
 	first, _, _ := bytes.Cut(bytes.TrimLeft(content, "\r\n"), []byte("\n"))
 	best := ','
 	for _, c := range ";\t" {

@@ -1,9 +1,12 @@
-// Package addressfile reads the lists of addresses that other mail systems use: tables and alias
-// files of Postfix, and CSV. It converts them to the document that an import expects, so that
-// administrators can keep managing their users where they do today.
+// Package addressfile converts address lists from other mail systems into
+// documents for mailraft's directory import, so administrators can keep
+// managing their users where they do today. It reads Postfix lookup tables,
+// alias files and CSV.
 //
-// It reads the whole file and reports all problems with their lines. It does not know which domains
-// and databases exist; the import checks that.
+// Use [Detect] to guess a file's format and [Parse] to convert it. Parse
+// doesn't stop at the first invalid entry, but collects the problems in the
+// returned [File] along with their line numbers. It doesn't check that domains
+// and databases exist, which is left to the import.
 package addressfile
 
 import (
@@ -23,64 +26,67 @@ import (
 	"mailraft/internal/mail/ops"
 )
 
-// The formats of files.
+// Supported file formats.
 const (
-	Recipients = "recipients" // Postfix relay_recipient_maps and virtual_mailbox_maps, or only addresses
+	Recipients = "recipients" // Postfix relay_recipient_maps or virtual_mailbox_maps, or a plain address list
 	Virtual    = "virtual"    // Postfix virtual_alias_maps
 	Aliases    = "aliases"    // /etc/aliases
 	CSV        = "csv"
 )
 
-// Formats returns the names of all formats.
+// Formats returns the names of the supported formats.
 func Formats() []string { return []string{Recipients, Virtual, Aliases, CSV} }
 
-// Options says how to read a file.
+// Options controls how Parse reads a file.
 type Options struct {
-	Format string // one of Formats
-	Domain string // for names without a domain
-	// Skip leaves out what mailraft cannot do, such as aliases that start a program. Otherwise that
-	// is a problem.
+	Format string // one of the names returned by Formats
+	Domain string // appended to names that don't have a domain
+	// Skip causes unsupported entries, such as aliases that pipe to a program,
+	// to be listed in File.Skipped instead of File.Problems.
 	Skip bool
 }
 
-// File is the content of a file.
+// File is the result of parsing a file.
 type File struct {
 	Document api.Document
 	Problems []Problem
-	Skipped  []Problem // entries that were left out because of Options.Skip
-	Warnings []Problem // entries that may mean more than the document says
+	Skipped  []Problem // unsupported entries omitted because of Options.Skip
+	Warnings []Problem // entries that Document may not fully reflect
 	objects  map[objectName]object
 }
 
-// objectName names a mailbox or group. A mailbox that forwards mail and also keeps it is both.
+// objectName identifies a mailbox or group. An address that both keeps and
+// forwards its mail is one of each.
 type objectName struct {
 	kind    ops.Object
-	address string // in lower case
+	address string // lowercase
 }
 
-// object is a mailbox or group where the file first lists it.
+// object records the first definition of a mailbox or group in the file.
 type object struct {
 	line   int
-	values []string // database and aliases of a mailbox, or members of a group
+	values []string // a mailbox's database and aliases, or a group's members
 }
 
-// wholeFile is the line of a problem that concerns no single line.
+// wholeFile is the line number for problems that aren't tied to a particular line.
 const wholeFile = 0
 
-// Problem is a problem in one line.
+// Problem is an error or warning about a file. Line starts at 1, and is 0 if
+// the problem applies to the whole file.
 type Problem struct {
 	Line int
 	Text string
 }
 
-// problemTextMax limits the text of a problem, which quotes the file.
-const problemTextMax = 500
+// maxProblemText limits the length of Problem.Text in bytes, since it can quote
+// the file.
+const maxProblemText = 500
 
 func (r *reader) newProblem(format string, a ...any) Problem {
-	return Problem{Line: r.line, Text: mail.CleanText(fmt.Sprintf(format, a...), problemTextMax)}
+	return Problem{Line: r.line, Text: mail.CleanText(fmt.Sprintf(format, a...), maxProblemText)}
 }
 
-// String returns the line and the text.
+// String returns the text, prefixed with the line number if there is one.
 func (p Problem) String() string {
 	if p.Line == wholeFile {
 		return p.Text
@@ -88,7 +94,9 @@ func (p Problem) String() string {
 	return fmt.Sprintf("line %d: %s", p.Line, p.Text)
 }
 
-// Parse reads a file. Document is complete only if there are no problems.
+// Parse parses content in the format given by o. The result's Document is only
+// complete if Problems is empty. A file with no addresses is reported as a
+// problem.
 func Parse(content []byte, o Options) *File {
 	f := &File{objects: map[objectName]object{}}
 	r := reader{File: f, Options: o}
@@ -114,7 +122,8 @@ func Parse(content []byte, o Options) *File {
 	return f
 }
 
-// decodeText returns the content in UTF-8. Windows programs write a byte order mark, and often UTF-16.
+// decodeText converts content to UTF-8 without a byte order mark. Windows
+// programs add one, and often write UTF-16LE.
 func decodeText(content []byte) []byte {
 	if !bytes.HasPrefix(content, []byte("\xff\xfe")) {
 		return bytes.TrimPrefix(content, []byte("\ufeff"))
@@ -126,8 +135,8 @@ func decodeText(content []byte) []byte {
 	return []byte(string(utf16.Decode(units)))
 }
 
-// Line returns the line of a mailbox or group, or 0, so that the caller can tell where an object is that the
-// import has refused.
+// Line returns the line on which a mailbox or group is first defined, or 0 if
+// it isn't in the file. Use it to locate an object that the import rejected.
 func (f *File) Line(kind ops.Object, address string) int {
 	return f.objects[objectName{kind: kind, address: strings.ToLower(address)}].line
 }
@@ -135,18 +144,20 @@ func (f *File) Line(kind ops.Object, address string) int {
 var (
 	ldifLine  = regexp.MustCompile(`(?im)^dn(:: |: *[a-z]+=)`)
 	aliasLine = regexp.MustCompile(`^("[^"]+"|[^\s:@]+) *:`)
-	aliasRow  = regexp.MustCompile(`^[^\s@]*@[^\s|]+[|\t][^\s@/]*@`) // of an SQL export
+	aliasRow  = regexp.MustCompile(`^[^\s@]*@[^\s|]+[|\t][^\s@/]*@`) // an alias row in an SQL export
 )
 
-// IsLDIF reports whether a file is an export of an LDAP directory. Such a file is never imported, because each
-// directory has its own attributes for forwarding and for allowed senders. It must not pass for a file of aliases.
+// IsLDIF reports whether a file's name or content indicates an LDAP export (RFC
+// 2849). Callers should check this first, or the file could be mistaken for an
+// alias file. LDIF isn't supported because every directory uses different
+// attributes for forwarding and sender restrictions.
 func IsLDIF(name string, content []byte) bool {
 	ext := strings.ToLower(filepath.Ext(name))
 	return ext == ".ldif" || ext == ".ldf" || ldifLine.Match(decodeText(content))
 }
 
-// Detect returns the format of a file, from its name or its content. It returns "" if neither is
-// clear.
+// Detect guesses a file's format from its name and content. It returns "" if
+// the format is unclear.
 func Detect(name string, content []byte) string {
 	base := strings.ToLower(filepath.Base(name))
 	switch ext := filepath.Ext(base); {
@@ -160,7 +171,7 @@ func Detect(name string, content []byte) string {
 		return Aliases
 	}
 
-	// The name does not tell the format, so look at the lines.
+	// The name didn't help, so look at the content.
 	lines, _ := logicalLines(content)
 	if len(lines) == 0 {
 		return ""
@@ -171,17 +182,17 @@ func Detect(name string, content []byte) string {
 
 	for _, l := range lines {
 		if strings.ContainsAny(l.text, " \t") {
-			return "" // it may be a table of aliases or of recipients
+			return "" // could be either an alias table or a recipient table
 		}
 	}
 	return Recipients
 }
 
-// reader collects the objects and problems of a file.
+// reader holds the state of a call to Parse.
 type reader struct {
 	*File
 	Options
-	line int // of the entry that is being read; its objects and problems get this number
+	line int // line number of the current entry, recorded with its objects and problems
 }
 
 func (r *reader) fail(format string, a ...any) {
@@ -192,9 +203,10 @@ func (r *reader) warn(format string, a ...any) {
 	r.Warnings = append(r.Warnings, r.newProblem(format, a...))
 }
 
-// refuse reports an entry that is valid, but asks for something that mailraft cannot do. Unlike a mistake in the
-// file (fail), such an entry is only left out if Options.Skip is set.
-func (r *reader) refuse(format string, a ...any) {
+// unsupported reports an entry that's valid but uses a feature mailraft doesn't
+// have. Unlike the errors reported by fail, these can be skipped with
+// Options.Skip.
+func (r *reader) unsupported(format string, a ...any) {
 	if r.Skip {
 		r.Skipped = append(r.Skipped, r.newProblem(format, a...))
 	} else {
@@ -202,7 +214,8 @@ func (r *reader) refuse(format string, a ...any) {
 	}
 }
 
-// parseAddress returns an address with a domain, or false after it has reported a problem.
+// parseAddress parses text as an address, adding Options.Domain if it doesn't
+// have a domain. On failure, it records a problem and returns false.
 func (r *reader) parseAddress(text string) (string, bool) {
 	text = strings.TrimSuffix(strings.TrimPrefix(text, "<"), ">")
 	if !strings.Contains(text, "@") {
@@ -220,37 +233,40 @@ func (r *reader) parseAddress(text string) (string, bool) {
 	return a.String(), true
 }
 
-// addMailbox adds a mailbox. Without a list of aliases, the existing ones stay.
+// addMailbox adds a mailbox to the document. If aliases is nil, the import
+// keeps the mailbox's existing aliases.
 func (r *reader) addMailbox(address, database string, aliases []string) {
-	if r.isNew(ops.Mailbox, address, append([]string{database}, aliases...)) {
+	if r.define(ops.Mailbox, address, append([]string{database}, aliases...)) {
 		mailbox := api.DocumentMailbox{Address: address, Database: database, Aliases: aliases}
 		r.Document.Mailboxes = append(r.Document.Mailboxes, mailbox)
 	}
 }
 
-// addTargets adds an address whose mail goes to the targets. If the address is one of its own targets, it is a mailbox. If it
-// has other targets, it is a group. An address that keeps its mail and also forwards it is both.
+// addTargets adds an address that delivers to targets. The address becomes a
+// mailbox if it's one of its own targets, a group if it has other targets, or
+// both if it keeps a copy of the mail it forwards.
 func (r *reader) addTargets(address string, targets []string) {
-	leadsToItself := containsFold(targets, address)
+	includesSelf := containsFold(targets, address)
 	hasOthers := slices.ContainsFunc(targets, func(t string) bool { return !strings.EqualFold(t, address) })
 	isCatchAll := strings.HasPrefix(address, directory.Wildcard+"@")
 
 	switch {
-	case leadsToItself && !isCatchAll:
+	case includesSelf && !isCatchAll:
 		r.addMailbox(address, "", nil)
-	case leadsToItself && !hasOthers:
-		// *@DOMAIN stands for all addresses of a domain, so it cannot be a mailbox.
+	case includesSelf && !hasOthers:
+		// *@DOMAIN matches every address in the domain, so it can't be a mailbox.
 		r.warn("skipping %s: it only points to itself", address)
 	}
 
-	if hasOthers && r.isNew(ops.Group, address, targets) {
+	if hasOthers && r.define(ops.Group, address, targets) {
 		r.Document.Groups = append(r.Document.Groups, api.DocumentGroup{Address: address, Members: targets})
 	}
 }
 
-// isNew reports whether the file lists an object for the first time, and then remembers it. A file
-// may repeat an object, but the same address with other values is a problem.
-func (r *reader) isNew(kind ops.Object, address string, values []string) bool {
+// define records an object's definition and reports whether it's the first.
+// Exact duplicates are allowed, but redefining an object with different values
+// is a problem.
+func (r *reader) define(kind ops.Object, address string, values []string) bool {
 	name := objectName{kind: kind, address: strings.ToLower(address)}
 	first, isKnown := r.objects[name]
 	switch {

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// describe returns the objects of a file, its problems, and the entries that were left out.
+// describe formats a file's objects, problems and skipped entries.
 func describe(f *File) string {
 	var b strings.Builder
 	for _, m := range f.Document.Mailboxes {
@@ -94,7 +94,7 @@ skipped line 6: list includes the file /etc/list, which is not supported
 	}
 }
 
-func TestRowKeepsItsMeaningOrIsNamed(t *testing.T) {
+func TestRowIsImportedFaithfullyOrReported(t *testing.T) {
 	for file, want := range map[string]string{
 		"mail,aliases,members|g@x,h@x,a@x":                "2 g@x -> a@x|2 h@x -> g@x",
 		"mail,userPrincipalName|b@x,b@ad":                 "2 b@x",
@@ -110,7 +110,7 @@ func TestRowKeepsItsMeaningOrIsNamed(t *testing.T) {
 	}
 }
 
-func TestExportOfExchangeKeepsAliases(t *testing.T) {
+func TestExchangeExportKeepsAliases(t *testing.T) {
 	content := []byte("\xff\xfe")
 	for _, c := range []byte(`#TYPE Selected.Mailbox
 "Alias","PrimarySmtpAddress","EmailAddresses","RecipientType","ForwardingSmtpAddress"

@@ -9,18 +9,22 @@ import (
 	"mailraft/internal/mail"
 )
 
-// This file reads the tables in which Postfix keeps its recipients and aliases, so that a site can move to
-// mailraft with the lists that it has. Entries that mailraft cannot follow, such as programs, are reported.
+// This file parses Postfix's recipient and alias tables, so a site can migrate
+// to mailraft using its existing lists. Entries that mailraft doesn't support,
+// such as pipes to programs, are reported.
 
-// logicalLine is an entry of a Postfix table, which can continue in further lines.
+// logicalLine is one entry in a Postfix table, with any continuation lines joined.
 type logicalLine struct {
-	number int // it begins in this line of the file
+	number int // line on which the entry starts
 	text   string
 }
 
-// logicalLines returns the entries of a Postfix table (postmap(1)). Empty lines and comments are
-// ignored, also inside of an entry. A line that begins with white space continues the entry before.
-// orphan is the number of such a line before the first entry, or 0.
+// logicalLines splits a Postfix table into entries, as described in postmap(1).
+// A line that starts with whitespace continues the previous entry. Blank lines
+// and comments are ignored, even within an entry.
+//
+// orphan is the number of a continuation line that precedes the first entry, or
+// 0 if there isn't one.
 func logicalLines(content []byte) (lines []logicalLine, orphan int) {
 	n := 0
 	for text := range strings.Lines(string(content)) {
@@ -39,7 +43,8 @@ func logicalLines(content []byte) (lines []logicalLine, orphan int) {
 	return lines, orphan
 }
 
-// readLines returns the entries of a Postfix table, and reports a continuation that has no entry.
+// readLines is like logicalLines, but records an orphaned continuation line as
+// a problem.
 func (r *reader) readLines(content []byte) []logicalLine {
 	lines, orphan := logicalLines(content)
 	if orphan != 0 {
@@ -49,18 +54,20 @@ func (r *reader) readLines(content []byte) []logicalLine {
 	return lines
 }
 
-// readTable calls add for each entry of a Postfix table. Besides white space, one of the separators can end a key, as in
-// the rows of an SQL export.
+// readTable calls add for each entry in a Postfix table. A key ends at
+// whitespace or at any character in separators, which lets us read SQL exports
+// too.
 func (r *reader) readTable(content []byte, separators string, add func(key, value string)) {
 	for _, l := range r.readLines(content) {
 		r.line = l.number
 		isRegexp := l.text[0] == '/' || strings.HasPrefix(l.text, "!/") || strings.HasPrefix(l.text, "if ")
 		if isRegexp {
-			r.refuse("regular expressions are not supported")
+			r.unsupported("regular expressions are not supported")
 			continue
 		}
 		key, value := l.text, ""
-		at := max(strings.IndexByte(strings.Fields(l.text)[0], '@'), 0) // a local part may contain "|"
+		// Look for separators after the "@", since a local part may contain "|".
+		at := max(strings.IndexByte(strings.Fields(l.text)[0], '@'), 0)
 		if i := at + strings.IndexAny(l.text[at:], " \t"+separators); i > at && l.text[0] != '"' {
 			key, value = l.text[:i], strings.TrimSpace(l.text[i+1:])
 		}
@@ -68,21 +75,22 @@ func (r *reader) readTable(content []byte, separators string, add func(key, valu
 	}
 }
 
-// transportValue matches a value of transport(5), such as smtp:[mx.example.org].
+// transportValue matches a transport(5) value, such as smtp:[mx.example.org].
 var transportValue = regexp.MustCompile(`^(smtp|lmtp|relay|error|discard|local|virtual|dovecot)?:`)
 
-// readRecipients reads a table whose keys are valid addresses. Its values have no meaning, but a value that looks like a
-// route shows that the file is a transport table.
+// readRecipients reads a table whose keys are the valid addresses. Values are
+// ignored unless they look like routes, which suggests that the file is really
+// a transport table.
 func (r *reader) readRecipients(content []byte) {
 	r.readTable(content, "|", func(key, value string) {
 		looksLikeDomain := !strings.Contains(key, "@") && strings.Contains(key, ".")
 		isRoute := transportValue.MatchString(value) || looksLikeDomain && strings.Contains(value, ":")
 		if isRoute {
-			r.refuse("%s maps to a route, not a mailbox; add each domain with --next-hop or --database", key)
+			r.unsupported("%s maps to a route, not a mailbox; add each domain with --next-hop or --database", key)
 			return
 		}
 		if domain, ok := strings.CutPrefix(key, "@"); ok {
-			r.refuse("%s accepts all addresses; to configure this, run: %s", key,
+			r.unsupported("%s accepts all addresses; to configure this, run: %s", key,
 				mail.ShellCommand("mailraft directory domain set", domain, "--any-mailbox"))
 			return
 		}
@@ -92,10 +100,14 @@ func (r *reader) readRecipients(content []byte) {
 	})
 }
 
-// readVirtual reads virtual(5). A key that is only a domain declares this domain, and is ignored. A user such as
-// john.smith looks like a domain, but has an address in its value. The key @DOMAIN becomes the group *@DOMAIN. The
-// value @DOMAIN stands for the same user in that domain. A key gets the targets of all its lines, because an SQL export
-// has one row for each target.
+// readVirtual reads a virtual(5) table.
+//
+//   - A key that's just a domain name declares the domain and is skipped. A
+//     username like john.smith looks the same, but has an address in its value.
+//   - The key @DOMAIN becomes the catch-all group *@DOMAIN.
+//   - The value @DOMAIN means the same user in that domain.
+//   - Entries with the same key are merged, because an SQL export has one row
+//     per target.
 func (r *reader) readVirtual(content []byte) {
 	type alias struct {
 		line    int
@@ -104,7 +116,7 @@ func (r *reader) readVirtual(content []byte) {
 	}
 	var aliases []*alias
 	byAddress := map[string]*alias{}
-	hasJoined := false
+	warnedAboutMerge := false
 
 	r.readTable(content, "|,", func(key, value string) {
 		looksLikeDomain := !strings.Contains(key, "@") && strings.Contains(key, ".")
@@ -135,8 +147,8 @@ func (r *reader) readVirtual(content []byte) {
 			x = &alias{line: r.line, address: address}
 			byAddress[strings.ToLower(address)] = x
 			aliases = append(aliases, x)
-		} else if !hasJoined {
-			hasJoined = true
+		} else if !warnedAboutMerge {
+			warnedAboutMerge = true
 			r.warn("lines with the same address are merged, like SQL rows; in a text file, Postfix uses only the first")
 		}
 		x.targets = append(x.targets, r.parseTargets(key, value)...)
@@ -148,7 +160,7 @@ func (r *reader) readVirtual(content []byte) {
 	}
 }
 
-// readAliases reads aliases(5).
+// readAliases reads an aliases(5) file.
 func (r *reader) readAliases(content []byte) {
 	for _, l := range r.readLines(content) {
 		r.line = l.number
@@ -163,7 +175,7 @@ func (r *reader) readAliases(content []byte) {
 	}
 }
 
-// cutName splits an alias at the colon after its name, which can be in quotes.
+// cutName splits an alias entry at the colon following its name, which may be quoted.
 func cutName(s string) (name, value string, ok bool) {
 	if rest, quoted := strings.CutPrefix(s, `"`); quoted {
 		name, value, ok = strings.Cut(rest, `"`)
@@ -174,19 +186,20 @@ func cutName(s string) (name, value string, ok bool) {
 	return strings.TrimSpace(name), value, ok && strings.TrimSpace(name) != ""
 }
 
-// parseTargets returns the addresses to which an alias leads. It leaves out programs, files and
-// lists in other files.
+// parseTargets returns the addresses in an alias's value. Commands, files and
+// :include: lists are reported as unsupported.
 func (r *reader) parseTargets(name, value string) (targets []string) {
 	for _, t := range splitTargets(value) {
 		switch {
 		case strings.HasPrefix(t, "|"):
-			r.refuse("%s pipes to the command %s, which is not supported", name, strings.TrimSpace(t[1:]))
+			r.unsupported("%s pipes to the command %s, which is not supported", name, strings.TrimSpace(t[1:]))
 		case strings.HasPrefix(t, "/"):
-			r.refuse("%s writes to the file %s, which is not supported", name, t)
+			r.unsupported("%s writes to the file %s, which is not supported", name, t)
 		case strings.HasPrefix(strings.ToLower(t), ":include:"):
-			r.refuse("%s includes the file %s, which is not supported", name, t[len(":include:"):])
+			r.unsupported("%s includes the file %s, which is not supported", name, t[len(":include:"):])
 		default:
-			// A backslash keeps Postfix from expanding further aliases.
+			// Strip a leading backslash, which tells Postfix not to expand
+			// further aliases.
 			if address, ok := r.parseAddress(strings.TrimPrefix(t, `\`)); ok {
 				targets = append(targets, address)
 			}
@@ -195,17 +208,18 @@ func (r *reader) parseTargets(name, value string) (targets []string) {
 	return targets
 }
 
-// splitTargets splits a list at commas and white space that are not in quotes. The arguments of a
-// program belong to it. Quotes around a whole target are removed.
+// splitTargets splits value at unquoted commas and whitespace, except that a
+// command's arguments stay with the command. It removes the quotes around a
+// command, file or :include: target.
 func splitTargets(value string) (targets []string) {
 	var b strings.Builder
 	quoted := false
 
-	end := func() {
+	flush := func() {
 		t := strings.TrimSpace(b.String())
 		inner, hasQuote := strings.CutPrefix(t, `"`)
 		isQuoted := hasQuote && strings.HasSuffix(inner, `"`)
-		if isQuoted && strings.ContainsAny(inner[:1], `|/:"`) { // a program, a file, an include, or nothing
+		if isQuoted && strings.ContainsAny(inner[:1], `|/:"`) { // a command, file, include or empty string
 			t = strings.TrimSuffix(inner, `"`)
 		}
 		if t != "" {
@@ -221,11 +235,11 @@ func splitTargets(value string) (targets []string) {
 		case c == '"':
 			quoted = !quoted
 		case isSeparator && !quoted:
-			end()
+			flush()
 			continue
 		}
 		b.WriteRune(c)
 	}
-	end()
+	flush()
 	return targets
 }

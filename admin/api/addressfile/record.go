@@ -9,35 +9,37 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Every product has its own columns for aliases, forwarding and allowed senders, and no reader knows
-// them all. An import that ignored such a field would send mail to the wrong place, or open a group to strangers.
-// So the rows of CSV follow these rules:
+// This file decides whether a CSV row is safe to import. Every product has its
+// own columns for aliases, forwarding and allowed senders, and we can't
+// recognize them all. Silently ignoring one could misroute mail or open a
+// restricted group to anyone, so we apply these rules:
 //
-//  1. An unknown field with an address is named in a warning. If its name suggests that it directs mail, the entry
-//     is not understood, and is refused.
-//  2. A group with a restriction is refused. mailraft expands groups itself, so no other server could check the sender.
-//  3. A list, an alias or a contact never becomes a mailbox.
+//   - An unknown column that contains an address produces a warning. If the
+//     column's name suggests that it affects routing, the row is unsupported.
+//   - A group with sender restrictions is unsupported. mailraft expands groups
+//     itself, so no other server would get to check the sender.
+//   - A list, alias or contact is never imported as a mailbox.
 
-// These patterns match names in lower case.
+// These patterns match lowercase column names, except where noted.
 var (
-	directsMail = regexp.MustCompile(`forward|target|external|rout|drop|redirect|member|alias|recipient|deliver`)
-	isLoginName = regexp.MustCompile(`principal|liveid`)
-	noMailbox   = regexp.MustCompile(`group|list|alias|contact`) // classes of entries
-	restriction = regexp.MustCompile(`require.*auth|authorig|submitperms|rejectperms|acceptmessagesonly|rejectmessagesfrom|` +
+	routingColumn     = regexp.MustCompile(`forward|target|external|rout|drop|redirect|member|alias|recipient|deliver`)
+	loginColumn       = regexp.MustCompile(`principal|liveid`)
+	nonMailboxClass   = regexp.MustCompile(`group|list|alias|contact`) // matches record.class
+	restrictionColumn = regexp.MustCompile(`require.*auth|authorig|submitperms|rejectperms|acceptmessagesonly|rejectmessagesfrom|` +
 		`moderation|allowed(sender|broadcaster|domain)|accesspolicy|zimbraace`)
 )
 
-// record is a row of CSV.
+// record is a parsed CSV row.
 type record struct {
-	addresses []string            // the object has these addresses, the main one first
-	targets   []string            // where its mail goes; empty for a mailbox
-	class     string              // kind of object in the other system
-	others    map[string][]string // values of the fields that the reader does not know, by name in lower case
+	addresses []string            // main address first
+	targets   []string            // group members or forwarding addresses; empty for a mailbox
+	class     string              // recipient type in the source system
+	others    map[string][]string // values of unrecognized columns, by lowercase name
 }
 
-// isUnderstood applies the three rules to a record, and notes the warnings and refusals. It returns true if the record
-// can be imported.
-func (r *reader) isUnderstood(x record) bool {
+// checkRecord applies the rules at the top of this file and reports whether x
+// can be imported. It records any warnings and unsupported features.
+func (r *reader) checkRecord(x record) bool {
 	name := strings.Join(x.addresses, ", ")
 	for _, field := range slices.Sorted(maps.Keys(x.others)) {
 		for _, value := range x.others[field] {
@@ -46,38 +48,39 @@ func (r *reader) isUnderstood(x record) bool {
 			isOtherAddress := err == nil && a.Domain != "" && !containsFold(x.addresses, address)
 			isSet := value != "" && !strings.EqualFold(value, "false")
 			switch {
-			case len(x.targets) > 0 && isSet && restriction.MatchString(field):
-				r.refuse("%s restricts senders (%s), which is not supported", name, field)
+			case len(x.targets) > 0 && isSet && restrictionColumn.MatchString(field):
+				r.unsupported("%s restricts senders (%s), which is not supported", name, field)
 				return false
-			case isOtherAddress && directsMail.MatchString(field):
-				r.refuse("%s has %s in unrecognized field %s", name, address, field)
+			case isOtherAddress && routingColumn.MatchString(field):
+				r.unsupported("%s has %s in unrecognized field %s", name, address, field)
 				return false
-			case isOtherAddress && !isLoginName.MatchString(field):
+			case isOtherAddress && !loginColumn.MatchString(field):
 				r.warn("%s in %s is ignored", address, field)
 			}
 		}
 	}
 
-	if len(x.targets) == 0 && noMailbox.MatchString(strings.ToLower(x.class)) {
-		r.refuse("%s is not a mailbox and has no members with an email address", name)
+	if len(x.targets) == 0 && nonMailboxClass.MatchString(strings.ToLower(x.class)) {
+		r.unsupported("%s is not a mailbox and has no members with an email address", name)
 		return false
 	}
 
 	return len(x.addresses) > 0
 }
 
-// addForwarding adds a record with targets. Its further addresses lead to the main one.
+// addForwarding adds a record that has targets. Its other addresses forward to
+// its main address.
 func (r *reader) addForwarding(x record) {
 	r.addTargets(x.addresses[0], x.targets)
 	for _, alias := range x.addresses[1:] {
-		if !containsFold(x.targets, alias) { // otherwise mail would go round in a circle
+		if !containsFold(x.targets, alias) { // avoid a forwarding loop
 			r.addTargets(alias, x.addresses[:1])
 		}
 	}
 }
 
-// parseAddresses returns the different addresses among the texts, without those of other systems, such as X400:….
-// The result is never nil.
+// parseAddresses parses texts, dropping duplicates and non-SMTP addresses such
+// as X400:…. The result is never nil.
 func (r *reader) parseAddresses(texts []string) []string {
 	list, isKnown := []string{}, map[string]bool{}
 	for _, text := range texts {
@@ -92,8 +95,8 @@ func (r *reader) parseAddresses(texts []string) []string {
 	return list
 }
 
-// trimProxy returns the address in a value of proxyAddresses, such as smtp:anna@example.org. It
-// returns "" for addresses of other systems, such as X400:….
+// trimProxy strips the prefix from a proxyAddresses value such as
+// smtp:anna@example.org. It returns "" for non-SMTP addresses such as X400:….
 func trimProxy(s string) string {
 	if kind, address, ok := strings.Cut(s, ":"); ok {
 		if !strings.EqualFold(kind, "smtp") {

@@ -9,34 +9,37 @@ import (
 	"time"
 )
 
-// Main runs the tests of a package. It fails if goroutines of Raft or of the cluster
-// packages are still running a few seconds later, because then a Close or Shutdown has
-// leaked them. Call it from TestMain.
+// Main runs a package's tests and then checks for goroutine leaks. It fails if
+// goroutines from Raft or the cluster packages are still running five seconds
+// later, which points to a bug in a Close or Shutdown method. Call it from
+// TestMain; it doesn't return.
 func Main(m *testing.M) {
 	code := m.Run()
-	if left := findRunning(); code == 0 && left != "" {
-		fmt.Fprintf(os.Stderr, "these goroutines are still running:\n%s\n", left)
+	if leaked := leakedStacks(); code == 0 && leaked != "" {
+		fmt.Fprintf(os.Stderr, "these goroutines are still running:\n%s\n", leaked)
 		code = 1
 	}
 	os.Exit(code)
 }
 
-// findRunning returns the stacks of such goroutines, or "" if all end within five seconds.
-func findRunning() string {
-	var left []string
+// leakedStacks waits up to five seconds for Raft and cluster goroutines to
+// exit. It returns the stack traces of any that remain, or "" if there are
+// none.
+func leakedStacks() string {
+	var leaked []string
 	for range 500 {
 		buf := make([]byte, 1<<20)
 		buf = buf[:runtime.Stack(buf, true)]
-		left = nil
-		for _, g := range strings.Split(string(buf), "\n\n")[1:] { // the first is this one
+		leaked = nil
+		for _, g := range strings.Split(string(buf), "\n\n")[1:] { // skip the current goroutine
 			if strings.Contains(g, "mailraft/cluster/") || strings.Contains(g, "hashicorp/raft") {
-				left = append(left, g)
+				leaked = append(leaked, g)
 			}
 		}
-		if len(left) == 0 {
+		if len(leaked) == 0 {
 			return ""
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
-	return strings.Join(left, "\n\n")
+	return strings.Join(leaked, "\n\n")
 }

@@ -1,6 +1,7 @@
-// Package porttest gives tests real TLS connections between members without starting a cluster
-// (a "boundary"). It creates a CA in memory, and credentials and open ports for members. It also
-// detects goroutines that do not end. Everything listens on 127.0.0.1:0.
+// Package porttest lets tests use real TLS connections between members without
+// starting a cluster. [New] creates an in-memory CA, which can issue
+// credentials and open cluster ports on 127.0.0.1. [Main] checks for leaked
+// goroutines.
 package porttest
 
 import (
@@ -15,14 +16,14 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Boundary is a CA for tests.
+// Boundary is the CA of a test cluster. Its methods fail the test on error.
 type Boundary struct {
 	CA   *pki.CA
 	t    testing.TB
 	Pool *x509.CertPool
 }
 
-// New creates a boundary.
+// New creates a CA for a test cluster with the given name.
 func New(t testing.TB, name string) *Boundary {
 	t.Helper()
 	ca, err := pki.NewCA(name, time.Now())
@@ -38,14 +39,14 @@ func New(t testing.TB, name string) *Boundary {
 	return &Boundary{CA: ca, t: t, Pool: pool}
 }
 
-// Member returns the identity of member n.
+// Member returns the identity of member n. Members are named m1, m2 and so on.
 func (b *Boundary) Member(n int) pki.Identity {
 	return pki.Identity{Boundary: b.CA.Boundary(), Role: pki.RoleMember, Member: mail.MemberID(n), Name: fmt.Sprintf("m%d", n)}
 }
 
-// Issue returns credentials for an identity. They are valid for life from now on. If life
-// is negative, they have expired.
-func (b *Boundary) Issue(id pki.Identity, life time.Duration) port.Credentials {
+// Issue returns credentials for id that are valid for lifetime from now. A
+// negative lifetime produces credentials that have already expired.
+func (b *Boundary) Issue(id pki.Identity, lifetime time.Duration) port.Credentials {
 	b.t.Helper()
 	keyPEM, csr, err := pki.NewRequest()
 	if err != nil {
@@ -53,11 +54,11 @@ func (b *Boundary) Issue(id pki.Identity, life time.Duration) port.Credentials {
 	}
 
 	start := time.Now()
-	if life < 0 {
-		life = -life
-		start = start.Add(-3 * life)
+	if lifetime < 0 {
+		lifetime = -lifetime
+		start = start.Add(-3 * lifetime)
 	}
-	der, err := b.CA.Issue(csr, id, start, life)
+	der, err := b.CA.Issue(csr, id, start, lifetime)
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -69,12 +70,14 @@ func (b *Boundary) Issue(id pki.Identity, life time.Duration) port.Credentials {
 	return port.Credentials{Cert: cert, CA: b.Pool, CADER: b.CA.Cert()}
 }
 
-// Open opens the port of member n until the test ends. change can modify the configuration.
-func (b *Boundary) Open(n int, change ...func(*port.Config)) *port.Port {
+// Open opens a cluster port for member n on a random local port, and closes it
+// when the test finishes. Each function in configure can modify the
+// configuration first.
+func (b *Boundary) Open(n int, configure ...func(*port.Config)) *port.Port {
 	b.t.Helper()
-	creds := b.Issue(b.Member(n), pki.CertLife)
+	creds := b.Issue(b.Member(n), pki.CertLifetime)
 	cfg := port.Config{Addr: "127.0.0.1:0", Credentials: func() port.Credentials { return creds }}
-	for _, f := range change {
+	for _, f := range configure {
 		f(&cfg)
 	}
 	p, err := port.Listen(cfg)

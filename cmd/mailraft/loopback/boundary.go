@@ -1,6 +1,11 @@
-// Package loopback runs a whole boundary on this host, with member processes on loopback ports. It sets the boundary up
-// with the commands that an operator uses. It is the core of "mailraft dev", of the demo, and of tests that stop, kill
-// and replace members.
+// Package loopback runs a complete mailraft cluster on one host, with each
+// member in its own process listening on loopback ports. It sets the cluster up
+// by running the same commands that an administrator would. It's used by
+// "mailraft dev", the demo, and tests that stop, kill and replace members.
+//
+// Call [Start] with [Options] to get a running [Boundary] (the code's name for
+// a cluster). Each [Member] can then be signaled, stopped and restarted
+// individually.
 package loopback
 
 import (
@@ -24,53 +29,55 @@ import (
 	"mailraft/internal/program"
 )
 
-// Options configure a boundary.
+// Options configures the cluster that Start runs.
 type Options struct {
-	Exe      string // path of the mailraft binary; empty for that of this process
-	Dir      string // absolute path of the directory for all data
-	Members  int    // without the witness; a multiple of Shards
-	Shards   int    // 0 means 1
-	Witness  bool
-	SMTPPort int               // port of the first member; 0 picks free ports
-	Domain   string            // accepted domain; every address in it is a mailbox in DB1
-	Params   map[string]string // settings of a new boundary
-	Wait     time.Duration     // maximum time until all members are ready; 0 means one minute
-	Pprof    bool              // enables profiling
-	FrontEnd bool              // also runs a front end, on the SMTP port after those of the members
-	Standby  bool              // gives DB1 a second copy, b, to which nothing is replicated
+	Exe          string // path to the mailraft binary; defaults to the running executable
+	Dir          string // absolute path of the directory that holds all data
+	Members      int    // excluding the witness; must be a multiple of Shards
+	Shards       int    // 0 means 1
+	Witness      bool
+	SMTPPort     int               // first of a range of consecutive SMTP ports; 0 picks free ports
+	Domain       string            // domain to accept mail for; every address in it is a mailbox in DB1
+	Params       map[string]string // cluster parameters; only applied when the cluster is created
+	StartTimeout time.Duration     // how long Start waits for readiness; 0 means one minute
+	Pprof        bool              // enables profiling
+	FrontEnd     bool              // adds a frontend, on the SMTP port following the members' ports
+	Standby      bool              // adds a second copy, b, to DB1; no mail is replicated to it
 
-	// Host returns the IP address of member i, from 0. Members with their own address
-	// use fixed ports. Without Host, all members use 127.0.0.1.
+	// Host, if non-nil, returns the IP address of member i, counting from 0.
+	// Members with their own address use fixed ports. By default, all members
+	// share 127.0.0.1.
 	Host func(i int) string
-	// Wrap returns a prefix for the command of member i, for example to run it in a
-	// network namespace. It may be nil.
+	// Wrap, if non-nil, returns arguments to prepend to member i's command
+	// line, for example to run it in a network namespace.
 	Wrap func(i int) []string
-	// Edit changes the configuration file of member i before it is written. It may be
-	// nil.
-	Edit func(i int, text string) string
+	// EditConfig, if non-nil, can modify member i's configuration file before
+	// it's written.
+	EditConfig func(i int, text string) string
 }
 
-// Boundary controls the running processes. It is not safe for concurrent use.
+// Boundary is a local cluster and its processes. It is not safe for concurrent use.
 type Boundary struct {
 	Options
 	Members  []*Member
-	FrontEnd *FrontEnd // nil if there is none
+	FrontEnd *FrontEnd // nil unless Options.FrontEnd is set
 }
 
-// Member is the process of one member.
+// Member is one cluster member and the child process that runs it.
 type Member struct {
-	Place
+	Placement
 	Locations
-	Proxied string // SMTP address for the front end; empty if there is none
-	Exe     string // path of the binary for the next Start
+	ProxiedSMTP string // SMTP address that the frontend connects to; empty without a frontend
+	Exe         string // binary to run on the next Start
 
-	wrap    []string // see Options.Wrap
-	cluster string   // address for the other members
+	wrap        []string // see Options.Wrap
+	clusterAddr string   // listen address for traffic between members
 	process
 }
 
-// Start creates a boundary in o.Dir, or starts the one that is already there. It
-// returns when every member is ready.
+// Start creates a cluster in o.Dir, or restarts the existing one, and waits
+// until every member is ready. On failure, it stops any processes it started.
+// Otherwise the caller must call Stop.
 func Start(ctx context.Context, o Options) (*Boundary, error) {
 	if o.Exe == "" {
 		var err error
@@ -78,9 +85,9 @@ func Start(ctx context.Context, o Options) (*Boundary, error) {
 			return nil, err
 		}
 	}
-	o.Wait = cmp.Or(o.Wait, time.Minute)
+	o.StartTimeout = cmp.Or(o.StartTimeout, time.Minute)
 	b := &Boundary{Options: o}
-	ctx, cancel := context.WithTimeout(ctx, o.Wait)
+	ctx, cancel := context.WithTimeout(ctx, o.StartTimeout)
 	defer cancel()
 	if err := b.start(ctx); err != nil {
 		b.Stop()
@@ -116,8 +123,9 @@ func (b *Boundary) start(ctx context.Context) error {
 	return err
 }
 
-// createBoundary creates a new boundary, or completes one whose creation was interrupted: the first member creates it,
-// the domain and its database are added, and the other members join with a token.
+// createBoundary bootstraps the cluster on the first member, adds the database
+// and domain, and joins the remaining members. It skips steps that are already
+// done, so it can resume an interrupted setup.
 func (b *Boundary) createBoundary(ctx context.Context) error {
 	first := b.Members[0]
 	if !first.hasIdentity() {
@@ -157,7 +165,8 @@ func (b *Boundary) createBoundary(ctx context.Context) error {
 	return nil
 }
 
-// Replace deletes all data of a member except its configuration and its log, and lets it join again under its name.
+// Replace simulates replacing a failed server. It kills m, wipes its data, and
+// rejoins it under the same name. The configuration and log files are kept.
 func (b *Boundary) Replace(ctx context.Context, m *Member) error {
 	if m.Running() {
 		_ = m.Signal(syscall.SIGKILL)
@@ -170,24 +179,26 @@ func (b *Boundary) Replace(ctx context.Context, m *Member) error {
 	return b.Join(ctx, m, "--replace", m.Name)
 }
 
-// Join creates a token with the given flags, lets a member that is not running join with it, and starts that member.
+// Join adds m to the cluster and starts it. tokenFlags are passed to "boundary
+// token" to create the join token. m must be stopped, and at least one other
+// member must be running.
 func (b *Boundary) Join(ctx context.Context, m *Member, tokenFlags ...string) error {
-	via, err := b.findRunning()
+	via, err := b.firstRunning()
 	if err != nil {
 		return err
 	}
-	token, err := b.Ask(ctx, via, append([]string{"boundary", "token", "-o", "id"}, tokenFlags...)...)
+	token, err := b.CLIOn(ctx, via, append([]string{"boundary", "token", "-o", "id"}, tokenFlags...)...)
 	if err != nil {
 		return err
 	}
-	if _, err := b.run(ctx, token, "boundary", "join", "--config", m.Config, via.cluster); err != nil {
+	if _, err := b.run(ctx, token, "boundary", "join", "--config", m.Config, via.clusterAddr); err != nil {
 		return err
 	}
 	return m.Start()
 }
 
-// findRunning returns the first member whose process is running.
-func (b *Boundary) findRunning() (*Member, error) {
+// firstRunning returns the first running member, or an error if there is none.
+func (b *Boundary) firstRunning() (*Member, error) {
 	for _, m := range b.Members {
 		if m.Running() {
 			return m, nil
@@ -208,7 +219,8 @@ func (b *Boundary) initCommand(first *Member) []string {
 	return args
 }
 
-// configure adds the database DB1 and the domain, so that the boundary accepts and delivers mail.
+// configure adds the database DB1 and the domain, which the cluster needs to
+// accept and deliver mail.
 func (b *Boundary) configure(ctx context.Context) error {
 	if out, err := b.CLI(ctx, "database", "list", "-o", "id"); err != nil || out != "" {
 		return err // already configured by an earlier run
@@ -225,7 +237,8 @@ func (b *Boundary) configure(ctx context.Context) error {
 		if err := os.MkdirAll(mailboxes, 0o700); err != nil {
 			return err
 		}
-		// There is only one domain. With this link, its mailboxes are directly in the directory of the copy.
+		// Since there's only one domain, skip its directory level. The symlink
+		// puts the mailboxes directly in the copy's directory.
 		if err := os.Symlink(".", filepath.Join(mailboxes, b.Domain)); err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
 		}
@@ -239,21 +252,22 @@ func (b *Boundary) configure(ctx context.Context) error {
 	return err
 }
 
-// CLI runs a mailraft command on the first running member, and returns its output.
+// CLI runs a mailraft command against the first running member and returns its
+// trimmed output.
 func (b *Boundary) CLI(ctx context.Context, args ...string) (string, error) {
-	m, err := b.findRunning()
+	m, err := b.firstRunning()
 	if err != nil {
 		return "", err
 	}
-	return b.Ask(ctx, m, args...)
+	return b.CLIOn(ctx, m, args...)
 }
 
-// Ask runs a mailraft command on the given member, and returns its output.
-func (b *Boundary) Ask(ctx context.Context, m *Member, args ...string) (string, error) {
+// CLIOn is like CLI, but runs the command against m.
+func (b *Boundary) CLIOn(ctx context.Context, m *Member, args ...string) (string, error) {
 	return b.run(ctx, "", append([]string{"--socket", m.Socket}, args...)...)
 }
 
-// run runs the mailraft binary with the given standard input, and returns its output.
+// run executes the mailraft binary with input as its stdin, and returns its output.
 func (b *Boundary) run(ctx context.Context, input string, args ...string) (string, error) {
 	out, err := program.Run(ctx, input, append([]string{b.Exe}, args...)...)
 	if err != nil {
@@ -262,9 +276,10 @@ func (b *Boundary) run(ctx context.Context, input string, args ...string) (strin
 	return strings.TrimSpace(out), nil
 }
 
-// Get decodes a document of the API, which it fetches from the first running member.
+// Get fetches path from the first running member's admin API and decodes the
+// response into doc.
 func (b *Boundary) Get(ctx context.Context, path string, doc any) error {
-	m, err := b.findRunning()
+	m, err := b.firstRunning()
 	if err != nil {
 		return err
 	}
@@ -277,8 +292,8 @@ func (m *Member) get(ctx context.Context, path string, doc any) error {
 	return client.Get(ctx, path, nil, doc)
 }
 
-// Status returns the status of a member and of the boundary as this member sees it.
-// It gives up soon, because a test may have frozen the process.
+// Status returns m's own status and its view of the cluster. It times out after
+// three seconds, because a test may have frozen the process.
 func (b *Boundary) Status(ctx context.Context, m *Member) (status api.Status, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
@@ -286,7 +301,8 @@ func (b *Boundary) Status(ctx context.Context, m *Member) (status api.Status, er
 	return status, err
 }
 
-// Leader returns the running member that reports itself as leader.
+// Leader returns the first running member that claims to be the leader, or an
+// error if none does.
 func (b *Boundary) Leader(ctx context.Context) (*Member, error) {
 	for _, m := range b.Members {
 		if !m.Running() {
@@ -299,7 +315,9 @@ func (b *Boundary) Leader(ctx context.Context) (*Member, error) {
 	return nil, errors.New("no leader")
 }
 
-// Ready waits until every running member accepts mail, or votes if it is a witness.
+// Ready waits until every running member is accepting mail or, for a witness,
+// voting. It fails if ctx is done, or if it has to wait while a previously
+// started member is stopped.
 func (b *Boundary) Ready(ctx context.Context) error {
 	for _, m := range b.Members {
 		if !m.Running() {
@@ -312,7 +330,9 @@ func (b *Boundary) Ready(ctx context.Context) error {
 	return nil
 }
 
-// waitFor retries f until it succeeds, or until a member has stopped. what describes the condition in the error.
+// waitFor polls f until it succeeds. It fails if ctx is done or a previously
+// started member is no longer running. what names the awaited condition in
+// error messages.
 func (b *Boundary) waitFor(ctx context.Context, what string, f func() error) error {
 	for {
 		err := f()
@@ -330,7 +350,7 @@ func (b *Boundary) waitFor(ctx context.Context, what string, f func() error) err
 	}
 }
 
-// Stop stops the front end and all members, and waits until they have ended.
+// Stop stops the frontend and all members, and waits for them to exit.
 func (b *Boundary) Stop() {
 	if b.FrontEnd != nil {
 		b.FrontEnd.Stop()
@@ -340,12 +360,14 @@ func (b *Boundary) Stop() {
 	}
 }
 
-// Start starts the member's process unless it is running.
+// Start starts the member's process if it isn't already running. It doesn't
+// wait for the member to become ready.
 func (m *Member) Start() error {
 	return m.start(m.Name, m.LogFile(), append(slices.Clone(m.wrap), m.Exe, "serve", "--config", m.Config)...)
 }
 
-// Ready returns nil if the server accepts mail, and otherwise the reason.
+// Ready queries the server's /readyz endpoint once. It returns nil if the
+// server is ready, or an error explaining why it isn't.
 func (l Locations) Ready(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
@@ -365,5 +387,5 @@ func (l Locations) Ready(ctx context.Context) error {
 	return nil
 }
 
-// LogFile returns the path of the member's log.
+// LogFile returns the path of the file that receives the member's stdout and stderr.
 func (m *Member) LogFile() string { return filepath.Join(m.Dir, "mailraft.log") }

@@ -5,8 +5,8 @@ import (
 	"encoding/json"
 )
 
-// Description is the output of "mailraft dev -o json". It tells scripts where to send mail, and which
-// processes they can stop.
+// Description is the output of "mailraft dev -o json". Scripts use it to find
+// out where to send mail and which processes to stop.
 type Description struct {
 	Members   []ServerDescription `json:"members"`
 	Domain    string              `json:"domain"`
@@ -15,27 +15,29 @@ type Description struct {
 	FrontEnd *ServerDescription `json:"front_end,omitempty"`
 }
 
-// ServerDescription describes the process of a member or of the front end.
+// ServerDescription describes a member or frontend process.
 type ServerDescription struct {
-	Place     // empty for the front end
-	PID   int `json:"pid"`
+	Placement     // zero for the frontend
+	PID       int `json:"pid"`
 	Locations
 }
 
-// Locations are the addresses and files of a member or a front end.
+// Locations holds the listen addresses and file paths of a member or frontend.
 type Locations struct {
 	SMTP   string `json:"smtp"`
 	HTTP   string `json:"http"`
-	Socket string `json:"socket"` // for the commands of administrators; a front end has none
-	Config string `json:"config"` // path of the configuration file
-	Dir    string `json:"dir"`    // has the data and the log
+	Socket string `json:"socket"` // admin socket; empty for a frontend
+	Config string `json:"config"` // configuration file
+	Dir    string `json:"dir"`    // data and log directory
 }
 
-// Describe returns the addresses, files and processes of the boundary.
+// Describe returns the cluster's addresses, paths, process IDs and databases.
+// It fetches the databases from a running member, and returns the rest even if
+// that fails.
 func (b *Boundary) Describe(ctx context.Context) (Description, error) {
 	d := Description{Domain: b.Domain}
 	for _, m := range b.Members {
-		d.Members = append(d.Members, ServerDescription{Place: m.Place, PID: m.PID(), Locations: m.Locations})
+		d.Members = append(d.Members, ServerDescription{Placement: m.Placement, PID: m.PID(), Locations: m.Locations})
 	}
 	if f := b.FrontEnd; f != nil {
 		d.FrontEnd = &ServerDescription{PID: f.PID(), Locations: f.Locations}

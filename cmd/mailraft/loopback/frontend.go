@@ -6,15 +6,16 @@ import (
 	"path/filepath"
 )
 
-// FrontEnd is the process of a front end, which passes SMTP connections to the members.
+// FrontEnd is a frontend process, which proxies SMTP connections to the members.
 type FrontEnd struct {
 	Locations
 
 	process
 }
 
-// proxiedListener is the format of the listener that a member has for the front end. The ordinary listener cannot serve
-// both, because the front end and the clients have the same address here.
+// proxiedListener is the config template for the extra listener on which a
+// member accepts the frontend's connections. The regular listener couldn't tell
+// them from direct connections, because both come from 127.0.0.1.
 const proxiedListener = `
 [[smtp.listener]]
 listen = %q
@@ -22,7 +23,7 @@ role = "mx"
 proxy-from = ["127.0.0.1"]
 `
 
-// frontEndConfig is the format of a front end's configuration file.
+// frontEndConfig is the template for the frontend's configuration file.
 const frontEndConfig = `log-json = true
 
 [http]
@@ -34,7 +35,7 @@ members = [
 %s]
 `
 
-// startFrontEnd configures and starts the front end, and returns when it accepts mail.
+// startFrontEnd configures and starts the frontend, and waits until it's ready.
 func (b *Boundary) startFrontEnd(ctx context.Context) error {
 	f := &FrontEnd{}
 	f.Dir = filepath.Join(b.Dir, "frontend")
@@ -46,8 +47,8 @@ func (b *Boundary) startFrontEnd(ctx context.Context) error {
 
 	members := ""
 	for _, m := range b.Members {
-		if m.Proxied != "" {
-			members += fmt.Sprintf("  { smtp = %q, http = %q },\n", m.Proxied, m.HTTP)
+		if m.ProxiedSMTP != "" {
+			members += fmt.Sprintf("  { smtp = %q, http = %q },\n", m.ProxiedSMTP, m.HTTP)
 		}
 	}
 	if err := f.writeConfig(fmt.Sprintf(frontEndConfig, f.HTTP, f.SMTP, members)); err != nil {

@@ -13,38 +13,41 @@ import (
 	"mailraft/member/config"
 )
 
-// Place is the name and the task of a member.
-type Place struct {
+// Placement is a member's name and its position in the cluster: in a shard, or
+// as a witness.
+type Placement struct {
 	Name    string `json:"name,omitempty"`
-	Shard   int    `json:"shard,omitempty"` // from 1; a witness has none
+	Shard   int    `json:"shard,omitempty"` // starting at 1; 0 for a witness
 	Witness bool   `json:"witness,omitempty"`
 }
 
-// listPlaces returns the members with which the boundary begins. The members m1, m2 and so on fill the first shard,
-// and then the next one. The witness w1 comes last.
-func (o Options) listPlaces() (places []Place) {
+// placements returns the cluster's initial members. They are named m1, m2 and
+// so on, and fill one shard after another. The witness, w1, comes last.
+func (o Options) placements() (places []Placement) {
 	perShard := o.Members / max(o.Shards, 1)
 	for i := range o.Members {
-		places = append(places, Place{Name: fmt.Sprint("m", i+1), Shard: i/perShard + 1})
+		places = append(places, Placement{Name: fmt.Sprint("m", i+1), Shard: i/perShard + 1})
 	}
 	if o.Witness {
-		places = append(places, Place{Name: "w1", Witness: true})
+		places = append(places, Placement{Name: "w1", Witness: true})
 	}
 	return places
 }
 
-// tokenFlags returns the flags of "boundary token" for a new member in this place.
-func (p Place) tokenFlags() []string {
+// tokenFlags returns the "boundary token" flags for joining a member with this
+// placement.
+func (p Placement) tokenFlags() []string {
 	if p.Witness {
 		return []string{"--witness"}
 	}
 	return []string{"--shard", fmt.Sprint(p.Shard)}
 }
 
-// createMembers writes the configuration file of each member, in the directories m1, m2 and so on. It starts no
-// process. If the directories exist from an earlier run, their data and ports are kept.
+// createMembers creates each initial member's directory and configuration file,
+// without starting any processes. Members left by an earlier run keep their
+// data and ports. It fails if that run had more members.
 func (b *Boundary) createMembers() error {
-	for _, place := range b.listPlaces() {
+	for _, place := range b.placements() {
 		if err := b.CreateMember(place); err != nil {
 			return err
 		}
@@ -56,10 +59,11 @@ func (b *Boundary) createMembers() error {
 	return nil
 }
 
-// CreateMember appends a member to Members, and writes its configuration file. The member has not joined yet.
-func (b *Boundary) CreateMember(place Place) error {
+// CreateMember appends a member to b.Members and writes its configuration file.
+// Call Join to add it to the cluster and start it.
+func (b *Boundary) CreateMember(place Placement) error {
 	i := len(b.Members)
-	m := &Member{Place: place, Exe: b.Exe}
+	m := &Member{Placement: place, Exe: b.Exe}
 	b.Members = append(b.Members, m)
 	m.Dir = filepath.Join(b.Dir, m.Name)
 	m.Config = filepath.Join(m.Dir, "mailraft.toml")
@@ -77,21 +81,22 @@ func (b *Boundary) CreateMember(place Place) error {
 		return err
 	}
 
-	text := fmt.Sprintf(memberConfig, m.Name, m.Name+"."+b.Domain, m.Dir, m.Socket, m.SMTP, b.Domain, m.cluster, m.HTTP, b.Pprof)
+	text := fmt.Sprintf(memberConfig, m.Name, m.Name+"."+b.Domain, m.Dir, m.Socket, m.SMTP, b.Domain, m.clusterAddr, m.HTTP, b.Pprof)
 	if b.Options.FrontEnd && !place.Witness {
-		if err := fillAddresses("", &m.Proxied); err != nil {
+		if err := fillAddresses("", &m.ProxiedSMTP); err != nil {
 			return err
 		}
-		text += fmt.Sprintf(proxiedListener, m.Proxied)
+		text += fmt.Sprintf(proxiedListener, m.ProxiedSMTP)
 	}
-	if b.Edit != nil {
-		text = b.Edit(i, text)
+	if b.EditConfig != nil {
+		text = b.EditConfig(i, text)
 	}
 	return m.writeConfig(text)
 }
 
-// memberConfig is the format of a member's configuration file. The local networks are exempt from the limits for
-// clients, because tests open many connections.
+// memberConfig is the template for a member's configuration file. Local
+// networks are exempt from per-client limits because tests open many
+// connections.
 const memberConfig = `name = %q
 hostname = %q
 dir = %q
@@ -116,7 +121,8 @@ pprof = %t
 space-min = "256MiB"
 `
 
-// smtpAddress returns the SMTP address of server i, or "" if the caller has not chosen the ports.
+// smtpAddress returns the SMTP address of server i, or "" if ports are picked
+// automatically.
 func (b *Boundary) smtpAddress(i int) string {
 	if b.SMTPPort == 0 {
 		return ""
@@ -124,7 +130,9 @@ func (b *Boundary) smtpAddress(i int) string {
 	return fmt.Sprintf("127.0.0.1:%d", b.SMTPPort+i)
 }
 
-// checkPorts returns an error if a chosen SMTP port is in use. A member would start without it, and mail would go to the other program.
+// checkPorts returns an error if a requested SMTP port is already in use.
+// Otherwise the member would start without its listener, and mail would go to
+// whichever program has the port.
 func (b *Boundary) checkPorts() error {
 	if b.SMTPPort == 0 {
 		return nil
@@ -145,7 +153,9 @@ func (b *Boundary) checkPorts() error {
 	return nil
 }
 
-// socketPath returns a path that fits into the 108 bytes of a Unix socket address.
+// socketPath returns the admin socket path for the member in dir. It falls back
+// to the temporary directory if the path could exceed the 108-byte limit for
+// Unix socket addresses.
 func socketPath(dir string) string {
 	p := filepath.Join(dir, "mailraft.sock")
 	if len(p) <= 100 {
@@ -155,8 +165,9 @@ func socketPath(dir string) string {
 	return filepath.Join(os.TempDir(), fmt.Sprintf("mailraft-%x.sock", sum[:8]))
 }
 
-// chooseAddresses sets the addresses of a member. It keeps those of an existing configuration file, so that the other
-// members find this one again. smtp replaces the old SMTP address, unless it is empty.
+// chooseAddresses sets m's listen addresses. It reuses those in an existing
+// configuration file, so that the other members can still reach m after a
+// restart. A non-empty smtp overrides the saved SMTP address.
 func (m *Member) chooseAddresses(host, smtp string) error {
 	old, err := config.Load(m.Config)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -164,12 +175,13 @@ func (m *Member) chooseAddresses(host, smtp string) error {
 	}
 	m.SMTP = cmp.Or(smtp, old.SMTP.Listen)
 	m.HTTP = old.HTTP.Listen
-	m.cluster = old.Cluster.Listen
-	return fillAddresses(host, &m.SMTP, &m.HTTP, &m.cluster)
+	m.clusterAddr = old.Cluster.Listen
+	return fillAddresses(host, &m.SMTP, &m.HTTP, &m.clusterAddr)
 }
 
-// fillAddresses sets each address that is empty. A server with its own IP address, host, gets fixed ports. If host is
-// empty, the server gets free ports of 127.0.0.1, which stay reserved while it restarts.
+// fillAddresses assigns a value to each empty address. If host is set, it uses
+// fixed ports on that IP address. Otherwise it picks free ports on 127.0.0.1,
+// which remain reserved while the server restarts.
 func fillAddresses(host string, addresses ...*string) (err error) {
 	const firstFixedPort = 2525
 	for i, address := range addresses {
@@ -186,7 +198,8 @@ func fillAddresses(host string, addresses ...*string) (err error) {
 	return nil
 }
 
-// writeConfig creates the directory of a server, and writes its configuration file.
+// writeConfig writes the server's configuration file, creating its directory if
+// necessary.
 func (l Locations) writeConfig(text string) error {
 	if err := os.MkdirAll(l.Dir, 0o700); err != nil {
 		return err
@@ -194,7 +207,7 @@ func (l Locations) writeConfig(text string) error {
 	return os.WriteFile(l.Config, []byte(text), 0o600)
 }
 
-// hasIdentity reports whether the member has created or joined a boundary.
+// hasIdentity reports whether m has already created or joined a cluster.
 func (m *Member) hasIdentity() bool {
 	_, err := os.Stat(filepath.Join(m.Dir, "identity", "member.json"))
 	return err == nil

@@ -10,16 +10,17 @@ import (
 	"mailraft/internal/platform"
 )
 
-// process is the child process of a member or a front end. Tests use it to stop, freeze or kill a server, and to start
-// the server again.
+// process manages a member's or frontend's child process, which tests can stop,
+// freeze, kill and restart.
 type process struct {
 	name string
 	cmd  *exec.Cmd
-	done chan struct{} // closed when the process has ended
+	done chan struct{} // closed when the process exits
 }
 
-// start starts a command unless the process is running.
-func (p *process) start(name, logFile string, words ...string) error {
+// start runs the command line argv in the background, appending its output to
+// logFile. It does nothing if the process is already running.
+func (p *process) start(name, logFile string, argv ...string) error {
 	if p.Running() {
 		return nil
 	}
@@ -30,7 +31,7 @@ func (p *process) start(name, logFile string, words ...string) error {
 	}
 	defer log.Close()
 
-	cmd := exec.Command(words[0], words[1:]...)
+	cmd := exec.Command(argv[0], argv[1:]...)
 	cmd.Stdout, cmd.Stderr = log, log
 	if err := platform.StartServer(cmd); err != nil {
 		return fmt.Errorf("start %s: %w", name, err)
@@ -53,7 +54,7 @@ func (p *process) PID() int {
 	return p.cmd.Process.Pid
 }
 
-// Running reports whether the process is running.
+// Running reports whether the process has been started and hasn't exited.
 func (p *process) Running() bool {
 	if p.cmd == nil {
 		return false
@@ -66,10 +67,12 @@ func (p *process) Running() bool {
 	}
 }
 
-// Done returns a channel that is closed when the process of the last start has ended.
+// Done returns a channel that is closed when the most recently started process
+// exits. It returns nil before the first start.
 func (p *process) Done() <-chan struct{} { return p.done }
 
-// Signal sends a signal. After SIGKILL it waits until the process has ended.
+// Signal sends s to the process, and fails if it isn't running. For SIGKILL, it
+// also waits for the process to exit.
 func (p *process) Signal(s syscall.Signal) error {
 	if !p.Running() {
 		return fmt.Errorf("%s is not running", p.name)
@@ -83,10 +86,11 @@ func (p *process) Signal(s syscall.Signal) error {
 	return nil
 }
 
-// stopTime limits how long a process may take to stop.
-const stopTime = 45 * time.Second
+// stopTimeout is the grace period between SIGTERM and SIGKILL.
+const stopTimeout = 45 * time.Second
 
-// Stop stops the process, and kills it after stopTime.
+// Stop sends SIGTERM and waits for the process to exit, killing it if that
+// takes longer than stopTimeout.
 func (p *process) Stop() {
 	if !p.Running() {
 		return
@@ -94,7 +98,7 @@ func (p *process) Stop() {
 	_ = p.cmd.Process.Signal(syscall.SIGTERM)
 	select {
 	case <-p.done:
-	case <-time.After(stopTime):
+	case <-time.After(stopTimeout):
 		_ = p.cmd.Process.Kill()
 		<-p.done
 	}

@@ -1,27 +1,29 @@
-// Package ops names the operations with which administrators change a boundary, and the kinds of
-// objects that they change. Commands, the API, log entries and events all use these names.
+// Package ops defines the names of administrative operations ([Op]) and of the
+// kinds of object they apply to ([Object]). The CLI, the API, log entries and
+// events all share these names.
 //
-// The values are stored and are part of the API: never change them.
+// The string values are persisted and are part of the API, so they must never
+// change.
 package ops
 
 import "strings"
 
-// Op is an operation on an object.
+// Op is an administrative operation.
 type Op string
 
-// Operations on several kinds of objects.
+// Operations that apply to several kinds of object.
 const (
 	Add     Op = "add"
 	Set     Op = "set"
 	Remove  Op = "remove"
 	Suspend Op = "suspend"
-	Resume  Op = "resume" // for a mailbox server: only allow the automatic activation of its copies again
+	Resume  Op = "resume" // on a mailbox server, re-enables automatic activation without moving any databases
 	Retry   Op = "retry"
 )
 
 // Operations on messages, recipients and resubmit requests.
 const (
-	Delete   Op = "delete" // the name of Remove in log entries about messages
+	Delete   Op = "delete" // used instead of Remove in log entries for messages
 	Bounce   Op = "bounce"
 	Redirect Op = "redirect"
 	Purge    Op = "release"
@@ -30,31 +32,31 @@ const (
 	GiveUp   Op = "give-up"
 )
 
-// Operations on databases, their copies, and mailbox servers.
+// Operations on databases, database copies and mailbox servers.
 const (
-	Put               Op = "put" // in the log: add or replace
+	Put               Op = "put" // add or replace; used in log entries
 	CopyAdd           Op = "copy-add"
 	CopySet           Op = "copy-set"
 	CopyRemove        Op = "copy-remove"
 	Report            Op = "report"
 	Activate          Op = "activate"
-	CatchUp           Op = "catch-up"   // ask the service of a Dovecot pair to copy its backlog before a switchover
-	Switchover        Op = "switchover" // ask the service of a Dovecot pair to prepare a planned activation
+	CatchUp           Op = "catch-up"   // have a pair's replication service sync its backlog before a switchover
+	Switchover        Op = "switchover" // have a pair's replication service prepare a planned activation
 	SuspendActivation Op = "suspend-activation"
 	ResumeActivation  Op = "resume-activation"
-	Vacate            Op = "vacate" // activate copies on other servers, and none on this server until the databases return
-	Return            Op = "return" // undo Vacate: activate the copies on this server again
+	Vacate            Op = "vacate" // move databases off this server and keep them off until they're returned
+	Return            Op = "return" // undo Vacate by reactivating this server's copies
 )
 
-// Operations that a mailbox server asks for around its own reboot, in this order.
+// Operations that a mailbox server requests as it reboots, in order.
 const (
-	Shutdown Op = "shutdown" // no copy on this server may be activated until its boot
-	Handover Op = "handover" // activate copies on other servers if these are ready
+	Shutdown Op = "shutdown" // block activation of this server's copies until it boots
+	Handover Op = "handover" // activate copies on other servers, if they're ready
 	Boot     Op = "boot"
-	Failback Op = "failback" // activate the designated copies on this server if these are ready
+	Failback Op = "failback" // activate this server's designated copies, if they're ready
 )
 
-// Operations on members, clients and the boundary.
+// Operations on members, clients and the cluster as a whole.
 const (
 	Drain         Op = "drain"
 	Undrain       Op = "undrain"
@@ -67,23 +69,23 @@ const (
 	Renew         Op = "renew"
 )
 
-// The steps that replace the CA of the boundary.
+// Steps in rotating the cluster's CA, in order.
 const (
 	Rotate Op = "rotate"
 	Use    Op = "use"
 	Finish Op = "finish"
 )
 
-// The actions of objects that a request does not change.
+// Actions reported for objects that a request leaves unchanged.
 const (
-	Skip Op = "skip" // the operation does not apply to the object
-	None Op = "none" // the object is already as it should be
+	Skip Op = "skip" // the operation doesn't apply to the object
+	None Op = "none" // the object is already in the requested state
 )
 
-// Object is a kind of object.
+// Object is a kind of object that operations apply to.
 type Object string
 
-// The kinds of objects.
+// Object kinds.
 const (
 	Message   Object = "message"
 	Recipient Object = "recipient"
@@ -104,7 +106,7 @@ const (
 	CA        Object = "ca"
 )
 
-// List returns names, such as operations or states, separated by commas.
+// List formats names, such as operations or states, as a comma-separated list.
 func List[Name ~string](names []Name) string {
 	words := make([]string, len(names))
 	for i, name := range names {

@@ -32,9 +32,9 @@ var (
 
 // Replies to DATA, BDAT and the end of the message when resources are low.
 var (
-	// NoRoom is sent when every member that could store the second copy is down or out
-	// of space, and at least one is out of space.
-	NoRoom = define(Data, 452, "4.3.1", "Insufficient storage on other members, try again later")
+	// NoSpace is sent when every member that could store the second copy is
+	// down or out of space, and at least one is out of space.
+	NoSpace = define(Data, 452, "4.3.1", "Insufficient storage on other members, try again later")
 
 	// DiskFull is sent when free disk space is below `disk.space-min`.
 	DiskFull = define(Data, 452, "4.3.1", "Disk on %s is almost full, try another server").enforcing("space-min")

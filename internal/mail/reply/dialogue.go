@@ -5,8 +5,9 @@ var (
 	// Greeting is sent when the connection is accepted.
 	Greeting = define(Connect, 220, "", "%s ESMTP Service Ready")
 
-	// Busy is sent when the session limit has been reached and
-	// [no session can be evicted](../operations/security.md#denial-of-service-and-malicious-input).
+	// Busy is sent when the session limit has been reached and [no session can
+	// be
+	// evicted](../operations/security.md#denial-of-service-and-malicious-input).
 	Busy = define(Connect, 421, "4.7.0", "Too many connections, try again later").enforcing("sessions-max")
 
 	// BusyClient is sent when the client has too many concurrent sessions.
@@ -37,7 +38,8 @@ var (
 
 // Replies to any command.
 var (
-	// CommandFraming is sent when a command line contains CR, LF or NUL before its CRLF (RFC 5321 §2.3.8).
+	// CommandFraming is sent when a command line contains CR, LF or NUL before
+	// its CRLF (RFC 5321 §2.3.8).
 	CommandFraming = define(Any, 500, "5.5.2", "Bare CR, bare LF or NUL in command, closing connection")
 
 	// CommandTooLong is sent when a command line exceeds 2,048 bytes. The command is
@@ -61,10 +63,10 @@ var (
 	// last accepted message.
 	TooManyCommands = define(Any, 421, "4.7.0", "Too many commands without a message, closing connection").enforcing("commands-max")
 
-	// Replaced is sent when the session is evicted to make room for a new client,
-	// either because it has been idle the longest or because it is slow and its
-	// network (IPv4 /24 or IPv6 /48) has many sessions.
-	Replaced = define(Any, 421, "4.7.0", "Too many connections, closing slow connection").enforcing("sessions-max")
+	// Evicted is sent when the session is evicted to make room for a new
+	// client, either because it has been idle the longest or because it is slow
+	// and its network (IPv4 /24 or IPv6 /48) has many sessions.
+	Evicted = define(Any, 421, "4.7.0", "Too many connections, closing slow connection").enforcing("sessions-max")
 
 	// TooManyErrors is sent when too many commands have been rejected since the last
 	// accepted message.

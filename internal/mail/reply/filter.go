@@ -16,9 +16,10 @@ var (
 	// applies to MAIL and RCPT.
 	FilterTempfail = define(Message, 451, "4.7.1", "Deferred by a mail filter, try again later")
 
-	// FilterLacksName is sent when a filter rejects the message after the DNS lookup
-	// of the client's hostname failed temporarily. Also applies to MAIL and RCPT.
-	FilterLacksName = define(Message, 451, "4.7.1", "Temporary failure looking up your hostname; mail filter said: %s")
+	// FilterNoHostname is sent when a filter rejects the message after the DNS
+	// lookup of the client's hostname failed temporarily. Also applies to MAIL
+	// and RCPT.
+	FilterNoHostname = define(Message, 451, "4.7.1", "Temporary failure looking up your hostname; mail filter said: %s")
 
 	// FilterShutdown is sent when a filter asks to close the session.
 	FilterShutdown = define(Message, 421, "4.7.0", "Session closed by a mail filter")

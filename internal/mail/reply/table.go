@@ -113,9 +113,9 @@ var patterns = sync.OnceValue(func() map[string][]pattern {
 	return all
 })
 
-// FindLibrary returns the replacement for a go-smtp reply, or nil if there is
-// none. text must not include the enhanced status code.
-func FindLibrary(code int, text string) *Entry {
+// ReplacementFor returns the replacement for a go-smtp reply, or nil if there
+// is none. text must not include the enhanced status code.
+func ReplacementFor(code int, text string) *Entry {
 	for _, l := range libraryTexts[code] {
 		if strings.HasPrefix(text, l.text) {
 			return l.entry

@@ -102,13 +102,14 @@ var (
 	// verified domain's mailbox server rejects it.
 	NoMailbox = define(RcptTo, 550, "5.1.1", "No such mailbox")
 
-	// RefusedForNow is sent when a verified domain's mailbox server rejects a
+	// RejectedForNow is sent when a verified domain's mailbox server rejects a
 	// recipient it previously accepted. After an hour, the reply changes to 550.
-	RefusedForNow = define(RcptTo, 450, "4.1.1", "Recipient currently rejected by mailbox server, try again later")
+	RejectedForNow = define(RcptTo, 450, "4.1.1", "Recipient currently rejected by mailbox server, try again later")
 
-	// ServerRefuses is sent when a verified domain's mailbox server rejects a new
-	// recipient twice because the mailbox is full, but accepts another recipient.
-	ServerRefuses = define(RcptTo, 550, "5.2.0", "Recipient rejected by mailbox server: %s")
+	// ServerRejects is sent when a verified domain's mailbox server rejects a
+	// new recipient twice because the mailbox is full, but accepts another
+	// recipient.
+	ServerRejects = define(RcptTo, 550, "5.2.0", "Recipient rejected by mailbox server: %s")
 
 	// ServerDefers is sent when a verified domain's mailbox server defers the
 	// recipient, or rejects it for a reason that could affect all recipients.
@@ -119,9 +120,9 @@ var (
 	// rejecting all recipients.
 	NotVerified = define(RcptTo, 450, "4.1.1", "Recipient verification unavailable, try again later")
 
-	// Unverified is sent when the recipient is unknown, but this member's copy of the
-	// directory may be out of date.
-	Unverified = define(RcptTo, 451, "4.3.2", "Cannot verify recipients without a quorum, try again later")
+	// DirectoryStale is sent when the recipient is unknown, but this member's
+	// copy of the directory may be out of date.
+	DirectoryStale = define(RcptTo, 451, "4.3.2", "Cannot verify recipients without a quorum, try again later")
 
 	// TooManyRecipients is sent when the message already has `recipients-max`
 	// recipients. The limit drops to 100 once recipients take up 64 MiB across all

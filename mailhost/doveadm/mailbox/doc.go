@@ -1,6 +1,12 @@
-// Package mailbox is a typed client for the mail of one user on one Dovecot. Its methods build the commands of doveadm and of our
-// hook, and parse their output.
+// Package mailbox is a typed client for one user's mail on one Dovecot server.
+// It builds commands for doveadm and mailraft's hook, and parses their output.
 //
-// It has no rules and no memory: it knows neither the other server nor what an earlier command has seen. An error of a command
-// is a *doveadm.Outcome.
+// Start with [Client], which pairs a username with a [Server], the function
+// that runs the commands locally or on the other server. A [Query] selects
+// messages. As elsewhere in mailraft, a "mailbox" is all of a user's mail, and
+// a "folder" is what IMAP and doveadm call a mailbox.
+//
+// The package is stateless and contains no replication logic. When a command
+// fails, the error is a *doveadm.Outcome, which can be checked with
+// doveadm.HasExitCode.
 package mailbox

@@ -12,12 +12,14 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// This file has the client, and its commands about folders. Each name follows "--", because users can choose names with a dash.
+// This file defines Client and its folder commands. Folder names are always
+// passed after "--", because users can choose names that start with a dash.
 
-// Server runs a command on one Dovecot, and returns its output. doveadm.Server.Execute is one.
+// Server runs a command on one Dovecot server and returns its output.
+// doveadm.Server.Execute and remote.Peer.Execute both have this signature.
 type Server func(context.Context, doveadm.Command) ([]byte, error)
 
-// Client is the mailbox of one user on one server.
+// Client accesses one user's mailbox on one server.
 type Client struct {
 	Server Server
 	User   string
@@ -28,24 +30,26 @@ func (c Client) execute(ctx context.Context, command doveadm.Command) ([]byte, e
 	return c.Server(ctx, command)
 }
 
-// run runs a mail command, and ignores its output.
+// run runs a per-user doveadm command and discards its output.
 func (c Client) run(ctx context.Context, name string, args ...string) error {
 	_, err := c.execute(ctx, doveadm.Command{Name: name, Args: args})
 	return err
 }
 
-// readTable runs a command with Columns, and parses its rows. After a failure, it also returns the rows that were printed.
+// readTable runs command, which must have Columns set, and decodes its rows. If
+// the command fails, any rows it printed are returned along with the error.
 func readTable[Row any](ctx context.Context, c Client, command doveadm.Command) (rows []Row, err error) {
 	out, err := c.execute(ctx, command)
 
-	rows = make([]Row, 0, bytes.Count(out, []byte(`},{"`))+1) // a growing slice would leave four times its size as garbage
-	if failure := json.Unmarshal(out, &rows); failure != nil && err == nil {
-		return nil, fmt.Errorf("cannot parse the output of doveadm %s: %w", command.Name, failure)
+	rows = make([]Row, 0, bytes.Count(out, []byte(`},{"`))+1) // preallocate; growing would leave 4x the final size as garbage
+	if parseErr := json.Unmarshal(out, &rows); parseErr != nil && err == nil {
+		return nil, fmt.Errorf("cannot parse the output of doveadm %s: %w", command.Name, parseErr)
 	}
 	return rows, err
 }
 
-// Number is a counter, or a time in seconds, which doveadm prints with or without quotes.
+// Number is a counter or a Unix time in seconds. It decodes from a JSON number
+// or string, since doveadm prints both.
 type Number int64
 
 // UnmarshalJSON implements json.Unmarshaler.
@@ -55,43 +59,45 @@ func (n *Number) UnmarshalJSON(text []byte) error {
 	return err
 }
 
-// Folder has the counters of a folder.
+// Folder holds a folder's identity and its IMAP counters.
 type Folder struct {
 	Name          string `json:"mailbox"`
 	GUID          string `json:"GUID"`
 	UIDValidity   Number `json:"UIDValidity"`
 	UIDNext       Number `json:"UIDNext"`
 	Messages      Number `json:"Messages"`
-	HighestModSeq Number `json:"HighestModSeq"` // rises with each change of the folder (RFC 7162)
+	HighestModSeq Number `json:"HighestModSeq"` // increases with every change to the folder (RFC 7162)
 }
 
-// Status returns the folders that match some patterns. It skips a listed name that is no folder, such as a deleted parent.
-// If single folders fail, it returns the others beside the error.
+// Status returns the folders that match patterns, skipping listed names that
+// aren't real folders, such as deleted parents. If some folders fail, it
+// returns the rest along with the error.
 func (c Client) Status(ctx context.Context, patterns ...string) ([]Folder, error) {
-	const fields = "messages uidnext uidvalidity highestmodseq guid" // in the order in which doveadm always prints them
-	command := buildStatus(fields, patterns)
+	const fields = "messages uidnext uidvalidity highestmodseq guid" // must match doveadm's fixed output order
+	command := statusCommand(fields, patterns)
 	command.IsFrequent = true
 	return readTable[Folder](ctx, c, command)
 }
 
-// MeasureSize returns the size of the mail in the folders that match some patterns, in bytes.
+// MeasureSize returns the total virtual size, in bytes, of the messages in the
+// folders that match patterns.
 func (c Client) MeasureSize(ctx context.Context, patterns ...string) (size int64, err error) {
 	type row struct {
 		VSize Number `json:"vsize"`
 	}
-	rows, err := readTable[row](ctx, c, buildStatus("vsize", patterns))
+	rows, err := readTable[row](ctx, c, statusCommand("vsize", patterns))
 	for _, r := range rows {
 		size += int64(r.VSize)
 	}
 	return size, err
 }
 
-func buildStatus(fields string, patterns []string) doveadm.Command {
+func statusCommand(fields string, patterns []string) doveadm.Command {
 	args := append([]string{"--", fields}, patterns...)
 	return doveadm.Command{Name: "mailbox status", Args: args, Columns: "mailbox " + fields, SkipsNonFolders: true}
 }
 
-// ListSubscriptions returns the names of the subscribed folders, one in each line.
+// ListSubscriptions returns the names of the subscribed folders, one per line.
 func (c Client) ListSubscriptions(ctx context.Context) (string, error) {
 	out, err := c.execute(ctx, doveadm.Command{Name: "mailbox list", Args: []string{"-s"}, IsFrequent: true})
 	return strings.TrimSpace(string(out)), err
@@ -115,49 +121,52 @@ func (c Client) runOnFolders(ctx context.Context, command string, names []string
 }
 
 // HasFolderKey reports whether a folder has its own mail_crypt key. It returns
-// false if doveadm doesn't load that plugin.
+// false if doveadm doesn't load the mail_crypt plugin.
 func (c Client) HasFolderKey(ctx context.Context, name string) (bool, error) {
 	command := doveadm.Command{Name: "mailbox cryptokey list", Args: []string{"--", name}, Columns: "box active pubid"}
 	out, err := c.execute(ctx, command)
 
-	// A site with a global key usually has no mailbox attributes. doveadm then
-	// logs an error, but still prints an empty table and exits with status 0.
+	// Sites with a global key usually don't enable mailbox attributes. In that
+	// case doveadm logs an error, but still prints an empty table and exits
+	// with status 0.
 	var keys []struct{}
-	isAnswered := json.Unmarshal(out, &keys) == nil && doveadm.HasExitCode(err, 0)
-	if isAnswered || doveadm.HasExitCode(err, doveadm.ExitUsage) {
+	completed := json.Unmarshal(out, &keys) == nil && doveadm.HasExitCode(err, 0)
+	if completed || doveadm.HasExitCode(err, doveadm.ExitUsage) {
 		err = nil
 	}
 	return len(keys) > 0, err
 }
 
-// Create creates a folder. It fails if the folder exists.
+// Create creates a folder. It fails if the folder already exists.
 func (c Client) Create(ctx context.Context, name string) error {
 	return c.run(ctx, "mailbox create", "--", name)
 }
 
-// Delete deletes a folder. Its mail goes to the folder for mail that doveadm has removed.
+// Delete deletes a folder. Dovecot keeps its messages as tombstones (see Expunge).
 func (c Client) Delete(ctx context.Context, name string) error {
 	return c.run(ctx, "mailbox delete", "--", name)
 }
 
-// DeleteIfEmpty deletes a folder. It fails if the folder has mail.
+// DeleteIfEmpty deletes a folder, but fails if it contains any messages.
 func (c Client) DeleteIfEmpty(ctx context.Context, name string) error {
 	return c.run(ctx, "mailbox delete", "-e", "--", name)
 }
 
-// Rename renames a folder. If the new name is taken, the error has the exit code doveadm.ExitNameTaken.
+// Rename renames a folder. If the new name is taken, it fails with exit code
+// doveadm.ExitNameTaken.
 func (c Client) Rename(ctx context.Context, from, to string) error {
 	return c.run(ctx, "mailbox rename", "--", from, to)
 }
 
-// Change is a change of the identity or the counters of a folder. A zero field changes nothing.
+// Change specifies a new identity or minimum counter values for a folder. Zero
+// fields are left unchanged.
 type Change struct {
 	GUID                         string
 	UIDValidity                  Number
 	MinUIDNext, MinHighestModSeq Number
 }
 
-// Update applies a change to a folder.
+// Update applies change to the named folder.
 func (c Client) Update(ctx context.Context, name string, change Change) error {
 	var args []string
 	add := func(option string, value any, isSet bool) {
@@ -170,12 +179,13 @@ func (c Client) Update(ctx context.Context, name string, change Change) error {
 	add("--min-next-uid", change.MinUIDNext, change.MinUIDNext != 0)
 	add("--min-highest-modseq", change.MinHighestModSeq, change.MinHighestModSeq != 0)
 
-	isRaise := change.MinUIDNext != 0 // it comes for each folder in turn, and repeating it changes nothing
-	_, err := c.execute(ctx, doveadm.Command{Name: "mailbox update", Args: append(args, "--", name), IsFrequent: isRaise})
+	isUIDBump := change.MinUIDNext != 0 // UID bumps run once per folder and are idempotent
+	_, err := c.execute(ctx, doveadm.Command{Name: "mailbox update", Args: append(args, "--", name), IsFrequent: isUIDBump})
 	return err
 }
 
-// IsShared reports whether a folder has an ACL of its own, besides the rules of the global file.
+// IsShared reports whether a folder has any ACL entries of its own, ignoring
+// global rules.
 func (c Client) IsShared(ctx context.Context, name string) (bool, error) {
 	acl, err := c.ReadACL(ctx, name)
 	return err == nil && len(acl) > 0, err
@@ -202,10 +212,12 @@ func (c Client) ReadACL(ctx context.Context, name string) (entries []string, err
 	return entries, err
 }
 
-// Unlimited is the quota of a user without a limit.
+// Unlimited is the quota that ReadQuota returns for a user with no limit.
 const Unlimited = math.MaxInt64
 
-// ReadQuota returns the lowest limit for the size of the user's mail in bytes, or Unlimited. It needs Dovecot's plugin quota.
+// ReadQuota returns the user's storage limit in bytes, or Unlimited. If there
+// are several quota roots, it returns the lowest limit. It requires Dovecot's
+// quota plugin.
 func (c Client) ReadQuota(ctx context.Context) (limit Number, err error) {
 	type row struct {
 		Type  string `json:"type"`
@@ -223,28 +235,31 @@ func (c Client) ReadQuota(ctx context.Context) (limit Number, err error) {
 	return limit, err
 }
 
-// PathKind is one of the directories of a folder.
+// PathKind selects one of a folder's directories.
 type PathKind string
 
-// The directories of a folder. Most of them are the same one, unless the site has settings for them.
+// Path kinds, as accepted by "doveadm mailbox path -t". Most refer to the same
+// directory unless the site configures them separately.
 const (
-	MailPath    PathKind = "mailbox" // has the messages
-	FolderPath  PathKind = "dir"     // has those, and all else that belongs to the folder
-	AltPath     PathKind = "alt-dir" // on the alternative storage of a dbox
+	MailPath    PathKind = "mailbox" // the messages
+	FolderPath  PathKind = "dir"     // the messages and everything else in the folder
+	AltPath     PathKind = "alt-dir" // dbox alternate storage
 	ControlPath PathKind = "control"
 	IndexPath   PathKind = "index"
 )
 
-// FindPath returns a directory of a folder, which need not exist. It returns "" if the format has no such directory.
-func (c Client) FindPath(ctx context.Context, kind PathKind, name string) (string, error) {
+// LookupPath returns one of a folder's directories, which may not exist yet. It
+// returns "" if the mailbox format has no directory of that kind.
+func (c Client) LookupPath(ctx context.Context, kind PathKind, name string) (string, error) {
 	out, err := c.execute(ctx, doveadm.Command{Name: "mailbox path", Args: []string{"-t", string(kind), "--", name}, IsFrequent: true})
 	return strings.TrimSuffix(string(out), "\n"), err
 }
 
-// ListPaths returns the directories of INBOX for userfiles.Storage.
+// ListPaths returns INBOX's folder, alternate, control and index directories,
+// in that order, for use in userfiles.Storage.
 func (c Client) ListPaths(ctx context.Context) (paths []string, err error) {
 	for _, kind := range []PathKind{FolderPath, AltPath, ControlPath, IndexPath} {
-		path, err := c.FindPath(ctx, kind, "INBOX")
+		path, err := c.LookupPath(ctx, kind, "INBOX")
 		if err != nil {
 			return nil, err
 		}

@@ -11,20 +11,29 @@ import (
 	"mailraft/mailhost/userfiles"
 )
 
-// The files of a user may be touched only with that user's rights, and the service must never change its own uid. So each of
-// these methods starts our hook for one operation.
+// This file wraps the operations of mailraft's hook program (package hook). A
+// user's files must only be accessed with that user's privileges, and the
+// replication service must never change its own uid, so each method starts a
+// hook process to do the work.
+//
+// Several operations concern UID bumps. To avoid reusing IMAP UIDs after a
+// failover, the hook advances a mailbox's next UIDs to a new numbered range, or
+// "block", on first use after an activation. It records this in a marker file
+// in the user's home directory.
 
-// Operation is the first argument of the hook.
+// Operation is the hook's first command-line argument.
 type Operation string
 
-// The operations of the hook for the service, with their further arguments.
+// Operations that the replication service invokes. The comments list the
+// remaining arguments. An operation without a comment takes the same arguments
+// as the previous one.
 const (
-	OpAnnounce    Operation = "announce"     // BLOCK SECONDS
-	OpAdvance     Operation = "advance"      // BLOCK
-	OpEndSessions Operation = "end-sessions" // no arguments
-	OpWaive       Operation = "waive"        // BLOCK WAIVER...
-	OpNoteRemoval Operation = "note-removal" // USER TIME
-	OpDisks       Operation = "disks"        // USER, which may be empty
+	OpAnnounce      Operation = "announce"     // BLOCK SECONDS
+	OpAdvance       Operation = "advance"      // BLOCK
+	OpEndSessions   Operation = "end-sessions" // no arguments
+	OpExempt        Operation = "waive"        // BLOCK EXEMPTION...
+	OpRecordRemoval Operation = "note-removal" // USER TIME
+	OpDisks         Operation = "disks"        // USER, which may be empty
 
 	OpMarker     Operation = "marker" // USER
 	OpClaim      Operation = "claim"
@@ -40,102 +49,116 @@ const (
 	OpErase   Operation = "erase"
 )
 
-// askHook runs an operation, and returns its output.
-func (s Server) askHook(ctx context.Context, op Operation, args ...string) (string, error) {
+// queryHook runs op and returns its output, without the trailing newline.
+func (s Server) queryHook(ctx context.Context, op Operation, args ...string) (string, error) {
 	out, err := s(ctx, doveadm.Command{IsHook: true, Args: append([]string{string(op)}, args...)})
 	return strings.TrimSuffix(string(out), "\n"), err
 }
 
 func (s Server) runHook(ctx context.Context, op Operation, args ...string) error {
-	_, err := s.askHook(ctx, op, args...)
+	_, err := s.queryHook(ctx, op, args...)
 	return err
 }
 
-// AnnounceRole tells the hook the next block of UIDs of its server, and for how long it must keep users out.
+// AnnounceRole sets the server's next UID block and closes the server to users
+// for closedFor, rounded down to seconds. A duration of zero or less opens it.
 func (s Server) AnnounceRole(ctx context.Context, block uint64, closedFor time.Duration) error {
 	return s.runHook(ctx, OpAnnounce, fmt.Sprint(block), fmt.Sprint(int(max(closedFor.Seconds(), 0))))
 }
 
-// AdvanceRole raises the server's next block of UIDs, without opening or closing the server.
+// AdvanceRole increases the server's next UID block to at least block, without
+// opening or closing the server.
 func (s Server) AdvanceRole(ctx context.Context, block uint64) error {
 	return s.runHook(ctx, OpAdvance, fmt.Sprint(block))
 }
 
-// NoSessions is the output of OpEndSessions if its last look has found none.
+// NoSessions is what OpEndSessions prints if its final check found no sessions.
 const NoSessions = "none"
 
-// EndSessions ends the sessions of all users, and reports whether they are all gone.
-func (s Server) EndSessions(ctx context.Context) (areGone bool, err error) {
-	out, err := s.askHook(ctx, OpEndSessions)
+// EndSessions disconnects all users and reports whether every session is gone.
+func (s Server) EndSessions(ctx context.Context) (allGone bool, err error) {
+	out, err := s.queryHook(ctx, OpEndSessions)
 	return out == NoSessions, err
 }
 
-// ListDisks returns the disk with the files of the service, and those with the files of the user, unless User is empty. After a
-// failure, it returns those that it could measure.
+// ListDisks measures the disk that holds mailraft's state and, unless c.User is
+// empty, the disks that hold the user's files. On error, it still returns the
+// disks that it could measure.
 func (c Client) ListDisks(ctx context.Context) (disks []userfiles.Disk, err error) {
-	out, err := c.Server.askHook(ctx, OpDisks, c.User)
+	out, err := c.Server.queryHook(ctx, OpDisks, c.User)
 	_ = json.Unmarshal([]byte(out), &disks) // a failed hook may have printed nothing
 	return disks, err
 }
 
-// ReadMarker waits for a claim that is under way, and returns the marker. It returns nil if there is none.
+// ReadMarker returns the mailbox's marker, or nil if there isn't one. It first
+// waits for any UID bump in progress.
 func (c Client) ReadMarker(ctx context.Context) (*userfiles.Marker, error) {
-	out, err := c.Server.askHook(ctx, OpMarker, c.User)
+	out, err := c.Server.queryHook(ctx, OpMarker, c.User)
 	if out == "" {
 		return nil, err
 	}
 	return new(userfiles.ParseMarker(out)), err
 }
 
-// Claim raises the UIDs of all folders, unless that was done in this activation.
-func (c Client) Claim(ctx context.Context) error { return c.Server.runHook(ctx, OpClaim, c.User) }
+// BumpUIDs bumps the UIDs in all of the user's folders, unless that has already
+// been done during this activation.
+func (c Client) BumpUIDs(ctx context.Context) error { return c.Server.runHook(ctx, OpClaim, c.User) }
 
-// Release ends the user's sessions, and removes the marker. A further use leaves a new one.
+// Release disconnects the user and removes the marker. The next use of the
+// mailbox will create a new one.
 func (c Client) Release(ctx context.Context) error { return c.Server.runHook(ctx, OpRelease, c.User) }
 
-// Rescan makes Dovecot read all directories of a Maildir again.
+// Rescan makes Dovecot reread all of a Maildir's directories.
 func (c Client) Rescan(ctx context.Context) error { return c.Server.runHook(ctx, OpRescan, c.User) }
 
-// ResetInbox makes Dovecot forget the UIDs in the empty inbox of a Maildir, which cannot be deleted.
+// ResetInbox makes Dovecot discard the UID state of an empty Maildir INBOX.
+// Unlike other folders, INBOX can't be reset by deleting it.
 func (c Client) ResetInbox(ctx context.Context) error {
 	return c.Server.runHook(ctx, OpResetInbox, c.User)
 }
 
-// Archive renames the directories of the mailbox, so that it is empty.
+// Archive moves the mailbox's directories aside, leaving the user with an empty
+// mailbox.
 func (c Client) Archive(ctx context.Context) error { return c.Server.runHook(ctx, OpArchive, c.User) }
 
-// Prune deletes the archives of the mailbox that are older than a week.
+// Prune deletes the mailbox's archives that are more than a week old.
 func (c Client) Prune(ctx context.Context) error { return c.Server.runHook(ctx, OpPrune, c.User) }
 
-// FindLink returns the directory of a folder if that is a symbolic link, and otherwise "".
-func (c Client) FindLink(ctx context.Context, folder string) (string, error) {
-	return c.Server.askHook(ctx, OpFindLink, c.User, folder)
+// SymlinkPath returns the path of a folder's directory if it's a symlink, or ""
+// if it isn't.
+func (c Client) SymlinkPath(ctx context.Context, folder string) (string, error) {
+	return c.Server.queryHook(ctx, OpFindLink, c.User, folder)
 }
 
-// NoteRemoval makes the server discard mail from before a time, in seconds, if that mail is sent to the user's name again.
-func (c Client) NoteRemoval(ctx context.Context, stamp int64) error {
-	return c.Server.runHook(ctx, OpNoteRemoval, c.User, fmt.Sprint(stamp))
+// RecordRemoval records that the user was removed at stamp, in Unix seconds.
+// From then on, the server discards mail for that username that was accepted
+// before stamp, so a new user with the same name won't receive it.
+func (c Client) RecordRemoval(ctx context.Context, stamp int64) error {
+	return c.Server.runHook(ctx, OpRecordRemoval, c.User, fmt.Sprint(stamp))
 }
 
-// Dovecot tells nothing about a removed user, so the following methods get the storage that it has named earlier.
+// Dovecot can't look up a removed user, so the following methods take a Storage
+// that was obtained while the user still existed.
 
-// Inspect looks whether a storage has mail.
+// Inspect checks whether a removed user's storage contains any mail.
 func (s Server) Inspect(ctx context.Context, files userfiles.Storage) (userfiles.Content, error) {
-	const noStamp = 0 // an inspection renames nothing
-	out, err := s.askHook(ctx, OpInspect, listStorage(files, noStamp)...)
+	const noStamp = 0 // unused, since nothing is renamed
+	out, err := s.queryHook(ctx, OpInspect, storageArgs(files, noStamp)...)
 	return userfiles.Content(out), err
 }
 
-// Retire renames the files of a removed user, and returns the directory that has the mail now, or "". stamp ends the new names.
+// Retire archives a removed user's files by renaming them with stamp, in Unix
+// seconds, as a suffix. It returns the directory that now holds the mail, or ""
+// if there was none.
 func (s Server) Retire(ctx context.Context, files userfiles.Storage, stamp int64) (string, error) {
-	return s.askHook(ctx, OpRetire, listStorage(files, stamp)...)
+	return s.queryHook(ctx, OpRetire, storageArgs(files, stamp)...)
 }
 
-// Erase deletes the files that Retire has renamed with a stamp.
+// Erase deletes the files that Retire archived with the same stamp.
 func (s Server) Erase(ctx context.Context, files userfiles.Storage, stamp int64) error {
-	return s.runHook(ctx, OpErase, listStorage(files, stamp)...)
+	return s.runHook(ctx, OpErase, storageArgs(files, stamp)...)
 }
 
-func listStorage(files userfiles.Storage, stamp int64) []string {
+func storageArgs(files userfiles.Storage, stamp int64) []string {
 	return append([]string{files.Owner, files.Home, fmt.Sprint(stamp)}, files.Paths...)
 }

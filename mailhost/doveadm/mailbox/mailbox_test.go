@@ -10,7 +10,7 @@ import (
 	"mailraft/mailhost/userfiles"
 )
 
-// newClient returns a client for which each command prints out, and returns err.
+// newClient returns a client whose commands all return out and err.
 func newClient(out string, err error) Client {
 	return Client{User: "ann", Server: func(context.Context, doveadm.Command) ([]byte, error) { return []byte(out), err }}
 }
@@ -25,7 +25,7 @@ func TestCountersAreReadWithAndWithoutQuotes(t *testing.T) {
 	}
 }
 
-// An empty list would look like an empty mailbox.
+// Returning an empty list instead would make the mailbox look empty.
 func TestUnreadableOutputIsAnError(t *testing.T) {
 	for _, out := range []string{"", `[{"mailbox":"INBOX"`, `[{"mailbox":"INBOX","uidnext":"many"}]`} {
 		if got, err := newClient(out, nil).Status(t.Context(), "*"); err == nil {
@@ -34,14 +34,14 @@ func TestUnreadableOutputIsAnError(t *testing.T) {
 	}
 }
 
-func TestStatusReturnsTheOtherFoldersBesideAFailure(t *testing.T) {
+func TestStatusReturnsPartialResultsOnError(t *testing.T) {
 	got, err := newClient(`[{"mailbox":"INBOX"}]`, errBroken).Status(t.Context(), "*")
 	if !slices.Equal(got, []Folder{{Name: "INBOX"}}) || !errors.Is(err, errBroken) {
 		t.Errorf("got %+v and %v", got, err)
 	}
 }
 
-// The missing rows would look like deleted messages.
+// In a partial result, the missing rows would look like deleted messages.
 func TestFailedFetchReturnsNoRows(t *testing.T) {
 	got, err := Fetch[struct{ UID Number }](t.Context(), newClient(`[{"uid":"1"}]`, errBroken), "uid", InFolders("*"), LongListing)
 	if got != nil || !errors.Is(err, errBroken) {
@@ -49,7 +49,7 @@ func TestFailedFetchReturnsNoRows(t *testing.T) {
 	}
 }
 
-func TestQuotaIsTheLowestLimitOfTheSize(t *testing.T) {
+func TestQuotaIsTheLowestStorageLimit(t *testing.T) {
 	for out, want := range map[string]Number{
 		`[{"type":"STORAGE","limit":"300"},{"type":"STORAGE","limit":"200"},{"type":"MESSAGE","limit":"9"}]`: 200 << 10,
 		`[{"type":"STORAGE","limit":"-"}]`: Unlimited,
@@ -61,7 +61,7 @@ func TestQuotaIsTheLowestLimitOfTheSize(t *testing.T) {
 	}
 }
 
-func TestOnlyARuleOfTheFolderSharesIt(t *testing.T) {
+func TestGlobalACLDoesNotMakeAFolderShared(t *testing.T) {
 	for out, want := range map[string]bool{
 		`[{"id":"owner","global":"global"}]`:                               false,
 		`[{"id":"owner","global":"global"},{"id":"user=bob","global":""}]`: true,
@@ -78,8 +78,9 @@ func TestMissingMarkerIsNil(t *testing.T) {
 	}
 }
 
-// The hook prints the zero marker for a damaged file, which still shows that the mailbox was used.
-func TestDamagedMarkerIsNotMissing(t *testing.T) {
+// The hook prints a zero marker if the file is corrupt, since that still proves
+// that the mailbox was used.
+func TestCorruptMarkerIsNotMissing(t *testing.T) {
 	if got, err := newClient(userfiles.Marker{}.String()+"\n", nil).ReadMarker(t.Context()); got == nil || err != nil {
 		t.Errorf("got %v and %v", got, err)
 	}
@@ -87,7 +88,7 @@ func TestDamagedMarkerIsNotMissing(t *testing.T) {
 
 func TestIncompleteSyncHasNoStateAndNoError(t *testing.T) {
 	c := newClient("a state\n", &doveadm.Outcome{Failure: "incomplete", ExitCode: doveadm.ExitIncomplete})
-	if state, err := c.Sync(t.Context(), Run{ReturnsState: true}); state != "" || err != nil {
+	if state, err := c.Sync(t.Context(), SyncOptions{ReturnsState: true}); state != "" || err != nil {
 		t.Errorf("got %q and %v", state, err)
 	}
 }

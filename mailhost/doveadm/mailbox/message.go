@@ -10,53 +10,62 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// This file has the commands that read and change messages.
-
-// Query selects messages: see doveadm-search-query(7).
+// Query selects messages, as described in doveadm-search-query(7). Its methods
+// return a new Query and leave the receiver unchanged.
 type Query struct{ terms []string }
 
-// InFolders selects the messages of the folders that match a pattern.
+// InFolders selects the messages in all folders that match pattern.
 func InFolders(pattern string) Query { return Query{terms: []string{"mailbox", pattern}} }
 
-// InFolder selects the messages of one folder. Without the name, doveadm would open all folders, and fail at a deleted parent.
-// Without the GUID, it could find a later folder of that name.
+// InFolder selects the messages in one folder. It needs both identifiers.
+// Without the name, doveadm would open every folder and fail on a deleted
+// parent. Without the GUID, it could match a newer folder with the same name.
 func InFolder(name, guid string) Query { return InFolders(name).and("mailbox-guid", guid) }
 
-// FirstOfEachFolder selects the first message of each folder in all personal namespaces.
+// FirstOfEachFolder selects the first message in each folder, across all
+// personal namespaces.
 func FirstOfEachFolder() Query { return Query{terms: []string{"1"}} }
 
-// WithUIDs narrows a query to a set such as "1,5:*".
+// WithUIDs restricts q to a UID set, such as "1,5:*".
 func (q Query) WithUIDs(set string) Query { return q.and("uid", set) }
 
-// ReceivedSince narrows a query to the mail of a day, and later mail.
+// ReceivedSince restricts q to messages received on or after the given day.
 func (q Query) ReceivedSince(day time.Time) Query { return q.and("since", day.Format(time.DateOnly)) }
 
-// SavedBefore narrows a query to the messages that have been in their folder for longer than an age, in whole hours.
+// SavedBefore restricts q to messages that have been in their folder for longer
+// than age, rounded to the nearest hour.
 func (q Query) SavedBefore(age time.Duration) Query {
 	return q.and("savedbefore", fmt.Sprintf("%.0fh", age.Hours()))
 }
 
-// All completes a query for the commands that refuse a mere folder.
+// All adds the "all" search key, for commands that reject a query consisting of
+// just a folder.
 func (q Query) All() Query { return q.and("all") }
 
 func (q Query) and(terms ...string) Query { return Query{terms: slices.Concat(q.terms, terms)} }
 
-// after returns the arguments of a command that end with the query. None is read as an option, because users choose the
-// names of folders and keywords.
-func (q Query) after(args ...string) []string { return slices.Concat([]string{"--"}, args, q.terms) }
+// commandArgs returns args followed by the query terms. It starts with "--" so
+// that user-chosen folder names and keywords can't be parsed as options.
+func (q Query) commandArgs(args ...string) []string {
+	return slices.Concat([]string{"--"}, args, q.terms)
+}
 
-// Listing says how much output a fetch may have.
+// Listing is a hint about how many rows Fetch will return.
 type Listing bool
 
-// The doveadm server sends each row by itself, which for a long listing costs more than the start of a program.
+// Only short listings use a pooled connection. The doveadm server sends each
+// row separately, so for a long listing it's cheaper to start the doveadm
+// program.
 const (
 	ShortListing Listing = true
 	LongListing  Listing = false
 )
 
-// Fetch returns some fields of messages. fields has their names with spaces between them, and Row has these as its names in JSON.
+// Fetch returns one Row for each message that matches q. fields is a
+// space-separated list of doveadm fetch fields, which must match Row's JSON
+// field names. It returns no rows on error.
 func Fetch[Row any](ctx context.Context, c Client, fields string, q Query, size Listing) ([]Row, error) {
-	command := doveadm.Command{Name: "fetch", Args: q.after(fields), Columns: fields, IsFrequent: size == ShortListing}
+	command := doveadm.Command{Name: "fetch", Args: q.commandArgs(fields), Columns: fields, IsFrequent: size == ShortListing}
 	rows, err := readTable[Row](ctx, c, command)
 	if err != nil {
 		return nil, err
@@ -64,71 +73,82 @@ func Fetch[Row any](ctx context.Context, c Client, fields string, q Query, size 
 	return rows, nil
 }
 
-// HasStamp reports whether a query finds a message whose topmost stamp has a queue id. The answer can be true beside an error about
-// another folder. A deduplicated message does not count, because the delivery that replaces it may not have arrived yet.
+// HasStamp reports whether q matches a message whose topmost stamp
+// (X-Mailraft-Id header) has the queue ID id. It can return true along with an
+// error about another folder.
+//
+// Messages marked as duplicates don't count, because the delivery that replaces
+// them may not have arrived yet.
 func (c Client) HasStamp(ctx context.Context, q Query, id mail.ID) (bool, error) {
-	// The query does not name the field, because a search index would answer it, and may leave that field out.
+	// Fetch the header and match it ourselves. A header search could be served
+	// from a full-text index, which may not include this header.
 	const field = "hdr.x-mailraft-id"
 	q = q.ReceivedSince(id.Time().Std().AddDate(0, 0, -1)).and("not", "keyword", mail.DuplicateKeyword)
 
-	out, err := c.execute(ctx, doveadm.Command{Name: "fetch", Args: q.after(field), Columns: field, FindsPrefix: id.String() + ";"})
+	out, err := c.execute(ctx, doveadm.Command{Name: "fetch", Args: q.commandArgs(field), Columns: field, FindsPrefix: id.String() + ";"})
 	return len(out) > 0, err
 }
 
-// OpenMessages makes Dovecot look for the file of each message.
+// OpenMessages makes Dovecot open the file of each message that matches q, so
+// that it notices any that are missing.
 func (c Client) OpenMessages(ctx context.Context, q Query) error {
-	_, err := c.execute(ctx, doveadm.Command{Name: "fetch", Args: q.after("hdr"), DropsOutput: true})
+	_, err := c.execute(ctx, doveadm.Command{Name: "fetch", Args: q.commandArgs("hdr"), DropsOutput: true})
 	return err
 }
 
-// AddFlags adds flags and keywords, which are separated by spaces.
+// AddFlags adds a space-separated list of flags and keywords to the messages
+// that match q.
 func (c Client) AddFlags(ctx context.Context, q Query, flags string) error {
-	return c.run(ctx, "flags add", q.after(flags)...)
+	return c.run(ctx, "flags add", q.commandArgs(flags)...)
 }
 
-// These options of doveadm name a setting for Dovecot 2.3, and then for 2.4. Each version ignores the name of the other. So the
-// client needs no version, which can differ between the servers, and changes in an upgrade while the service runs.
+// These doveadm options override a setting under both its Dovecot 2.3 and 2.4
+// names. Each version ignores the other's name, so we don't need to know which
+// is running. That can differ between the servers, and can change in an upgrade
+// while the service is running.
 const (
-	keepNothing = "-o plugin/lazy_expunge= -o */lazy_expunge_mailbox= "
-	ignoreQuota = "-o plugin/quota= -o quota_ignore=yes "
+	noTombstones = "-o plugin/lazy_expunge= -o */lazy_expunge_mailbox= "
+	ignoreQuota  = "-o plugin/quota= -o quota_ignore=yes "
 )
 
-// Expunge removes messages. They go to the folder for mail that doveadm has removed.
+// Expunge removes the messages that match q. Dovecot keeps a copy of each,
+// called a tombstone, in the hidden folder for mail removed by doveadm.
 func (c Client) Expunge(ctx context.Context, q Query) error {
-	return c.run(ctx, "expunge", q.after()...)
+	return c.run(ctx, "expunge", q.commandArgs()...)
 }
 
-// Destroy removes messages without keeping a tombstone.
+// Destroy is like Expunge, but doesn't leave tombstones.
 func (c Client) Destroy(ctx context.Context, q Query) error {
-	return c.run(ctx, keepNothing+"expunge", q.after()...)
+	return c.run(ctx, noTombstones+"expunge", q.commandArgs()...)
 }
 
-// Purge frees the disk space of the removed messages of an mdbox.
+// Purge reclaims the disk space used by expunged messages in an mdbox.
 func (c Client) Purge(ctx context.Context) error { return c.run(ctx, "purge") }
 
-// Transfer says how messages get into another folder. The zero value copies them.
+// Transfer holds the options for Client.Transfer. The zero value copies the messages.
 type Transfer struct {
-	IsMove       bool
-	IgnoresQuota bool
-	KeepsNothing bool // a move leaves no tombstone
+	IsMove          bool
+	IgnoresQuota    bool
+	SkipsTombstones bool // don't leave tombstones when moving
 }
 
-// Transfer copies or moves messages into a folder, and creates that folder if necessary.
-func (c Client) Transfer(ctx context.Context, how Transfer, q Query, folder string) error {
+// Transfer copies or moves the messages that match q to folder. If that fails,
+// it tries to create the folder and retries once.
+func (c Client) Transfer(ctx context.Context, opts Transfer, q Query, folder string) error {
 	command := "copy"
-	if how.IsMove {
+	if opts.IsMove {
 		command = "move"
 	}
-	if how.KeepsNothing {
-		command = keepNothing + command
+	if opts.SkipsTombstones {
+		command = noTombstones + command
 	}
-	if how.IgnoresQuota {
+	if opts.IgnoresQuota {
 		command = ignoreQuota + command
 	}
 
-	if c.run(ctx, command, q.after(folder)...) == nil {
+	if c.run(ctx, command, q.commandArgs(folder)...) == nil {
 		return nil
 	}
-	_ = c.Create(ctx, folder) // if this fails, the command reports why
-	return c.run(ctx, command, q.after(folder)...)
+	_ = c.Create(ctx, folder) // the retry will report any real problem
+	return c.run(ctx, command, q.commandArgs(folder)...)
 }

@@ -9,27 +9,33 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// Run describes one "doveadm sync" between this server and the other one of its pair. The zero value changes both.
-type Run struct {
-	IsOneWay    bool // only the other server is changed
-	IsReverse   bool // with IsOneWay: only this server is changed
-	ComparesAll bool // all messages are compared, and not only the counters of the folders
+// SyncOptions configures one "doveadm sync" between the client's server and the
+// other server in the pair. The zero value is a two-way sync.
+type SyncOptions struct {
+	IsOneWay    bool // modify only the other server
+	IsReverse   bool // with IsOneWay, modify only the client's server instead
+	ComparesAll bool // compare every message, not just folder counters
 
 	ReturnsState bool
-	State        string // with ReturnsState: the state of the last run, or ""
+	State        string // with ReturnsState, the state from the previous sync, or ""
 
-	OnlyFolder  string // the only folder to synchronize, or ""
-	ReuseFolder string // a folder of the changed server whose messages need not be sent, or ""
+	OnlyFolder  string // if set, sync only this folder
+	ReuseFolder string // if set, a destination folder to copy messages from instead of resending them
 
-	// IsShort lets the run use a connection to Dovecot's doveadm server. It cannot be interrupted there, so it would go on after
-	// a failover.
+	// IsShort allows the sync to use a pooled doveadm server connection. It
+	// can't be interrupted there, so it would keep running after a failover.
 	IsShort     bool
-	IdleTimeout time.Duration // zero: that of doveadm
+	IdleTimeout time.Duration // zero for doveadm's default
 }
 
-// Sync carries out a run, and returns its state if the run asks for that. An incomplete run is no error, and has no state. Dovecot
-// 2.3.19 says so for ever about a folder with "%" in its name. A success is no proof either, so the caller must compare the mailboxes.
-func (c Client) Sync(ctx context.Context, r Run) (state string, err error) {
+// Sync runs "doveadm sync", and returns the new sync state if r.ReturnsState is
+// set.
+//
+// A nil error doesn't prove that the mailboxes match, so the caller must
+// compare them. In particular, an incomplete sync returns an empty state and no
+// error, because Dovecot 2.3.19 reports every sync as incomplete if a folder
+// name contains "%".
+func (c Client) Sync(ctx context.Context, r SyncOptions) (state string, err error) {
 	var args []string
 	add := func(applies bool, words ...string) {
 		if applies {
@@ -44,7 +50,7 @@ func (c Client) Sync(ctx context.Context, r Run) (state string, err error) {
 	add(r.ReuseFolder != "", "-a", r.ReuseFolder)
 	add(r.IdleTimeout != 0, "-T", fmt.Sprintf("%.0f", r.IdleTimeout.Seconds()))
 
-	// This is how many seconds doveadm waits for another synchronization of this user.
+	// -l is the number of seconds to wait for another sync of the same user.
 	add(r.IsShort, "-l", "1")
 	add(!r.IsShort, "-l", "30")
 

@@ -8,37 +8,41 @@ import (
 	"mailraft/mailhost/userfiles"
 )
 
-// This file asks the user database. If it denies a name, the error has the exit code doveadm.ExitUnknownUser.
+// This file queries Dovecot's user database. Looking up an unknown user fails
+// with exit code doveadm.ExitUnknownUser.
 
-// ListUsers returns the names of all users. It returns an error if there are none.
+// ListUsers returns all usernames in the user database. An empty list is an error.
 func (s Server) ListUsers(ctx context.Context) ([]string, error) {
 	return doveadm.ParseUsers(s(ctx, doveadm.UserList))
 }
 
-// CheckUser returns an error unless the user database knows the user.
+// CheckUser returns nil if the user exists in the user database.
 func (c Client) CheckUser(ctx context.Context) error {
 	_, err := c.Server(ctx, doveadm.Command{Args: []string{"user", "-u", "--", c.User}})
 	return err
 }
 
-// FindHome returns the user's home directory. Unlike a mail command, it creates no directory.
-func (c Client) FindHome(ctx context.Context) (string, error) {
+// LookupHome returns the user's home directory. Unlike commands that open the
+// mailbox, it doesn't create any directories.
+func (c Client) LookupHome(ctx context.Context) (string, error) {
 	out, err := c.Server(ctx, doveadm.Command{Args: []string{"user", "-f", "home", "--", c.User}})
 	return strings.TrimSpace(string(out)), err
 }
 
-// FindStorage returns the place of the user's files. Its Owner is empty if Dovecot does not name all of it.
-func (c Client) FindStorage(ctx context.Context) (userfiles.Storage, error) {
-	account, err := doveadm.ParseAccount(c.Server(ctx, doveadm.BuildLookup(c.User)))
+// LookupStorage returns the location and owner of the user's files. Owner is
+// left empty if Dovecot doesn't report the home directory, mail directory, uid
+// or gid. Only a failed user lookup is returned as an error.
+func (c Client) LookupStorage(ctx context.Context) (userfiles.Storage, error) {
+	account, err := doveadm.ParseAccount(c.Server(ctx, doveadm.LookupCommand(c.User)))
 	if err != nil {
 		return userfiles.Storage{}, err
 	}
 
-	found := userfiles.Storage{Home: account.Home}
-	found.Paths, err = c.ListPaths(ctx)
-	hasDirectories := err == nil && found.Home != "" && found.Paths[0] != "" // after an error, the next mail command reports why
+	storage := userfiles.Storage{Home: account.Home}
+	storage.Paths, err = c.ListPaths(ctx)
+	hasDirectories := err == nil && storage.Home != "" && storage.Paths[0] != "" // on error, the next mailbox command will report the cause
 	if hasDirectories && account.UID != "" && account.GID != "" {
-		found.Owner = account.UID + ":" + account.GID
+		storage.Owner = account.UID + ":" + account.GID
 	}
-	return found, nil
+	return storage, nil
 }

@@ -1,5 +1,9 @@
-// Package remote runs the commands of package doveadm on the other server of a pair, and serves those that come from there.
-// It does not interpret them.
+// Package remote runs doveadm commands on the other server in a pair.
+//
+// The replication service runs on one server but needs access to the mailboxes
+// on both. Like rsync, it relies on a helper process at the far end, which is
+// started for each connection over the SSH link (package sshlink). [Peer] is
+// the RPC client and [Serve] is the helper. Neither interprets the commands.
 package remote
 
 import (
@@ -19,24 +23,25 @@ import (
 	"mailraft/mailhost/sshlink"
 )
 
-// The synchronization runs on one server of a pair, but needs the files of both. So it has a far end on the other server, as rsync
-// has, which runs its commands. The link starts that process for each connection, and carries their calls.
-
-// Service is the name of these calls on the link.
+// Service is the name of the RPC service and its SSH subsystem.
 const Service = "Doveadm"
 
 const (
-	peerTimeout = 20 * time.Second
-	lookTimeout = 5 * time.Minute // after a start of the host, each file must be read from the disk
+	checkTimeout  = 20 * time.Second
+	surveyTimeout = 5 * time.Minute // generous, because caches are cold after a reboot
 )
 
-// Peer is the Dovecot of the other server. It is safe for concurrent use.
+// Peer is a client for the other server's Dovecot. It is safe for concurrent
+// use, except as noted for Survey.
 type Peer struct {
 	*sshlink.Conn
-	locations []doveadm.Location // that the far end knows; only one goroutine looks
+	locations []doveadm.Location // last list sent by Survey; not guarded by a lock
 }
 
-// Execute runs a command on the other server.
+// Execute runs c on the other server and returns its output. If the command
+// itself fails, the error is a *doveadm.Outcome. Any other error means that the
+// RPC or tunnel failed. If c.UsesTunnel is set, this host is the sync
+// destination.
 func (p *Peer) Execute(ctx context.Context, c doveadm.Command) (out []byte, err error) {
 	if c.UsesTunnel {
 		err = p.ForwardRemote(ctx, c.Meter, func(addr string) error {
@@ -53,7 +58,8 @@ func (p *Peer) Execute(ctx context.Context, c doveadm.Command) (out []byte, err 
 	return o.Unpack()
 }
 
-// SyncFrom runs "doveadm sync" on the server of this host, with the other server as its destination.
+// SyncFrom runs the "doveadm sync" command c on local, with a tunnel to the
+// other server as its destination.
 func (p *Peer) SyncFrom(ctx context.Context, local doveadm.Server, c doveadm.Command) (out []byte, err error) {
 	err = p.ForwardLocal(c.Meter, func(addr string) error {
 		out, err = local.Execute(ctx, addDestination(c, addr))
@@ -67,14 +73,16 @@ func addDestination(c doveadm.Command, addr string) doveadm.Command {
 	return c
 }
 
-// Survey looks at the mailboxes and the disks of the other server.
-func (p *Peer) Survey(ctx context.Context, r doveadm.SurveyRequest) (found doveadm.Survey, err error) {
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+// Survey fingerprints the other server's mailboxes and checks its disks. It
+// sends r.Locations only if the list has changed. Calls must not overlap,
+// except for those with r.Only set.
+func (p *Peer) Survey(ctx context.Context, r doveadm.SurveyRequest) (result doveadm.Survey, err error) {
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
 
 	if r.Only != nil {
-		err = p.Call(ctx, Service+".Survey", r, &found)
-		return found, err
+		err = p.Call(ctx, Service+".Survey", r, &result)
+		return result, err
 	}
 
 	isKnown := slices.Equal(r.Locations, p.locations)
@@ -83,23 +91,25 @@ func (p *Peer) Survey(ctx context.Context, r doveadm.SurveyRequest) (found dovea
 		r.Locations = nil
 	}
 
-	if err = p.Call(ctx, Service+".Survey", r, &found); err == nil && len(found.Fingerprints) != len(p.locations) {
-		err = fmt.Errorf("the peer scanned %d of %d mailboxes", len(found.Fingerprints), len(p.locations))
+	if err = p.Call(ctx, Service+".Survey", r, &result); err == nil && len(result.Fingerprints) != len(p.locations) {
+		err = fmt.Errorf("the peer scanned %d of %d mailboxes", len(result.Fingerprints), len(p.locations))
 	}
-	return found, err
+	return result, err
 }
 
-// Check returns an error unless the other server answers, and its Dovecot runs.
-// An open connection proves nothing, because the other host may be dead.
+// Check returns nil if the other server responds and its Dovecot is running. An
+// open connection isn't enough to tell, because the host may have died.
 func (p *Peer) Check(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	return p.Call(ctx, Service+".Check", struct{}{}, new(struct{}))
 }
 
-// Serve runs the commands that arrive on a stream. It ends them when the stream ends.
+// Serve handles a Peer's requests on stream, running them on s. When the stream
+// closes, it cancels any commands still in progress. It returns an error only
+// if it can't read Dovecot's settings.
 func Serve(ctx context.Context, s doveadm.Server, stream io.ReadWriteCloser) error {
-	stateDir, err := s.FindStateDir(ctx)
+	stateDir, err := s.ReadStateDir(ctx)
 	if err != nil {
 		return err
 	}
@@ -107,38 +117,40 @@ func Serve(ctx context.Context, s doveadm.Server, stream io.ReadWriteCloser) err
 	if err != nil {
 		return err
 	}
-	if s, err = s.KeepConnections(ctx); err != nil {
+	if s, err = s.WithConnectionPool(ctx); err != nil {
 		return err
 	}
 
 	ctx, cancel := context.WithCancel(ctx)
-	calls := &farEnd{ctx: ctx, server: s, baseDir: baseDir, surveyor: doveadm.Surveyor{StateDir: stateDir}}
+	calls := &handler{ctx: ctx, server: s, baseDir: baseDir, surveyor: doveadm.Surveyor{StateDir: stateDir}}
 	sshlink.ServeCalls(stream, Service, calls, cancel)
 	return nil
 }
 
-// farEnd has the methods that a Peer calls.
-type farEnd struct {
+// handler implements the RPC methods that Peer calls.
+type handler struct {
 	ctx      context.Context
 	server   doveadm.Server
-	baseDir  string // has the pid file of Dovecot
+	baseDir  string // contains Dovecot's PID file
 	surveyor doveadm.Surveyor
 }
 
-// Execute runs a command. The outcome of an interrupted one says nothing about the mailbox, so that is an error of the call.
-func (f *farEnd) Execute(c doveadm.Command, o *doveadm.Outcome) error {
+// Execute runs c. An interrupted command says nothing about the mailbox, so
+// cancellation is returned as an RPC error.
+func (f *handler) Execute(c doveadm.Command, o *doveadm.Outcome) error {
 	*o = *f.server.Run(f.ctx, c)
 	return f.ctx.Err()
 }
 
-// Survey looks at the mailboxes and the disks of this host.
-func (f *farEnd) Survey(r doveadm.SurveyRequest, found *doveadm.Survey) error {
-	*found = f.surveyor.Survey(r)
+// Survey fingerprints this host's mailboxes and checks its disks.
+func (f *handler) Survey(r doveadm.SurveyRequest, result *doveadm.Survey) error {
+	*result = f.surveyor.Survey(r)
 	return nil
 }
 
-// Check fails while Dovecot is stopped. Its files may then be in the middle of a restore, and each mailbox would fail singly.
-func (f *farEnd) Check(struct{}, *struct{}) error {
+// Check fails if Dovecot is stopped. Its files may be in the middle of a
+// restore, and otherwise every mailbox would fail individually.
+func (f *handler) Check(struct{}, *struct{}) error {
 	text, _ := os.ReadFile(filepath.Join(f.baseDir, "master.pid"))
 	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
 	if err != nil || syscall.Kill(pid, 0) != nil {

@@ -1,27 +1,43 @@
-// Package duplicate decides how to deduplicate a message that a failover has delivered twice. It does no I/O.
+// Package duplicate decides how to deduplicate a message that was delivered
+// twice because of a failover. It does no I/O. The caller describes each stored
+// instance of the message as an [Entry], and [ChooseStep] returns the next
+// [Step] to apply.
 //
-// Mail that the new server lacks is delivered to it again. When the old server returns, the user has an older and a newer
-// delivery, and may have filed, flagged or deleted either. That work must survive.
+// After a failover, mail that the newly active server is missing is resubmitted
+// to it. When the old server returns, the user has an older and a newer
+// delivery of the same message, and may have filed, flagged or deleted either
+// one. Deduplication must preserve those changes.
 //
-// Invariant: the last visible entry goes only if the user has deleted the other delivery before both could be seen. A user who
-// sees both deletes one as a duplicate, and wants to keep the message. The first of these rules that applies decides:
+// The last visible entry is removed only if the user deleted the other delivery
+// before they could have seen both. A user who sees both and deletes one is
+// just removing a duplicate, and wants to keep the message.
 //
-//  1. No server has both deliveries. The newer one stays, and gets the flags and the folder of the older one. If the user has
-//     deleted one, the other goes too.
-//  2. Both are visible in one folder. The older one stays if possible. Another folder is not enough, because it may be the trash.
-//  3. The user had filed or deleted the older one before the newer one arrived. The newer one goes.
+// The first matching rule applies:
 //
-// The order is that of the strength of the evidence. Rule 1 has proof that the user has never seen both, so it can honour each
-// action, but the next sync destroys that proof. Rule 2 needs no history, because the folder still shows the message afterwards.
-// Rule 3 comes last, because it relies on the clocks of two servers, and can remove the last visible entry.
+//  1. Neither server has both deliveries. Keep the newer one, giving it the
+//     older one's flags and folder. If the user deleted either, remove the
+//     other too.
+//  2. Both are visible in the same folder. Keep the older one if possible.
+//     Being visible in different folders isn't enough, because one may be the
+//     trash.
+//  3. The user filed or deleted the older one before the newer one arrived.
+//     Remove the newer one.
 //
-//	older delivery                   newer delivery   rule   the user keeps
-//	Archive on a                     INBOX on b       1      the newer one, in Archive
-//	deleted on a                     INBOX on b       1      nothing
-//	INBOX on both                    INBOX on both    2      the older one
-//	deleted before the newer came    INBOX on both    3      nothing
-//	deleted after the newer came     INBOX on both    none   the newer one
-//	INBOX on both                    Trash on both    none   both
+// The rules are ordered by strength of evidence. Rule 1 has proof that the user
+// never saw both, so it can honor every action, but the next sync destroys that
+// proof. Rule 2 needs no history, because the message remains visible in the
+// folder. Rule 3 comes last because it relies on two servers' clocks and can
+// remove the last visible entry.
+//
+// For example, with servers a and b:
+//
+//	older delivery                 newer delivery   rule   the user keeps
+//	Archive on a                   INBOX on b       1      the newer one, in Archive
+//	deleted on a                   INBOX on b       1      nothing
+//	INBOX on both                  INBOX on both    2      the older one
+//	deleted before newer arrived   INBOX on both    3      nothing
+//	deleted after newer arrived    INBOX on both    none   the newer one
+//	INBOX on both                  Trash on both    none   both
 package duplicate
 
 import (
@@ -31,63 +47,70 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Entry is one delivery in one folder of one server. It is visible, deleted by the user, or deduplicated by us.
+// Entry is one delivery of a message, in one folder on one server. It's either
+// visible, deleted by the user, or deduplicated (deleted by us).
 type Entry struct {
-	Index int // lets the caller find the entry again; the rules ignore it
+	Index int // for the caller's use; ignored by the rules
 
 	Server      int
 	Folder      string
 	UID         int64
-	IsTombstone bool   // the folder is mail.ExpungedFolder
-	Flags       string // with keywords, separated by spaces
+	IsTombstone bool   // stored in mail.ExpungedFolder
+	Flags       string // space-separated flags and keywords
 
 	Stamp    mail.Stamp // identifies the delivery
-	Received int64      // when it was delivered, in Unix time
-	Saved    int64      // when it came into this folder, or later
+	Received int64      // delivery time, in Unix seconds
+	Saved    int64      // when it entered this folder, or later, in Unix seconds
 }
 
-// Step deduplicates a message in one folder, and keeps what the user has done to it.
+// Step is one deduplication action. It removes duplicate entries while
+// preserving the user's changes. A Step with no Losers does nothing.
 type Step struct {
-	Losers  Entries // get mail.DuplicateKeyword, and go to mail.ExpungedFolder
-	Keepers Entries // get the flags of the losers; empty if the user has deleted them
-	Folder  string  // if it is not empty, the keepers move there
+	Losers  Entries // tag with mail.DuplicateKeyword and move to mail.ExpungedFolder
+	Keepers Entries // inherit the losers' flags; empty if the user deleted them
+	Folder  string  // if set, move the keepers to this folder
 }
 
-// ChooseStep decides what to do next with the stored entries of one message. It returns the zero step
-// if there are no duplicates, or if no rule applies. The caller takes the step, and asks again.
+// ChooseStep returns the next step for deduplicating a message, given all of
+// its entries on both servers. The step has no Losers if there are no
+// duplicates or no rule applies. Otherwise, the caller should apply it and call
+// ChooseStep again with the updated entries.
 func ChooseStep(all Entries) Step {
 	older, newer := splitDeliveries(all)
 	if len(older) == 0 || len(newer) == 0 {
 		return Step{}
 	}
 
-	// Of several older deliveries, the user may have deleted one as a duplicate of the next. If we
-	// deduplicated the next, that deletion would look as if it had been meant for the message itself.
-	olderMayGo := !older.has(func(e Entry) bool { return e.Stamp != older[0].Stamp })
+	// If there are several older deliveries, the user may have deleted one as a
+	// duplicate of another. Removing that other one would make it look as if
+	// they had meant to delete the message itself.
+	canRemoveOlder := !older.has(func(e Entry) bool { return e.Stamp != older[0].Stamp })
 
-	// Rule 1: no server has both deliveries.
+	// Rule 1: neither server has both deliveries.
 	if !older.has(newer.hasServerOf) {
-		if !olderMayGo {
+		if !canRemoveOlder {
 			return Step{}
 		}
-		return chooseWhileApart(older, newer)
+		return chooseAcrossServers(older, newer)
 	}
 
-	// Rule 2: both are in one folder.
+	// Rule 2: both are in the same folder. Prefer to remove the newer one.
 	if s := chooseInSameFolder(newer, older); s.Losers != nil {
 		return s
 	}
-	if s := chooseInSameFolder(older, newer); s.Losers != nil && olderMayGo {
+	if s := chooseInSameFolder(older, newer); s.Losers != nil && canRemoveOlder {
 		return s
 	}
 
-	// Rule 3: the user has dealt with the older delivery before the newer one arrived.
+	// Rule 3: the user dealt with the older delivery before the newer one arrived.
 	return chooseByTime(older, newer)
 }
 
-// splitDeliveries returns as newer the entries of the latest delivery whose stamp is marked as repeated, that
-// is, as mail that the mailbox may have had. older are the entries from earlier activations: the activation
-// number grows with each failover. Deliveries that were deduplicated completely are left out.
+// splitDeliveries divides entries into older and newer deliveries. newer is the
+// latest delivery with a repeated stamp, meaning that the mailbox may already
+// have had the message. older is everything from earlier activations (each
+// failover increases the activation number). Deliveries that have been fully
+// deduplicated are omitted.
 func splitDeliveries(all Entries) (older, newer Entries) {
 	var latest mail.Stamp
 	remains := map[mail.Stamp]bool{}
@@ -103,19 +126,21 @@ func splitDeliveries(all Entries) (older, newer Entries) {
 	return older, newer
 }
 
-// chooseWhileApart handles deliveries of which each server has only one. The user cannot have seen both,
-// so whatever the user has done to a delivery was meant for the message.
-func chooseWhileApart(older, newer Entries) Step {
+// chooseAcrossServers implements rule 1, where the deliveries are on different
+// servers. The user can't have seen both, so anything they did to one delivery
+// was meant for the message as a whole.
+func chooseAcrossServers(older, newer Entries) Step {
 	losers, keepers := older.with(Entry.IsVisible), newer.with(Entry.IsVisible)
-	if len(losers) == 0 { // the older delivery is deleted; a newer one that the user has moved or flagged stays anyway
-		return Step{Losers: findDeletedToo(newer, older).without(Entry.isWanted)}
+	if len(losers) == 0 { // older was deleted; remove newer too unless the user moved or flagged it
+		return Step{Losers: propagateDeletion(newer, older).without(Entry.isWanted)}
 	}
-	if len(keepers) == 0 { // the newer delivery is deleted
-		return Step{Losers: findDeletedToo(older, newer)}
+	if len(keepers) == 0 { // newer was deleted
+		return Step{Losers: propagateDeletion(older, newer)}
 	}
 
-	// The newer delivery stays, because it is on the server that the users work on. Entries in different
-	// folders are paired first, because a delivery that was deduplicated no longer shows where it was.
+	// Keep the newer delivery, because it's on the server that users are
+	// working on. Pair up entries in different folders first, since an entry no
+	// longer shows its original folder once it's been deduplicated.
 	shared := losers.with(keepers.hasFolderOf)
 	onlyOld := losers.without(keepers.hasFolderOf).pickOne()
 	onlyNew := keepers.without(losers.hasFolderOf).pickOne()
@@ -123,15 +148,17 @@ func chooseWhileApart(older, newer Entries) Step {
 	if areInDifferentFolders && !older.has(Entry.IsDeduplicated) {
 		oldEntry, newEntry := onlyOld[0], onlyNew[0]
 
-		// A move by IMAP leaves a tombstone in Expunged. This shows that the user has fetched a delivery
-		// into INBOX from a folder such as Junk, where a rule has put the other delivery.
+		// An IMAP move leaves a tombstone in Expunged. If only the delivery in
+		// INBOX has one, the user rescued it from a folder such as Junk, where
+		// a Sieve rule filed both.
 		isOnlyOldMoved := older.has(Entry.isDeleted) && !newer.has(Entry.isDeleted)
 		isOnlyNewMoved := newer.has(Entry.isDeleted) && !older.has(Entry.isDeleted)
 		isOldRescued := oldEntry.isInInbox() && isOnlyOldMoved
 		isNewRescued := newEntry.isInInbox() && isOnlyNewMoved
 
-		// The remaining delivery belongs where the user has put one of them. A delivery in INBOX was probably just
-		// delivered there, so the other folder wins, unless that delivery was rescued.
+		// The keeper should end up wherever the user put the message. An entry
+		// in INBOX was probably just delivered there, so the other folder wins
+		// unless that entry was rescued.
 		switch {
 		case isNewRescued:
 			return Step{Losers: onlyOld, Keepers: onlyNew}
@@ -140,10 +167,12 @@ func chooseWhileApart(older, newer Entries) Step {
 		case oldEntry.isInInbox():
 			return Step{Losers: onlyOld, Keepers: onlyNew}
 		case len(shared) > 0:
-			// The deliveries also share a folder, so the user has made both of these entries. They stay, and the
-			// deliveries in the shared folder are paired below.
+			// The deliveries also share a folder, so the user must have created
+			// both of these entries. Keep them, and pair up the ones in the
+			// shared folder below.
 		case oldEntry.isMoved() && !newEntry.isMoved():
-			// The user has filed the older delivery, and only a rule has filed the newer one.
+			// The user filed the older delivery, while the newer one was only
+			// filed by a Sieve rule.
 			return Step{Losers: onlyOld, Keepers: onlyNew, Folder: oldEntry.Folder}
 		default:
 			return Step{Losers: onlyOld, Keepers: onlyNew}
@@ -154,16 +183,18 @@ func chooseWhileApart(older, newer Entries) Step {
 	return Step{Losers: shared, Keepers: keepers.with(shared.hasFolderOf)}
 }
 
-// findDeletedToo returns a visible entry of a delivery whose duplicate the user has deleted, or none. A deletion
-// stands for only one entry, so that further entries which the user has made stay.
-func findDeletedToo(delivery, other Entries) Entries {
-	// Each entry that we have deduplicated has used up one deletion of the other delivery.
+// propagateDeletion returns the visible entry of delivery, if any, that should
+// be removed because the user deleted other. Each deletion accounts for only
+// one entry, so additional copies that the user made are kept.
+func propagateDeletion(delivery, other Entries) Entries {
+	// Each entry we've already deduplicated has used up one of other's deletions.
 	if len(delivery.with(Entry.IsDeduplicated)) >= len(other.with(Entry.isDeleted)) {
 		return nil
 	}
 
-	// If we have deduplicated an entry of the other delivery, the user had kept that entry. The deletion was then
-	// only a part of a move, or concerned an additional entry, so the last visible entry must stay.
+	// If we've deduplicated an entry of other, the user had kept that entry.
+	// Their deletion was then just part of a move or applied to an extra copy,
+	// so the last visible entry must remain.
 	visible := delivery.with(Entry.IsVisible)
 	if len(visible) == 1 && other.has(Entry.IsDeduplicated) {
 		return nil
@@ -171,8 +202,10 @@ func findDeletedToo(delivery, other Entries) Entries {
 	return visible.pickOne()
 }
 
-// chooseInSameFolder removes a delivery from a folder that also shows its duplicate. This must be so on
-// each server that has the loser there, because the other server may not know of a deletion yet.
+// chooseInSameFolder implements rule 2. It removes losers from a folder in
+// which keepers is also visible. That must be true on every server that has the
+// loser in that folder, because one server may not know about a deletion on the
+// other yet.
 func chooseInSameFolder(losers, keepers Entries) Step {
 	losers, keepers = losers.with(Entry.IsVisible), keepers.with(Entry.IsVisible)
 	for _, e := range losers {
@@ -184,23 +217,30 @@ func chooseInSameFolder(losers, keepers Entries) Step {
 	return Step{}
 }
 
-// chooseByTime removes the newer delivery if the user had filed or deleted the older one before the newer one arrived.
-// Dovecot renews the date of saving when a message moves to another folder, also to the folder for deleted mail.
-// So if all entries of the older delivery have an earlier date, the user has not touched them since both could be seen.
+// chooseByTime implements rule 3. It removes the newer delivery if the user
+// filed or deleted the older one before the newer one arrived.
+//
+// Dovecot updates a message's save date whenever it moves to another folder,
+// including the deleted-mail folder. If every older entry was saved before the
+// newer one arrived, the user hasn't moved or deleted any since both became
+// visible.
 func chooseByTime(older, newer Entries) Step {
 	isEarly := func(e Entry) bool {
-		// Dovecot's date of saving can be too late, but not too early, so one server's word is enough.
+		// Dovecot's save date can be later than the actual move but never
+		// earlier, so an early date on either server is enough.
 		return older.has(func(o Entry) bool {
 			isSameEntry := o.sharesFolder(e) && o.UID == e.UID
 			return isSameEntry && o.Saved < newer[0].Received
 		})
 	}
 
-	// A user who has seen both deliveries may have deleted the older one as a duplicate. The newer one would then be the last entry.
-	// So both stay unless each change of the older delivery has a date before the arrival, on each server that has the newer one.
+	// A user who saw both deliveries may have deleted the older one as a
+	// duplicate, leaving the newer one as the last entry. Do nothing unless
+	// every change to the older delivery provably predates the newer one, and
+	// every server with the newer delivery also has the older.
 	hasLateEntry := len(older.without(isEarly)) > 0
 	hasUndatedChange := older.has(func(e Entry) bool {
-		isOnlyMarked := e.hasFlag(`\Deleted`) && !e.IsTombstone // a flag has no date
+		isOnlyMarked := e.hasFlag(`\Deleted`) && !e.IsTombstone // flags have no timestamp
 		return e.IsDeduplicated() || isOnlyMarked
 	})
 	isKnownEverywhere := len(newer.without(older.hasServerOf)) == 0
@@ -211,10 +251,10 @@ func chooseByTime(older, newer Entries) Step {
 	return Step{Losers: newer.with(Entry.IsVisible).without(Entry.isWanted), Keepers: older.with(Entry.IsVisible)}
 }
 
-// IsVisible reports whether the user sees the entry as mail that is not deleted.
+// IsVisible reports whether e is neither a tombstone nor flagged \Deleted.
 func (e Entry) IsVisible() bool { return !e.IsTombstone && !e.hasFlag(`\Deleted`) }
 
-// IsDeduplicated reports whether we, and not the user, have deleted the entry.
+// IsDeduplicated reports whether e was deleted by us rather than by the user.
 func (e Entry) IsDeduplicated() bool { return !e.IsVisible() && e.hasFlag(mail.DuplicateKeyword) }
 
 func (e Entry) hasFlag(flag string) bool  { return slices.Contains(strings.Fields(e.Flags), flag) }
@@ -222,20 +262,24 @@ func (e Entry) sharesFolder(o Entry) bool { return e.Folder == o.Folder }
 func (e Entry) isInInbox() bool           { return e.Folder == "INBOX" }
 func (e Entry) isDeleted() bool           { return !e.IsVisible() && !e.hasFlag(mail.DuplicateKeyword) }
 
-// isMoved reports whether the user, and not the delivery, has put the message into its folder. The sign is
-// a date of saving after the delivery. In INBOX this is not enough, because the synchronization gives messages
-// new UIDs there, which also renews the date. So in INBOX only a delivery counts that we had deduplicated before.
+// isMoved reports whether the user moved e into its folder, as opposed to it
+// being delivered there. We infer that from a save date later than the
+// delivery.
+//
+// That isn't reliable in INBOX, where replication assigns new UIDs and thereby
+// resets the date. An entry in INBOX counts only if we had previously
+// deduplicated it.
 func (e Entry) isMoved() bool {
-	const deliveryTime = 1 // second
+	const deliveryTime = 1 // seconds
 	isSavedLater := e.Saved > e.Received+deliveryTime
-	isDateCredible := !e.isInInbox() || e.hasFlag(mail.DuplicateKeyword)
-	return isSavedLater && isDateCredible
+	isDateReliable := !e.isInInbox() || e.hasFlag(mail.DuplicateKeyword)
+	return isSavedLater && isDateReliable
 }
 
-// isWanted reports whether the user has shown that the message is wanted where it is.
+// isWanted reports whether the user has shown interest in e by moving or flagging it.
 func (e Entry) isWanted() bool { return e.isMoved() || e.hasFlag(`\Flagged`) }
 
-// Entries is a list of entries of one message.
+// Entries is a list of entries for the same message.
 type Entries []Entry
 
 func (list Entries) has(f func(Entry) bool) bool { return slices.ContainsFunc(list, f) }
@@ -247,7 +291,7 @@ func (list Entries) with(f func(Entry) bool) Entries {
 	return list.without(func(e Entry) bool { return !f(e) })
 }
 
-// pickOne returns at most one entry, and prefers the one in INBOX.
+// pickOne returns at most one entry, preferring one in INBOX.
 func (list Entries) pickOne() Entries {
 	return append(list.with(Entry.isInInbox), list...)[:min(1, len(list))]
 }

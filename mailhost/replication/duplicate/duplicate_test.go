@@ -7,7 +7,8 @@ import (
 	"mailraft/internal/mail"
 )
 
-// Each rule decides one of these cases. The tests of package scheduler play whole sequences of steps and syncs.
+// Every rule is covered by at least one case. The tests in package scheduler
+// run full sequences of steps and syncs.
 func TestEachRuleChoosesItsStep(t *testing.T) {
 	const before, arrival, after = 150, 200, 250 // of the newer delivery
 	older := func(server int, folder string, saved int64) Entry {

@@ -6,13 +6,14 @@ import (
 	"testing"
 )
 
-// parseMailbox reads the entries of one message, such as "passive INBOX, active Expunged new". The facts about the whole mailbox
-// can stand with any entry.
+// parseMailbox parses the entries for one message, such as "passive INBOX,
+// active Expunged new". Keywords that describe the whole mailbox can appear in
+// any entry.
 func parseMailbox(text string) Mailbox {
 	says := func(fact string) bool { return strings.Contains(text, fact) }
 	m := Mailbox{
 		HasCheckpoint: !says("no-checkpoint"), IsMerging: says("merging"), IsSuspended: says("suspended"),
-		IsActiveBehind: says("active-behind"), IsPassiveBehind: says("passive-behind"), ActiveAddsUp: says("adds-up"),
+		IsActiveBehind: says("active-behind"), IsPassiveBehind: says("passive-behind"), IsActiveAccountedFor: says("adds-up"),
 	}
 
 	for one := range strings.SplitSeq(text, ",") {
@@ -27,7 +28,8 @@ func parseMailbox(text string) Mailbox {
 	return m
 }
 
-// cases has the verdict on the first entry. The tests of package scheduler derive such entries from folders and UIDs.
+// cases gives the expected verdict for the first entry of each mailbox. The
+// tests in package scheduler derive such entries from folders and UIDs.
 var cases = map[string]struct {
 	entries string
 	want    Verdict
@@ -61,7 +63,7 @@ var cases = map[string]struct {
 	"both were rolled back":         {entries: "passive INBOX passive-behind active-behind adds-up", want: LostOnActive},
 }
 
-func TestClassifyTellsLossFromDeletion(t *testing.T) {
+func TestClassifyDistinguishesLossFromDeletion(t *testing.T) {
 	for name, c := range cases {
 		if verdicts, _ := parseMailbox(c.entries).Classify(); verdicts[0] != c.want {
 			t.Errorf("%s: got verdict %d, want %d", name, verdicts[0], c.want)
@@ -73,7 +75,7 @@ func TestEachRuleDecidesACase(t *testing.T) {
 	isNeeded := map[int]bool{}
 	for _, c := range cases {
 		m := parseMailbox(c.entries)
-		rules := m.listRules(m.Entries[0], buildIndex(m.Entries))
+		rules := m.rules(m.Entries[0], buildIndex(m.Entries))
 		for i := range rules {
 			others := slices.Delete(slices.Clone(rules), i, i+1)
 			isNeeded[i] = isNeeded[i] || decide(others) != decide(rules)

@@ -14,65 +14,73 @@ import (
 	"mailraft/mailhost/replication"
 )
 
-// This file knows the mail that the user of a history should have, and checks the promises of docs/operations/failover.md:
+// This file tracks which mail the user should have during a history, and checks
+// the guarantees in docs/operations/failover.md:
 //
-//  1. Mail that the user has not deleted is in a folder, unless a fault has destroyed its only copy.
+//  1. Mail that the user hasn't deleted is in a folder, unless a fault
+//     destroyed its only copy.
 //  2. Deleted mail stays deleted.
-//  3. The passive server has all that a report claims.
-//  4. The mailbox is suspended, or has quarantined mail, only after damage that can have cost mail.
-//  5. A UID never names two messages.
-//  6. The passive server keeps no needless tombstones.
+//  3. The passive server has everything that a report says it has.
+//  4. The mailbox is suspended, or mail is quarantined, only after damage that
+//     could have lost mail.
+//  5. A UID never refers to two different messages.
+//  6. The passive server doesn't keep redundant tombstones.
 //
-// Each exception in this file is a limit that the guide or DESIGN.md admits.
+// Every exception made here is a known limit documented in that guide or in
+// DESIGN.md.
 
-// audit is the knowledge of a history.
+// audit is the test oracle for a history. A round is "complete" if it ends
+// without failures, and "undisturbed" if nothing else happens while it runs.
 type audit struct {
-	letters []*letter // by the number in the subject
+	letters []*letter // indexed by the number in the subject
 	uids    map[uidName]int
-	settled []shown // the mail of both servers after the last round that was complete and undisturbed
+	settled []listedMessage // mail on both servers after the last complete, undisturbed round
 
-	// These fields describe the present episode.
+	// These fields describe the current scenario.
 	maySuspend  bool
-	hidesDamage bool // the user's actions can hide that the active server was rolled back
+	hidesDamage bool // user activity may mask a rollback of the active server
 
 	recent
 
-	story    []string // all events, for the message of a failure
-	outcomes []string // what the user has had at the end of each episode
-	broken   error    // the first broken promise
+	eventLog  []string // all events, printed on failure
+	outcomes  []string // the user's mail at the end of each scenario
+	violation error    // the first guarantee that was violated
 }
 
-// recent describes the time since the last round that was complete and undisturbed.
+// recent records what has happened since the last complete, undisturbed round.
 type recent struct {
-	isInterrupted bool // something has happened during a round
+	isInterrupted bool // something happened during a round
 	failovers     int
-	deletedFolder []*letter // those that the user has deleted with their folder
-	leftWork      []*letter // those that have left Work, the only folder that the user deletes
+	deletedFolder []*letter // deleted along with their folder
+	leftWork      []*letter // acted on while in Work, the only folder that the user deletes
 	lostFiles     []*letter
 }
 
+// letter tracks one logical message, of which the servers may have several copies.
 type letter struct {
-	id     mail.ID // zero if the user has written it
+	id     mail.ID // zero if the user wrote it
 	sentAt time.Time
 	fate   fate
 
-	isChanged     bool // no complete round has seen what the user has last done to it
-	isJustMoved   bool // no round has found the mailbox unchanged since the user has moved it
-	isDisputed    bool // it was changed before a failover, and the servers have not been merged
+	isChanged     bool // no complete round has seen the user's last change
+	isJustMoved   bool // moved, and no round has found the mailbox unchanged since
+	isDisputed    bool // changed before a failover, and not merged since
 	isResubmitted bool
-	// mayBeRemoved means that its loss can pass for a deletion. A server must then keep it in RemovedFolder.
+	// mayBeRemoved is set if losing the letter could be mistaken for a
+	// deletion. A server must then keep it in RemovedFolder.
 	mayBeRemoved bool
-	// lacksTombstone means that the user has deleted it, and that Expunged has no tombstone.
-	lacksTombstone bool
+	// missingTombstone is set if the user deleted the letter but Expunged has
+	// no tombstone for it.
+	missingTombstone bool
 }
 
-// fate says whether the user must see a letter.
+// fate specifies whether a letter should be visible to the user.
 type fate int
 
 const (
 	kept fate = iota
 	deleted
-	open // either is right
+	open // either outcome is acceptable
 )
 
 type uidName struct {
@@ -80,14 +88,14 @@ type uidName struct {
 	validity, uid number
 }
 
-func (a *audit) tell(format string, args ...any) {
-	a.story = append(a.story, fmt.Sprintf(format, args...))
+func (a *audit) logf(format string, args ...any) {
+	a.eventLog = append(a.eventLog, fmt.Sprintf(format, args...))
 }
 
 func (a *audit) fail(format string, args ...any) {
-	a.tell("FAILED: "+format, args...)
-	if a.broken == nil {
-		a.broken = fmt.Errorf(format, args...)
+	a.logf("FAILED: "+format, args...)
+	if a.violation == nil {
+		a.violation = fmt.Errorf(format, args...)
 	}
 }
 
@@ -96,7 +104,7 @@ func (a *audit) addLetter() int {
 	return len(a.letters) - 1
 }
 
-func countVisible(all []shown, n int) (count int) {
+func countVisible(all []listedMessage, n int) (count int) {
 	for _, m := range all {
 		if m.isVisible() && int(m.Letter) == n {
 			count++
@@ -105,11 +113,14 @@ func countVisible(all []shown, n int) (count int) {
 	return count
 }
 
-// showsLoss reports whether the service can tell a lost file of the letter from a deletion. A move leaves the same tombstones.
+// showsLoss reports whether the service could distinguish the loss of the
+// letter's file from a deletion. It can't just after a move, which leaves the
+// same tombstones.
 func (l *letter) showsLoss() bool { return l.fate == kept && !l.isJustMoved }
 
-// noteAction records what an action means. all is what the user sees before it.
-func (a *audit) noteAction(done action, all []shown) {
+// recordAction updates the expected state for a user action. all is what the
+// user saw beforehand.
+func (a *audit) recordAction(done action, all []listedMessage) {
 	for _, m := range all {
 		isConcerned := m.UID == done.uid || done.kind == deletesFolder || done.kind == seesExpiry && m.UID < done.uid
 		if m.Folder != done.folder || !isConcerned {
@@ -119,7 +130,7 @@ func (a *audit) noteAction(done action, all []shown) {
 		l := a.letters[m.Letter]
 		switch {
 		case done.kind == seesExpiry:
-			l.lacksTombstone = true
+			l.missingTombstone = true
 			continue
 		case done.kind == marksRead || done.kind == moves:
 			if l.fate == deleted { // the other server has the deletion
@@ -128,7 +139,7 @@ func (a *audit) noteAction(done action, all []shown) {
 		case l.isDisputed || countVisible(all, int(m.Letter)) > 1:
 			l.fate = open
 		default:
-			l.fate, l.lacksTombstone = deleted, done.kind == isExpunged
+			l.fate, l.missingTombstone = deleted, done.kind == isExpunged
 		}
 		l.isChanged, l.isJustMoved = true, l.isJustMoved || done.kind == moves
 		if m.Folder == "Work" {
@@ -140,22 +151,23 @@ func (a *audit) noteAction(done action, all []shown) {
 	}
 }
 
-func (a *audit) noteResubmission(l *letter) {
+func (a *audit) recordResubmission(l *letter) {
 	l.isResubmitted = true
-	if l.fate == deleted && l.lacksTombstone {
+	if l.fate == deleted && l.missingTombstone {
 		l.fate = open
 	}
 }
 
-func (a *audit) noteFailover() {
+func (a *audit) recordFailover() {
 	a.failovers++
 	for _, l := range a.letters {
 		l.isDisputed = l.isDisputed || l.isChanged
 	}
 }
 
-// noteDamage records what the damage of a server has destroyed. before is what that server had.
-func (h *history) noteDamage(s side, before []shown) {
+// recordDamage updates the expected state after damage to server s. before is
+// what that server had beforehand.
+func (h *history) recordDamage(s side, before []listedMessage) {
 	survivors, removed := h.list(s.Other()), h.listFolders(s.Other(), removedPattern)
 	hadOwnChanges := s == h.active || h.failovers > 0
 	if !hadOwnChanges {
@@ -176,9 +188,9 @@ func (h *history) noteDamage(s side, before []shown) {
 	}
 }
 
-func (a *audit) noteQuarantine() { a.noteRecovery(errors.New("it has quarantined mail")) }
+func (a *audit) recordQuarantine() { a.recordRecovery(errors.New("it has quarantined mail")) }
 
-func (a *audit) noteRecovery(reason error) {
+func (a *audit) recordRecovery(reason error) {
 	if !a.maySuspend {
 		a.fail("the mailbox needs an administrator without a cause: %v", reason)
 	}
@@ -189,9 +201,10 @@ func (a *audit) noteRecovery(reason error) {
 	}
 }
 
-// checkCompleteRound checks the report of a round without a failure. before is what the active server had at its start.
-func (h *history) checkCompleteRound(before []shown, isUndisturbed bool) {
-	h.noteLimits()
+// checkCompleteRound verifies the report from a round that had no failures.
+// before is what the active server had when the round started.
+func (h *history) checkCompleteRound(before []listedMessage, isUndisturbed bool) {
+	h.recordKnownLimits()
 	if h.hidesDamage {
 		return
 	}
@@ -215,8 +228,9 @@ func (h *history) checkCompleteRound(before []shown, isUndisturbed bool) {
 	h.recent, h.settled = recent{}, onActive
 }
 
-// noteLimits marks the letters that a coincidence since the last complete round may have hit.
-func (a *audit) noteLimits() {
+// recordKnownLimits relaxes the expectations for letters that may have hit a
+// known limit since the last complete round.
+func (a *audit) recordKnownLimits() {
 	for _, l := range a.lostFiles {
 		l.mayBeRemoved = l.mayBeRemoved || len(a.deletedFolder) > 0
 	}
@@ -235,21 +249,22 @@ func (a *audit) noteLimits() {
 
 	// Without a tombstone in Expunged, nothing tells a merge that a duplicate was deleted.
 	for _, l := range a.letters {
-		if a.failovers > 0 && l.fate == deleted && l.lacksTombstone {
+		if a.failovers > 0 && l.fate == deleted && l.missingTombstone {
 			l.fate = open
 		}
 	}
 }
 
-func (m shown) isAt(o shown) bool {
+func (m listedMessage) isAt(o listedMessage) bool {
 	return m.Folder == o.Folder && m.UID == o.UID && m.Letter == o.Letter
 }
 
-// auditEpisode compares what the user has with the fate of each letter. An open fate is then decided.
-func (h *history) auditEpisode() {
+// auditScenario checks the user's mail against each letter's fate, then
+// resolves any open fates to match the outcome.
+func (h *history) auditScenario() {
 	all := h.list(h.active)
-	h.tell("the user has %v", all)
-	h.outcomes = append(h.outcomes, fmt.Sprint(slices.DeleteFunc(slices.Clone(all), func(m shown) bool { return !m.isVisible() })))
+	h.logf("the user has %v", all)
+	h.outcomes = append(h.outcomes, fmt.Sprint(slices.DeleteFunc(slices.Clone(all), func(m listedMessage) bool { return !m.isVisible() })))
 	h.maySuspend = false
 	h.checkCopies()
 
@@ -268,12 +283,13 @@ func (h *history) auditEpisode() {
 		case isVisible:
 			l.fate = kept
 		case l.fate == open:
-			l.fate, l.lacksTombstone = deleted, true
+			l.fate, l.missingTombstone = deleted, true
 		}
 	}
 }
 
-// checkCopies checks that the passive server has no further copy of a letter that the user sees.
+// checkCopies checks that the passive server has no redundant tombstones for
+// letters that the user can see.
 func (h *history) checkCopies() {
 	// A server keeps the tombstones from its active time until the first comparison, which an unchanged mailbox gets within an hour.
 	if replication.ReadSummary(h, modelUser).Activation != h.activation {
@@ -282,7 +298,7 @@ func (h *history) checkCopies() {
 
 	passive := h.active.Other()
 	all := h.list(passive)
-	hidden := slices.DeleteFunc(slices.Clone(all), func(m shown) bool { return m.isVisible() || strings.Contains(m.Flags, mail.DuplicateKeyword) })
+	hidden := slices.DeleteFunc(slices.Clone(all), func(m listedMessage) bool { return m.isVisible() || strings.Contains(m.Flags, mail.DuplicateKeyword) })
 
 	// Duplicates are different messages with the same letter.
 	for _, m := range slices.Concat(hidden, h.listFolders(passive, removedPattern)) {
@@ -292,21 +308,24 @@ func (h *history) checkCopies() {
 	}
 }
 
-// isRetrievable reports whether a server keeps a letter where an administrator can find it: in the hidden folder, or in a
-// mailbox that was archived. Only the model knows the latter.
+// isRetrievable reports whether an admin could still find a letter in a hidden
+// folder or an archived mailbox. Only the model tracks archives, so it's always
+// true in a replayable history, which may run against real servers.
 func (h *history) isRetrievable(n int) bool {
 	both := slices.Concat(h.listFolders(local, removedPattern), h.listFolders(peer, removedPattern))
 	return countVisible(both, n) > 0 || h.world == nil || h.world.archived[n]
 }
 
-// noteLateUse records that both servers have changes of their own, and that the user has seen those of the former one.
-func (h *history) noteLateUse(former side) {
-	h.noteFailover()
+// recordLateUse records that both servers have unreplicated changes, and that
+// the user has seen those on the former active server.
+func (h *history) recordLateUse(former side) {
+	h.recordFailover()
 	h.checkUIDs(former, h.list(former))
 }
 
-// checkUIDs compares what a server shows with all that the user has seen before, on either server.
-func (h *history) checkUIDs(s side, all []shown) {
+// checkUIDs checks that a server's UIDs are consistent with everything the user
+// has previously seen on either server.
+func (h *history) checkUIDs(s side, all []listedMessage) {
 	var folders []mailbox.Folder
 	table := h.mustExecute(s, doveadm.Command{Name: "mailbox status", Args: []string{"uidvalidity", "*"}, Columns: "mailbox uidvalidity"})
 	if err := json.Unmarshal(table, &folders); err != nil {

@@ -12,35 +12,37 @@ import (
 	"mailraft/mailhost/replication"
 )
 
-// The service runs on a mailbox server, which need not be a member. So it asks for the roles and sends its reports through
-// the API. This file translates between the two servers of the pair and the copies of a database.
-//
-// The boundary is the cluster of members. It calls the mailboxes of a site a database, and each server that has them a copy.
+// The replication service runs on a mailbox server, which isn't necessarily a
+// cluster member, so it fetches roles and sends reports through the admin API.
+// The API deals in a database and its named copies, whereas the scheduler deals
+// in a local server and a peer. This file translates between the two.
 
-// RemoteBoundary implements Boundary with requests to the members. It is safe for concurrent use.
+// RemoteBoundary implements [Boundary] using the cluster's admin API. Each
+// request times out after 15 seconds. It is safe for concurrent use.
 type RemoteBoundary struct {
-	Database       string // empty: this server is always the active one, and nothing is reported
-	Copy, PeerCopy string // the names of this server and of the other one in the database
-	IsSingleRound  bool   // the service ends after one round, so it cannot prepare a switchover
-	// NewClient returns a client of the API, and renews its certificate if that is due.
+	Database       string // if empty, this server is always active and nothing is reported
+	Copy, PeerCopy string // database copy names of this server and its peer
+	IsSingleRound  bool   // the service exits after one round, so it can't prepare a switchover
+	// NewClient returns an API client, first renewing the client certificate if
+	// necessary.
 	NewClient func(context.Context) (*api.Client, error)
 
 	mu        sync.Mutex
-	client    *api.Client // nil after an error, so that the next request tries all members
+	client    *api.Client // reset to nil after an error, so the next request tries all members
 	createdAt time.Time
 }
 
-// Roles implements Boundary.
+// Roles implements [Boundary].
 func (b *RemoteBoundary) Roles(ctx context.Context) (Roles, error) {
 	if b.Database == "" {
 		return Roles{Activation: 1, Active: LocalActive}, nil
 	}
 
-	var reply api.Roles
-	err := b.ask(ctx, "roles", nil, &reply)
-	roles := Roles{Activation: reply.Activation, Active: ThirdActive, Switchover: reply.Switchover}
-	roles.CatchUp, roles.LogTime = reply.CatchUp, reply.LogTime
-	switch reply.Active {
+	var resp api.Roles
+	err := b.call(ctx, "roles", nil, &resp)
+	roles := Roles{Activation: resp.Activation, Active: ThirdActive, Switchover: resp.Switchover}
+	roles.CatchUp, roles.LogTime = resp.CatchUp, resp.LogTime
+	switch resp.Active {
 	case b.Copy:
 		roles.Active = LocalActive
 	case b.PeerCopy:
@@ -49,7 +51,7 @@ func (b *RemoteBoundary) Roles(ctx context.Context) (Roles, error) {
 	return roles, err
 }
 
-// Report implements Boundary.
+// Report implements [Boundary].
 func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 	if b.Database == "" {
 		return nil
@@ -71,45 +73,47 @@ func (b *RemoteBoundary) Report(ctx context.Context, r Result) error {
 	if len(r.Compared) > 0 {
 		report.Compared = &api.Compared{Mailboxes: r.Compared, Naming: r.Naming}
 	}
-	if report.Prepares { // a single round leaves no mailbox waiting
+	if report.Prepares { // a single round never leaves mailboxes waiting
 		report.Waiting, report.Seeding = r.Waiting, r.Seeding
 	}
 
-	// After a failover, only mail that is later than this time is sent again. So an emptied server must not report a time.
+	// A failover resubmits only the mail delivered after the data-through time,
+	// so we must not report one for an emptied server.
 	if !r.Through.IsZero() && r.Damage != replication.Emptied {
 		report.DataThrough = api.MomentAt(mail.At(r.Through))
 		addExceptions(&report, r)
 	}
-	report.Quarantine = describeQuarantine(r.Quarantined)
-	if r.Err == nil && r.Mailboxes > 0 { // otherwise the boundary keeps what the last whole round has found
+	report.Quarantine = quarantineReport(r.Quarantined)
+	if r.Err == nil && r.Mailboxes > 0 { // otherwise the cluster keeps the lists from the last complete round
 		for s, name := range [2]string{local: b.Copy, peer: b.PeerCopy} {
 			users := r.Unreplicated[s]
 			report.Unreplicated = append(report.Unreplicated, api.Unreplicated{Copy: name, Count: len(users), Named: users}.Shorten())
 		}
 	}
 
-	// A round that has failed as a whole counts as a failure of all mailboxes.
+	// If the whole round failed, report it as a failure of every mailbox.
 	if r.Err != nil {
 		r.Failed = []Failure{{Mailbox: api.AllMailboxes, Err: r.Err}}
 	}
-	for _, f := range r.Failed[:min(len(r.Failed), 1000)] { // limits the size of the request
+	for _, f := range r.Failed[:min(len(r.Failed), 1000)] { // limit the request size
 		report.Failed = append(report.Failed, api.FailedMailbox{Mailbox: f.Mailbox, Error: fmt.Sprintf("%.300s", f.Err)})
 	}
-	return b.ask(ctx, "report", report, new(api.Change))
+	return b.call(ctx, "report", report, new(api.Change))
 }
 
-// describeQuarantine lists, for a report, the mailboxes whose vanished mail is quarantined until an administrator decides. It returns
+// quarantineReport converts the quarantine counts to their API form. It returns
 // nil if there are none.
-func describeQuarantine(all []QuarantinedMail) *api.Quarantine {
-	described := &api.Quarantine{Count: len(all)}
+func quarantineReport(all []QuarantinedMail) *api.Quarantine {
+	quarantine := &api.Quarantine{Count: len(all)}
 	for _, d := range all {
-		described.Named = append(described.Named, api.QuarantinedMail(d))
+		quarantine.Named = append(quarantine.Named, api.QuarantinedMail(d))
 	}
-	return described.Shorten()
+	return quarantine.Shorten()
 }
 
-// addExceptions adds the exceptions of a result to its report: the mailboxes that are not complete up to r.Through. It also adds the
-// healthy mailboxes, so that a failover need not send them the older mail that the exceptions lack.
+// addExceptions adds r's exceptions to report. It also identifies the healthy
+// mailboxes, so that a failover can skip them when it resubmits the older mail
+// that the exceptions are missing.
 func addExceptions(report *api.CopyReport, r Result) {
 	if len(r.Exceptions) == 0 {
 		return
@@ -125,17 +129,18 @@ func addExceptions(report *api.CopyReport, r Result) {
 		if e.IsDisabled {
 			x.Disabled++
 		}
-		if len(x.Named) < api.NamedMax {
+		if len(x.Named) < api.MaxNamed {
 			x.Named = append(x.Named, named)
 		}
 	}
 	report.Exceptions = x
-	report.Healthy = api.NewNameSet(r.Healthy[:min(len(r.Healthy), api.HealthyMax)]...)
+	report.Healthy = api.NewNameSet(r.Healthy[:min(len(r.Healthy), api.MaxHealthy)]...)
 }
 
-// ask sends a request about the database, as a POST if it has a body. It creates a new client each hour, because NewClient
-// renews the certificate.
-func (b *RemoteBoundary) ask(ctx context.Context, route string, body, reply any) (err error) {
+// call sends a request to one of the database's API routes. It uses POST if
+// body is non-nil, and GET otherwise. The client is replaced hourly to give
+// NewClient a chance to renew the certificate.
+func (b *RemoteBoundary) call(ctx context.Context, route string, body, resp any) (err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
@@ -150,9 +155,9 @@ func (b *RemoteBoundary) ask(ctx context.Context, route string, body, reply any)
 
 	path := "/v1/databases/" + url.PathEscape(b.Database) + "/" + route
 	if body == nil {
-		err = b.client.Get(ctx, path, nil, reply)
+		err = b.client.Get(ctx, path, nil, resp)
 	} else {
-		err = b.client.Post(ctx, path, nil, body, reply)
+		err = b.client.Post(ctx, path, nil, body, resp)
 	}
 
 	if err != nil || time.Since(b.createdAt) > time.Hour {

@@ -17,131 +17,149 @@ import (
 	"mailraft/mailhost/statedir"
 )
 
-// This file is the side of the administrator's commands. They concern a mailbox that is suspended, which the service no longer
-// copies because it is damaged, and quarantined mail, which has vanished from the active server and is kept in a hidden folder.
+// This file routes an administrator's commands to the replication service. The
+// commands deal with suspended mailboxes, which are too damaged to replicate
+// safely, and with quarantined mail, which disappeared from the active server
+// and is being kept in a hidden folder.
 //
-// On the driver, a command reaches the synchronization through a socket that only root can open. On the other server, it first
-// crosses the link. No order passes through the boundary, because the witness must not read subjects or give up mail.
+// On the driver, a command reaches the service through a Unix socket that only
+// root can open. On the peer, it's first forwarded to the driver over the SSH
+// link. Commands never pass through the cluster, because a witness must not be
+// able to read subjects or discard mail.
 
-// ControlService is the name of these calls, on the link and on the socket.
+// ControlService is the RPC service name used by [Control], on both the SSH
+// link and the Unix socket.
 const ControlService = "Pair"
 
 const (
 	socketFile = "orders"
-	// restartTime is how long a command waits for a synchronization that does not run.
-	restartTime = 30 * time.Second
+	// restartTimeout is how long a command waits for the replication service if
+	// it isn't running.
+	restartTimeout = 30 * time.Second
 )
 
-// Control is the way from either server to the synchronization. Its methods about one user wait for the next round.
+// Control sends an administrator's commands to the replication service from
+// either server of the pair. Methods that take a user block until that
+// mailbox's next job has handled the request. They return an error if the
+// mailbox isn't suspended and has no quarantined or accepted mail.
 type Control struct {
 	files statedir.Dir
 	link  sshlink.Config
 }
 
-// Order is the wish of an administrator on its way to the synchronization.
-type Order struct {
-	User   string // empty: list the mailboxes that are affected
+// AdminRequest is the RPC request for an administrator's command.
+type AdminRequest struct {
+	User   string // if empty, list the affected mailboxes
 	Action replication.Action
 }
 
-// Answer is the result of an Order.
-type Answer struct {
+// AdminResponse is the RPC response to an [AdminRequest].
+type AdminResponse struct {
 	replication.Answer
 
-	// Only an order without a user sets these.
+	// These are set only if the request has no User.
 	Affected []AffectedMailbox
-	Removed  []replication.RemovedMailbox // the oldest first
+	Removed  []replication.RemovedMailbox // oldest first
 }
 
-// OpenControl returns an error unless this server is one of a pair, and the caller can read its secret.
+// OpenControl returns a Control for the pair that s belongs to. It fails if s
+// isn't part of a pair or the caller can't read the pair's secret.
 func OpenControl(ctx context.Context, s doveadm.Server) (Control, error) {
 	layout, err := dovecot.ReadLayout(ctx, s)
 	if err != nil {
 		return Control{}, err
 	}
 	config, err := dovecot.ReadLink(ctx, layout.Server())
-	return Control{files: findStateDir(layout), link: config}, err
+	return Control{files: stateDirFor(layout), link: config}, err
 }
 
-// AffectedMailbox is a mailbox with mail that its user does not have.
+// AffectedMailbox describes a mailbox that is suspended, or that has mail set
+// aside where its user can't see it.
 type AffectedMailbox struct {
 	User        string
 	IsSuspended bool
-	Quarantined int // messages that are kept until an administrator decides
-	Accepted    int // messages whose loss was accepted, and that have not expired yet
+	Quarantined int // messages awaiting an administrator's decision
+	Accepted    int // messages accepted as lost that haven't expired yet
 }
 
-// ListMailboxes returns the mailboxes that are suspended or have quarantined mail, as of their last round, and those of removed users.
+// ListMailboxes returns the affected mailboxes as of their last job, and the
+// archived mailboxes of removed users.
 func (c Control) ListMailboxes(ctx context.Context) ([]AffectedMailbox, []replication.RemovedMailbox, error) {
-	result, err := c.ask(ctx, Order{})
+	result, err := c.send(ctx, AdminRequest{})
 	return result.Affected, result.Removed, err
 }
 
-// ListMessages returns the quarantined messages of a mailbox, and those that only its passive side has if it is suspended.
+// ListMessages returns user's quarantined messages. If the mailbox is
+// suspended, it also returns the messages that exist only on the passive
+// server.
 func (c Control) ListMessages(ctx context.Context, user string) ([]replication.MissingMessage, error) {
-	result, err := c.ask(ctx, Order{User: user, Action: replication.ListMissing})
+	result, err := c.send(ctx, AdminRequest{User: user, Action: replication.ListMissing})
 	return result.Messages, err
 }
 
-// Recover gives a user the messages that ListMessages returns, except accepted ones, and ends a suspension. It returns their number.
+// Recover restores the messages listed by [Control.ListMessages], except those
+// accepted as lost, and lifts any suspension. It returns the number of messages
+// restored.
 func (c Control) Recover(ctx context.Context, user string) (int, error) {
-	result, err := c.ask(ctx, Order{User: user, Action: replication.RecoverMissing})
+	result, err := c.send(ctx, AdminRequest{User: user, Action: replication.RecoverMissing})
 	return result.Count, err
 }
 
-// Accept declares that the active server is right, and ends a suspension. The messages that Recover would give to the user stay hidden,
-// and expire after 30 days. Accept returns their number.
+// Accept declares the active server's mailbox correct and lifts any suspension.
+// The messages that [Control.Recover] would have restored remain hidden and
+// expire after 30 days. Accept returns the number of those messages.
 func (c Control) Accept(ctx context.Context, user string) (int, error) {
-	result, err := c.ask(ctx, Order{User: user, Action: replication.AcceptLoss})
+	result, err := c.send(ctx, AdminRequest{User: user, Action: replication.AcceptLoss})
 	return result.Count, err
 }
 
-// RecoverAccepted undoes Accept, and returns the number of messages.
+// RecoverAccepted undoes [Control.Accept] and returns the number of messages restored.
 func (c Control) RecoverAccepted(ctx context.Context, user string) (int, error) {
-	result, err := c.ask(ctx, Order{User: user, Action: replication.RecoverAccepted})
+	result, err := c.send(ctx, AdminRequest{User: user, Action: replication.RecoverAccepted})
 	return result.Count, err
 }
 
-// ask sends an order to the driver, and waits for the answer.
-func (c Control) ask(ctx context.Context, order Order) (result Answer, err error) {
-	other, err := c.findPeer()
+// send sends req to the driver, which may be this server, and waits for the response.
+func (c Control) send(ctx context.Context, req AdminRequest) (result AdminResponse, err error) {
+	other, err := c.loadPeer()
 	if err != nil {
 		return result, err
 	}
 
 	if other.IsDriver {
-		err = c.callPeer(ctx, other, "Execute", order, &result)
+		err = c.callPeer(ctx, other, "Execute", req, &result)
 	} else {
-		result, err = c.execute(ctx, order)
+		result, err = c.execute(ctx, req)
 	}
 
 	switch {
 	case ctx.Err() != nil:
 		return result, errors.New(`interrupted; run "mailraft dovecot quarantine" to see which mail still needs a decision`)
 	case result.Failure != "":
-		return result, fmt.Errorf("mailbox %s: %s", order.User, result.Failure)
+		return result, fmt.Errorf("mailbox %s: %s", req.User, result.Failure)
 	}
 	return result, err
 }
 
-// execute carries out an order on the driver. Orders are idempotent, so it sends the order again after a restart of the service.
-func (c Control) execute(ctx context.Context, o Order) (result Answer, err error) {
-	if o.User == "" {
+// execute handles req on the driver. If the service restarts in the meantime,
+// execute resends the request, which is safe because requests are idempotent.
+func (c Control) execute(ctx context.Context, req AdminRequest) (result AdminResponse, err error) {
+	if req.User == "" {
 		return c.readMailboxes()
 	}
-	if !replication.ReadSummary(c.files, o.User).AwaitsDecision() {
+	if !replication.ReadSummary(c.files, req.User).AwaitsDecision() {
 		return result, fmt.Errorf("mailbox %s is not suspended and has no quarantined mail; "+
-			`run "mailraft dovecot quarantine" to list affected mailboxes`, o.User)
+			`run "mailraft dovecot quarantine" to list affected mailboxes`, req.User)
 	}
 
-	for reachedAt := time.Now(); time.Since(reachedAt) < restartTime && await.Sleep(ctx, 100*time.Millisecond); {
+	for reachedAt := time.Now(); time.Since(reachedAt) < restartTimeout && await.Sleep(ctx, 100*time.Millisecond); {
 		var client *rpc.Client
 		if client, err = rpc.Dial("unix", c.files.Join(socketFile)); err != nil {
 			continue
 		}
 
 		context.AfterFunc(ctx, func() { client.Close() })
-		err = client.Call(ControlService+".Execute", o, &result)
+		err = client.Call(ControlService+".Execute", req, &result)
 		client.Close()
 		if err == nil {
 			return result, nil
@@ -151,9 +169,10 @@ func (c Control) execute(ctx context.Context, o Order) (result Answer, err error
 	return result, fmt.Errorf("the replication service is not running: %w; on both servers, run: systemctl restart mailraft-host", err)
 }
 
-// readMailboxes answers an order without a user from the files of the driver.
-func (c Control) readMailboxes() (Answer, error) {
-	result := Answer{Removed: replication.ListRemoved(c.files)}
+// readMailboxes lists the affected mailboxes directly from the driver's state
+// files, so it works even if the service isn't running.
+func (c Control) readMailboxes() (AdminResponse, error) {
+	result := AdminResponse{Removed: replication.ListRemoved(c.files)}
 	users, err := replication.ListUsers(c.files)
 	for _, user := range users {
 		if s := replication.ReadSummary(c.files, user); s.AwaitsDecision() {
@@ -164,21 +183,24 @@ func (c Control) readMailboxes() (Answer, error) {
 	return result, err
 }
 
-// executor has the method that net/rpc calls for an order.
+// executor adapts a request handler for net/rpc.
 type executor struct {
 	ctx     context.Context
-	execute func(context.Context, Order) (Answer, error)
+	execute func(context.Context, AdminRequest) (AdminResponse, error)
 }
 
-// Execute carries out an order.
-func (e executor) Execute(o Order, result *Answer) (err error) {
-	*result, err = e.execute(e.ctx, o)
+// Execute is the RPC method that handles an AdminRequest.
+func (e executor) Execute(req AdminRequest, result *AdminResponse) (err error) {
+	*result, err = e.execute(e.ctx, req)
 	return err
 }
 
-// serveOrders opens the socket for commands. The caller has locked the directory, and closes the listener.
-func (p *Pair) serveOrders(ctx context.Context, dir statedir.Dir) (net.Listener, error) {
-	// A killed process leaves its socket behind. The directory keeps other users away from the new one.
+// serveControlSocket starts serving admin requests on a Unix socket in dir. The
+// caller must hold the directory's lock, and is responsible for closing the
+// listener.
+func (p *Pair) serveControlSocket(ctx context.Context, dir statedir.Dir) (net.Listener, error) {
+	// Remove any stale socket left by a killed process. The directory's
+	// permissions are what keep other users from connecting.
 	if err := errors.Join(dir.Remove(socketFile), os.Chmod(string(dir), 0o700)); err != nil {
 		return nil, err
 	}
@@ -191,7 +213,7 @@ func (p *Pair) serveOrders(ctx context.Context, dir statedir.Dir) (net.Listener,
 		defer listener.Close()
 		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
 			ctx, cancel := context.WithCancel(ctx)
-			go sshlink.ServeCalls(conn, ControlService, executor{ctx: ctx, execute: p.submitOrder}, cancel)
+			go sshlink.ServeCalls(conn, ControlService, executor{ctx: ctx, execute: p.submitRequest}, cancel)
 		}
 	}()
 	return listener, nil

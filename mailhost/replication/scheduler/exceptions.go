@@ -11,31 +11,36 @@ import (
 	"mailraft/mailhost/statedir"
 )
 
-// After a failover, the boundary sends all mail again that is later than the time in our last report. If a single broken mailbox
-// held that time back, all users would get days of mail again. So the Result of a round has one time for the healthy mailboxes,
-// and lists the others as exceptions, each with its own time. A mailbox is an exception if it has failed, is damaged, was never
-// copied, or is far behind. A healthy mailbox is spared: a failover sends it only the mail after the time of the healthy ones.
+// After a failover, the cluster resubmits all mail delivered since the
+// data-through time in our last report. If one broken mailbox could hold that
+// time back, days of mail would be resubmitted for every user. A Result
+// therefore gives a single time for the healthy mailboxes, and lists the rest
+// as exceptions with their own times. A mailbox is an exception if it has
+// failed, is damaged, was never synced or is far behind.
 //
-// A disabled account is an exception that needs no repair. It is healthy as long as its files are those of its last copy.
-// doc.go defines the other words, such as round, job and fingerprint.
+// A disabled account can be an exception too, but doesn't need fixing. It
+// counts as healthy as long as its files haven't changed since its last sync.
 
-// Exception is a mailbox that is not complete up to the time of a Result.
+// Exception is a mailbox that isn't covered by a [Result]'s data-through time.
 type Exception struct {
 	Mailbox    string
-	Through    time.Time // the passive server has all that the active one had at this time; zero: unknown
+	Through    time.Time // this mailbox's own data-through time; zero if unknown
 	IsDisabled bool
 }
 
-// isDisabled reports whether the last job has failed only because the account is not in use.
+// isDisabled reports whether the last job failed only because the account isn't in use.
 func (a *account) isDisabled() bool {
 	isAbandoned := a.isUnlisted && a.state == replication.Unusable
 	return a.state == replication.Denied || isAbandoned
 }
 
-// isUnchanged reports whether the fingerprints show that both servers still have the same mail.
+// isUnchanged reports whether the fingerprints show that the mailbox is still
+// in sync, with no delivery in progress.
 func (a *account) isUnchanged() bool { return a.hasSameFingerprints() && !a.seen.IsDelivering() }
 
-// hasSameFingerprints reports whether the last look has found the fingerprints of the last job, and these still count.
+// hasSameFingerprints reports whether the latest fingerprints match those
+// recorded by the last job. A match doesn't count if that job failed, unless
+// the account is disabled, or if the mailbox may have moved.
 func (a *account) hasSameFingerprints() bool {
 	hasFailed := a.err != nil && !a.isDisabled()
 	if hasFailed || a.mayHaveMoved() {
@@ -44,18 +49,20 @@ func (a *account) hasSameFingerprints() bool {
 	return a.seen.IsKnown() && a.seen == a.last.Fingerprints
 }
 
-// hasVanished reports whether the last look has missed the files of the passive mailbox, which had mail.
+// hasVanished reports whether the last survey found that a non-empty mailbox's
+// files have disappeared from the passive server.
 func (a *account) hasVanished(passive side) bool {
-	wasJustSeen := a.hadFiles[passive] && !a.last.NeedsReseed // a reseed moves the files away
+	wasJustSeen := a.hadFiles[passive] && !a.last.NeedsReseed // a reseed moves the files away on purpose
 	hadFiles := a.last.Fingerprints.IsKnown() || wasJustSeen
 	hadMail := a.last.Copies[local].Messages > 0 && !a.last.IsBeingRemoved
 	isOnlyOnActive := a.seen[passive.Other()] != 0 && a.seen[passive] == 0
 	return hadFiles && hadMail && isOnlyOnActive
 }
 
-// findDamage returns how much of its old mail the passive mailbox is known to lack.
-func (a *account) findDamage(passive side) replication.Damage {
-	if a.hasVanished(passive) { // the jobs of a large server need minutes to record this
+// passiveDamage returns how much of its old mail the mailbox is known to be
+// missing on the passive server.
+func (a *account) passiveDamage(passive side) replication.Damage {
+	if a.hasVanished(passive) { // don't wait for a job to record it, which can take minutes on a large server
 		return replication.Emptied
 	}
 	return a.last.Copies[passive].Damage
@@ -63,10 +70,13 @@ func (a *account) findDamage(passive side) replication.Damage {
 
 const damageFile = "damage"
 
-// knownDamage makes the earlier times of all mailboxes unknown. A file keeps it, because their checkpoints still have those times.
+// knownDamage records when damage was last found. Whatever caused it may have
+// affected other mailboxes, so every data-through time before FoundAt is
+// invalid. It's saved in damageFile because the checkpoints still contain those
+// times.
 type knownDamage struct {
 	FoundAt   time.Time `json:"FoundAt"`   // when a mailbox last became damaged
-	Mailboxes []string  `json:"Mailboxes"` // those that were damaged in the last result, sorted
+	Mailboxes []string  `json:"Mailboxes"` // damaged mailboxes in the last result, sorted
 }
 
 func (d knownDamage) has(user string) bool {
@@ -74,11 +84,12 @@ func (d knownDamage) has(user string) bool {
 	return isFound
 }
 
-// updateDamage notes which mailboxes are damaged now. The caller holds p.mu.
+// updateDamage refreshes p.damage, advancing FoundAt to now if any mailbox is
+// newly damaged. p.mu must be held.
 func (p *Pair) updateDamage(passive side, now time.Time) {
 	found := knownDamage{FoundAt: p.damage.FoundAt}
 	for user, a := range p.accounts {
-		if a.findDamage(passive) == replication.Undamaged {
+		if a.passiveDamage(passive) == replication.Undamaged {
 			continue
 		}
 		found.Mailboxes = append(found.Mailboxes, user)
@@ -91,7 +102,7 @@ func (p *Pair) updateDamage(passive side, now time.Time) {
 	p.damage = found
 }
 
-// storeDamage writes damageFile if it is out of date.
+// storeDamage writes p.damage to damageFile if it has changed.
 func (p *Pair) storeDamage() error {
 	if p.damage.FoundAt.Equal(p.storedDamage.FoundAt) && slices.Equal(p.damage.Mailboxes, p.storedDamage.Mailboxes) {
 		return nil
@@ -103,35 +114,40 @@ func (p *Pair) storeDamage() error {
 	return nil
 }
 
-// divideMailboxes sets the time, the healthy mailboxes and the exceptions of a result. The caller holds p.mu.
-func (p *Pair) divideMailboxes(r *Result, passive side) {
-	if p.accounts == nil { // no round has listed the users yet
+// classifyMailboxes fills in r.Through, r.Healthy and r.Exceptions. p.mu must be held.
+func (p *Pair) classifyMailboxes(r *Result, passive side) {
+	if p.accounts == nil { // the users haven't been listed yet
 		return
 	}
 	p.updateDamage(passive, r.madeAt)
 
-	// Find the time up to which each mailbox is complete.
+	// Compute each mailbox's data-through time.
 	times := map[string]time.Time{}
 	earliest, latest := r.madeAt, time.Time{}
 	for user, a := range p.accounts {
-		// The cause of a damage, such as a restored snapshot, may have hit other mailboxes, whose jobs have not run yet.
+		// Distrust times from before the latest damage. Its cause, such as a
+		// snapshot restore, may also have affected mailboxes that we haven't
+		// checked since.
 		through := a.last.Through
 		if p.damage.has(user) || through.Before(p.damage.FoundAt) {
 			through = time.Time{}
 		}
 		times[user] = through
-		earliest, latest = findEarlier(earliest, through), findLater(latest, through)
+		earliest, latest = earlierOf(earliest, through), laterOf(latest, through)
 	}
 
-	// Sort each mailbox into the healthy ones or the exceptions.
+	// Separate the healthy mailboxes from the exceptions.
 	var healthyTimes []time.Time
 	for _, user := range slices.Sorted(maps.Keys(times)) {
 		a, through := p.accounts[user], times[user]
 		hasFailed := a.err != nil && !a.isUnchanged()
-		// A mailbox may lag behind the most recent one by patience, plus the pause that it must keep between its jobs.
-		isBehind := through.IsZero() || latest.Sub(through) > patience+a.pause
+		// A mailbox may trail the most up-to-date one by slowThreshold, plus
+		// its backoff between jobs.
+		isBehind := through.IsZero() || latest.Sub(through) > slowThreshold+a.backoff
 		isException := hasFailed || isBehind || a.mayHaveMoved()
-		hasMoved := a.last.MovedAt.After(earliest) // its earlier mail may be in an exception, so it is not spared
+		// If the name has moved, its older mail may be in an exception's
+		// mailbox, so leave it out of Healthy.
+		hasMoved := a.last.MovedAt.After(earliest)
 		through = p.limitToVerified(a, through, earliest)
 
 		switch {
@@ -152,7 +168,8 @@ func (p *Pair) divideMailboxes(r *Result, passive side) {
 	}
 	p.hasExceptions = len(r.Exceptions) > 0
 
-	// A report names only the first exceptions, so those that need a repair come first.
+	// A report lists only the first few exceptions, so put those that need
+	// fixing ahead of disabled accounts.
 	rank := map[bool]int{true: 1}
 	slices.SortStableFunc(r.Exceptions, func(a, b Exception) int {
 		return cmp.Or(rank[a.IsDisabled]-rank[b.IsDisabled], a.Through.Compare(b.Through))

@@ -20,9 +20,9 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// listingServers list some users.
+// listingServers responds to every command with a fixed user list.
 type listingServers struct {
-	answeringPeer
+	reachablePeer
 	listed []string
 }
 
@@ -30,12 +30,13 @@ func (l listingServers) Execute(context.Context, side, doveadm.Command) ([]byte,
 	return []byte(strings.Join(l.listed, "\n")), nil
 }
 
-// playWithDeniedUser copies two mailboxes, and then runs rounds for three hours in which Dovecot denies the first one.
+// playWithDeniedUser syncs two mailboxes, then runs three hours of rounds in
+// which Dovecot rejects the first user.
 func playWithDeniedUser(t *testing.T, isChanged bool) Result {
 	p, all := newPairWithUsers(2)
-	playRounds(t, p, all, testRound, findEqual)
+	playRounds(t, p, all, testRound, reportInSync)
 
-	p.looksAtFiles = true
+	p.usesFingerprints = true
 	if isChanged {
 		all[0].seen[local] += 1 << 32
 	}
@@ -44,11 +45,11 @@ func playWithDeniedUser(t *testing.T, isChanged bool) Result {
 			j.IsLocated, j.IsVerified = true, true
 			return errDenied
 		}
-		return findEqual(j, ctx)
+		return reportInSync(j, ctx)
 	})
 }
 
-func TestUnchangedDisabledAccountIsNoException(t *testing.T) {
+func TestUnchangedDisabledAccountIsNotAnException(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := playWithDeniedUser(t, false)
 		if len(r.Exceptions) > 0 || len(r.Failed) > 0 {
@@ -70,7 +71,7 @@ func TestChangedDisabledAccountIsAnExceptionWithoutAFailure(t *testing.T) {
 	})
 }
 
-func TestRoundAsksForFewOfManyDisabledAccounts(t *testing.T) {
+func TestRoundChecksALimitedNumberOfDisabledAccounts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(1000)
 		var asked atomic.Int32
@@ -81,7 +82,7 @@ func TestRoundAsksForFewOfManyDisabledAccounts(t *testing.T) {
 		playRounds(t, p, all, time.Minute, deny)
 
 		asked.Store(0)
-		if playRounds(t, p, all, testRound, deny); asked.Load() != disabledMax {
+		if playRounds(t, p, all, testRound, deny); asked.Load() != maxDisabled {
 			t.Errorf("a round has asked for %d accounts", asked.Load())
 		}
 	})
@@ -104,7 +105,7 @@ func TestUnlistedUserIsForgottenOnlyIfBothMailboxesAreGone(t *testing.T) {
 	for seen, isKept := range map[fingerprints]bool{{1, 1}: true, {0, 1}: true, {1, 0}: true, {0, 0}: false} {
 		p, all := newPairWithUsers(2)
 		p.attach(listingServers{listed: []string{"user01"}}, statedir.Dir(t.TempDir()))
-		p.looksAtFiles, p.seeded = true, seededServers{true, true}
+		p.usesFingerprints, p.seeded = true, seededServers{true, true}
 		all[0].seen, all[0].state, all[0].err = seen, replication.Denied, errDenied
 		all[0].last.Locations = [2]doveadm.Location{{Index: "/a"}, {Index: "/b"}}
 
@@ -117,14 +118,14 @@ func TestUnlistedUserIsForgottenOnlyIfBothMailboxesAreGone(t *testing.T) {
 func TestDamageMakesMailboxesUnknownUntilTheyAreCheckedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(3)
-		playRounds(t, p, all, testRound, findEqual)
+		playRounds(t, p, all, testRound, reportInSync)
 
 		// A snapshot has changed two mailboxes. The job of one finds the damage, and that of the other one takes long.
 		all[0].seen[peer] += 1 << 32
 		all[1].seen[peer] += 1 << 32
 		r := playRounds(t, p, all, 3*testRound, func(j *fakeJob, ctx context.Context) error {
 			if j.user == "user01" {
-				time.Sleep(patience / 2)
+				time.Sleep(slowThreshold / 2)
 			}
 			j.Summary = summarizeDamaged(peer, replication.RolledBack)
 			return errReseedPending
@@ -157,10 +158,10 @@ func TestSwitchoverDoesNotWaitForAMailboxThatHangs(t *testing.T) {
 	})
 }
 
-func TestExceptionsThatAReportDoesNotNameCountForTheEarliestTime(t *testing.T) {
+func TestEarliestTimeIncludesUnnamedExceptions(t *testing.T) {
 	now := time.Now()
 	r := Result{Through: now, Healthy: []string{"bob"}}
-	for n := range 2 * api.NamedMax {
+	for n := range 2 * api.MaxNamed {
 		r.Exceptions = append(r.Exceptions, Exception{Mailbox: fmt.Sprint("user", n), Through: now.Add(-time.Duration(n) * time.Hour)})
 	}
 
@@ -176,22 +177,22 @@ func TestExceptionsThatAReportDoesNotNameCountForTheEarliestTime(t *testing.T) {
 	}
 }
 
-// scriptedServers answer each command with a function.
+// scriptedServers passes each command to a function.
 type scriptedServers struct {
-	answeringPeer
-	answer func(side, doveadm.Command) (string, error)
+	reachablePeer
+	respond func(side, doveadm.Command) (string, error)
 }
 
 func (s scriptedServers) Execute(_ context.Context, on side, c doveadm.Command) ([]byte, error) {
-	out, err := s.answer(on, c)
+	out, err := s.respond(on, c)
 	return []byte(out), err
 }
 
-func TestVanishedFilesShowAnEmptiedServerAlsoIfTheJobsFail(t *testing.T) {
+func TestVanishedFilesShowAnEmptiedServerEvenIfJobsFail(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(3)
 		for _, a := range all {
-			a.last = summarizeCopied()
+			a.last = summarizeSynced()
 			a.last.Fingerprints = a.seen
 			a.seen[peer] = 0
 		}
@@ -213,7 +214,7 @@ func TestVanishedFilesShowAnEmptiedServerAlsoIfTheJobsFail(t *testing.T) {
 func TestVanishedFilesAreRememberedAfterAJobHasClearedTheFingerprints(t *testing.T) {
 	p, all := newPairWithUsers(3)
 	for _, a := range all {
-		a.last = summarizeCopied()
+		a.last = summarizeSynced()
 		a.hadFiles, a.seen[peer], a.err = [2]bool{true, true}, 0, errors.New("permission denied")
 	}
 	if r := p.summarize(Roles{}, nil); r.Damage != replication.Emptied {
@@ -221,7 +222,8 @@ func TestVanishedFilesAreRememberedAfterAJobHasClearedTheFingerprints(t *testing
 	}
 }
 
-// summarizeAfterRestart returns the result of a new service that has two users with these summaries.
+// summarizeAfterRestart returns the result from a freshly started service whose
+// two users have the given summaries.
 func summarizeAfterRestart(t *testing.T, files statedir.Files, first, second replication.Summary) Result {
 	p, all := newPairWithUsers(2)
 	p.attach(nil, files)
@@ -235,7 +237,7 @@ func summarizeAfterRestart(t *testing.T, files statedir.Files, first, second rep
 	return r
 }
 
-func TestRestartDoesNotReviveATimeFromBeforeADamage(t *testing.T) {
+func TestDataThroughTimeStaysInvalidAfterDamageAndRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		files, old := statedir.Dir(t.TempDir()), replication.Summary{Through: time.Now()}
 		summarizeAfterRestart(t, files, summarizeDamaged(peer, replication.RolledBack), old)
@@ -260,23 +262,23 @@ func TestDamageIsNotNewAfterARestart(t *testing.T) {
 
 func TestMailboxWithQuarantinedMailIsNamedButHealthy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p, all := newPairWithUsers(api.NamedMax + 2)
+		p, all := newPairWithUsers(api.MaxNamed + 2)
 		for _, a := range all[1:] {
 			a.last.Quarantined = 3
 		}
 
-		r := playRounds(t, p, all, testRound, findEqual)
+		r := playRounds(t, p, all, testRound, reportInSync)
 		if len(r.Healthy) != len(all) || len(r.Failed) > 0 {
 			t.Errorf("the result is %+v", r)
 		}
-		d := describeQuarantine(r.Quarantined)
-		if d.Count != len(all)-1 || len(d.Named) != api.NamedMax || d.Named[0] != (api.QuarantinedMail{Mailbox: "user01", Messages: 3}) {
+		d := quarantineReport(r.Quarantined)
+		if d.Count != len(all)-1 || len(d.Named) != api.MaxNamed || d.Named[0] != (api.QuarantinedMail{Mailbox: "user01", Messages: 3}) {
 			t.Errorf("the report has %+v", d)
 		}
 	})
 }
 
-func TestDisabledNameThatIsListedAgainIsNotJudgedByItsOldFiles(t *testing.T) {
+func TestRelistedDisabledAccountIsCheckedFromScratch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(1)
 		p.attach(listingServers{listed: []string{"user00"}}, statedir.Dir(t.TempDir()))

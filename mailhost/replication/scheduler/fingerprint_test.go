@@ -10,15 +10,16 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// countingSite runs the rounds of the service against the model, and counts the mail commands that each server gets.
+// countingSite runs the service against the model and counts the mail commands
+// sent to each server.
 type countingSite struct {
 	*history
 	commands [2]int
 	runs     int
-	openings int // of all folders
+	openings int // commands that open all folders
 }
 
-// testCountingSite begins with a mailbox that is copied, and at rest.
+// testCountingSite runs test against a site whose mailbox is in sync and idle.
 func testCountingSite(t *testing.T, test func(*countingSite)) {
 	synctest.Test(t, func(*testing.T) {
 		s := &countingSite{history: newModelHistory(1, time.Now)}
@@ -47,7 +48,7 @@ func (s *countingSite) Execute(ctx context.Context, on side, c doveadm.Command) 
 	return s.history.Execute(ctx, on, c)
 }
 
-// playFor runs a round each four seconds, as the service does by default.
+// playFor runs a round every four seconds, which is the service's default.
 func (s *countingSite) playFor(length time.Duration) (r Result) {
 	const every = 4 * time.Second
 	for end := time.Now().Add(length); time.Now().Before(end); time.Sleep(every) {
@@ -61,7 +62,7 @@ func (s *countingSite) markRead() {
 	s.servers[local].act(action{kind: marksRead, folder: "INBOX", uid: s.listFolders(local, "INBOX")[0].UID})
 }
 
-func TestDeliveryCausesOnePushAndFewQuestions(t *testing.T) {
+func TestDeliveryCausesOnePushAndFewCommands(t *testing.T) {
 	testCountingSite(t, func(s *countingSite) {
 		s.send(s.addLetter(), false)
 		s.playFor(time.Minute)
@@ -101,7 +102,7 @@ func TestReportWaitsForADeliveryThatIsUnderWay(t *testing.T) {
 	})
 }
 
-func TestChangeAtAnyStepOfAJobIsCopied(t *testing.T) {
+func TestChangeAtAnyStepOfAJobIsReplicated(t *testing.T) {
 	for step := range 25 {
 		testCountingSite(t, func(s *countingSite) {
 			s.servers[local].act(action{kind: writes, target: "INBOX", letter: s.addLetter()})
@@ -115,7 +116,8 @@ func TestChangeAtAnyStepOfAJobIsCopied(t *testing.T) {
 	}
 }
 
-// The first job can begin before the log has an entry after these deliveries, so a switch needs a later comparison.
+// The first job may start before the log has an entry later than these
+// deliveries, so a switchover needs another comparison.
 func TestMailFromBeforeTheFirstRoundIsComparedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &countingSite{history: newModelHistory(1, time.Now)}

@@ -16,19 +16,20 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// The driver normally announces each server's next block of UIDs. If the other
-// server, the follower, misses an activation and returns while the driver is
-// down, it would take over with an old block and reuse UIDs. So the follower also
-// asks its own member. The driver's greeting has told it which copy it is.
+// The driver normally tells both servers which block of UIDs to use next. If
+// the other server, the follower, misses an activation and comes back while the
+// driver is down, it could become active with an old block and reuse UIDs. To
+// prevent that, the follower also polls the cluster member on its own host. It
+// learns which database copy it is from the driver's Greeting.
 
-// CopyID identifies a database copy in the boundary.
+// CopyID identifies a database copy in the cluster.
 type CopyID struct {
 	Database string `json:"Database"`
 	Copy     string `json:"Copy"`
 }
 
-// FollowActivations keeps this server's block of UIDs current until ctx ends. It
-// has no effect on the driver, or on a host without a member.
+// FollowActivations keeps this server's UID block up to date until ctx is done.
+// It has no effect on the driver, or on a host that isn't running a member.
 func FollowActivations(ctx context.Context, server doveadm.Server, member *api.Client, logger hclog.Logger) {
 	const retryDelay = 5 * time.Second
 
@@ -39,7 +40,7 @@ func FollowActivations(ctx context.Context, server doveadm.Server, member *api.C
 
 	var applied uint64
 	for await.Sleep(ctx, rolesInterval) {
-		block := askFollowerBlock(ctx, member, statedir.Load[knownPeer](findStateDir(layout), peerFile))
+		block := queryFollowerBlock(ctx, member, statedir.Load[knownPeer](stateDirFor(layout), peerFile))
 		if block == 0 || block == applied {
 			applied = block // a driver without a quorum may announce an old block, so reapply after an outage
 			continue
@@ -54,9 +55,10 @@ func FollowActivations(ctx context.Context, server doveadm.Server, member *api.C
 	}
 }
 
-// askFollowerBlock returns the follower's next block. It returns zero if this
-// server isn't the follower, or its member doesn't answer with a quorum.
-func askFollowerBlock(ctx context.Context, member *api.Client, other knownPeer) uint64 {
+// queryFollowerBlock returns the follower's next UID block. It returns zero if
+// this server isn't the follower, or if its member is unreachable or has no
+// quorum.
+func queryFollowerBlock(ctx context.Context, member *api.Client, other knownPeer) uint64 {
 	if !other.IsDriver || other.Follower.Database == "" {
 		return 0
 	}

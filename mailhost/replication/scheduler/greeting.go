@@ -15,47 +15,53 @@ import (
 	"mailraft/mailhost/statedir"
 )
 
-// Both servers must know where the other one is, and which folders the site has declared as cleaned. So the driver greets its peer
-// on each new connection, and so does a command that changes the declaration. The declaration is a last-writer-wins register, which
-// a replaced server gets back from the survivor.
+// Each server needs to know the other's address, and which folders the site
+// purges outside of Dovecot. They exchange this in a greeting, which the driver
+// sends on every new connection, and either server sends when an administrator
+// changes the folder list. The list is a last-writer-wins register, so a
+// replaced server gets it back from the survivor.
 
-const peerFile, cleanedFile = "peer", "cleaned"
+const peerFile, purgeListFile = "peer", "cleaned"
 
-// knownPeer is the content of peerFile.
+// knownPeer describes the other server. It's stored in peerFile.
 type knownPeer struct {
 	Addr     string `json:"Addr"` // HOST:PORT of its doveadm port
 	IsDriver bool   `json:"IsDriver"`
 	Follower CopyID `json:"Follower"`
 }
 
-// Declaration names the folders whose files a job of the site deletes, such as old spam. It applies to all users.
-type Declaration struct {
+// PurgeList names the folders whose files the site deletes directly, for
+// example with a cron job that removes old spam. It applies to all users.
+type PurgeList struct {
 	Folders []string `json:"Folders"`
-	Version int64    `json:"Version"` // the Unix time of the change in nanoseconds, or more if the clocks differ
+	Version int64    `json:"Version"` // Unix time of the change in nanoseconds, adjusted so that it always increases
 }
 
-// Greeting is what a server tells its peer.
+// Greeting is the RPC request in which one server introduces itself to the other.
 type Greeting struct {
 	IsDriver bool
-	Port     int // of the sender's doveadm
-	Cleaned  Declaration
+	Port     int // the sender's doveadm port
+	Cleaned  PurgeList
 	Follower CopyID
 }
 
-// CleanedFolders returns the folders in which a message that vanishes counts as deleted.
-func (c Control) CleanedFolders() []string {
-	return statedir.Load[Declaration](c.files, cleanedFile).Folders
+// PurgedFolders returns the folders in which a message that disappears is
+// treated as deleted rather than lost.
+func (c Control) PurgedFolders() []string {
+	return statedir.Load[PurgeList](c.files, purgeListFile).Folders
 }
 
-// SetCleanedFolders replaces that list on both servers. If the other one is down, it gets the list when it returns.
-func (c Control) SetCleanedFolders(ctx context.Context, names []string) error {
-	other, err := c.findPeer()
+// SetPurgedFolders replaces the list of purged folders on both servers. If the
+// other server is unreachable, it returns an error, but the change takes effect
+// locally and is propagated when that server reconnects.
+func (c Control) SetPurgedFolders(ctx context.Context, names []string) error {
+	other, err := c.loadPeer()
 	if err != nil {
 		return err
 	}
 
-	version := max(time.Now().UnixNano(), statedir.Load[Declaration](c.files, cleanedFile).Version+1)
-	if err := c.mergeCleaned(Declaration{Folders: names, Version: version}); err != nil {
+	version := max(time.Now().UnixNano(), statedir.Load[PurgeList](c.files, purgeListFile).Version+1)
+	if err := c.mergePurgeList(PurgeList{Folders: names, Version: version}); err != nil {
 		return err
 	}
 	if err := c.greet(ctx, other); err != nil {
@@ -64,27 +70,30 @@ func (c Control) SetCleanedFolders(ctx context.Context, names []string) error {
 	return nil
 }
 
+// greet sends a Greeting to the other server. Afterwards, both have the newer
+// of their two purge lists.
 func (c Control) greet(ctx context.Context, other knownPeer) error {
-	ctx, cancel := context.WithTimeout(ctx, restartTime)
+	ctx, cancel := context.WithTimeout(ctx, restartTimeout)
 	defer cancel()
 
-	var theirs Declaration
-	own := Greeting{IsDriver: !other.IsDriver, Port: c.link.Port.Number, Cleaned: statedir.Load[Declaration](c.files, cleanedFile)}
+	var theirs PurgeList
+	own := Greeting{IsDriver: !other.IsDriver, Port: c.link.Port.Number, Cleaned: statedir.Load[PurgeList](c.files, purgeListFile)}
 	own.Follower = other.Follower
 	if err := c.callPeer(ctx, other, "Greet", own, &theirs); err != nil {
 		return err
 	}
-	return c.mergeCleaned(theirs)
+	return c.mergePurgeList(theirs)
 }
 
-func (c Control) mergeCleaned(d Declaration) error {
-	if d.Version <= statedir.Load[Declaration](c.files, cleanedFile).Version {
+// mergePurgeList stores d if it's newer than this server's list.
+func (c Control) mergePurgeList(d PurgeList) error {
+	if d.Version <= statedir.Load[PurgeList](c.files, purgeListFile).Version {
 		return nil
 	}
-	return statedir.Store(c.files, cleanedFile, d)
+	return statedir.Store(c.files, purgeListFile, d)
 }
 
-func (c Control) findPeer() (knownPeer, error) {
+func (c Control) loadPeer() (knownPeer, error) {
 	other := statedir.Load[knownPeer](c.files, peerFile)
 	if other.Addr == "" {
 		return other, errors.New("this command must be run as root, after the two servers have connected at least once; " +
@@ -93,8 +102,8 @@ func (c Control) findPeer() (knownPeer, error) {
 	return other, nil
 }
 
-func (c Control) callPeer(ctx context.Context, other knownPeer, method string, request, reply any) error {
-	err := c.link.Call(ctx, other.Addr, ControlService+"."+method, request, reply)
+func (c Control) callPeer(ctx context.Context, other knownPeer, method string, request, resp any) error {
+	err := c.link.Call(ctx, other.Addr, ControlService+"."+method, request, resp)
 	if err != nil && !errors.As(err, new(rpc.ServerError)) {
 		return fmt.Errorf("cannot reach the other server: %w; check that it is running mailraft-host "+
 			"and that its firewall allows connections from this server", err)
@@ -102,21 +111,22 @@ func (c Control) callPeer(ctx context.Context, other knownPeer, method string, r
 	return err
 }
 
-// ServePeer answers the orders and greetings that the other server sends from an address.
+// ServePeer serves the other server's admin requests and greetings on channel.
+// from is that server's address, without a port.
 func (c Control) ServePeer(ctx context.Context, channel io.ReadWriteCloser, from string) {
 	ctx, cancel := context.WithCancel(ctx)
 	sshlink.ServeCalls(channel, ControlService, peerCalls{executor: executor{ctx: ctx, execute: c.execute}, control: c, from: from}, cancel)
 }
 
-// peerCalls has the methods that the other server calls.
+// peerCalls implements the RPC methods available to the other server.
 type peerCalls struct {
 	executor
 	control Control
 	from    string
 }
 
-// Greet stores what the other server tells, and replies with the declaration of this one.
-func (p peerCalls) Greet(g Greeting, own *Declaration) error {
+// Greet records the information in g, and responds with this server's purge list.
+func (p peerCalls) Greet(g Greeting, own *PurgeList) error {
 	dir := p.control.files
 	err := files.MakeDir(string(dir))
 	if err == nil && g.IsDriver {
@@ -124,6 +134,6 @@ func (p peerCalls) Greet(g Greeting, own *Declaration) error {
 		err = statedir.Store(dir, peerFile, driver)
 	}
 
-	*own = statedir.Load[Declaration](dir, cleanedFile)
-	return errors.Join(err, p.control.mergeCleaned(g.Cleaned))
+	*own = statedir.Load[PurgeList](dir, purgeListFile)
+	return errors.Join(err, p.control.mergePurgeList(g.Cleaned))
 }

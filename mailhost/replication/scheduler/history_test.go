@@ -24,28 +24,30 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// A history is a random series of episodes. In each, a user works, the real rules run against two servers, and a fault
-// happens. Afterwards the administrator does only what the service advises. The history knows what the user has deleted, and
-// what a fault has destroyed. audit_test.go has the promises that it checks.
+// A history is a random sequence of scenarios. In each one, a user works with
+// their mailbox while the real sync rules run against two servers, and a fault
+// is injected. The admin then does only what the service recommends. The
+// history tracks what the user deleted and what each fault destroyed, and
+// checks the guarantees listed in audit_test.go.
 
 var (
 	historyCount = flag.Uint64("histories", 2000, "`number` of random histories; -short runs a fiftieth")
 	firstHistory = flag.Uint64("first-history", 1, "`seed` of the first history")
 )
 
-func TestRandomHistoriesKeepThePromises(t *testing.T) {
+func TestRandomHistoriesKeepTheGuarantees(t *testing.T) {
 	count := *historyCount
 	if testing.Short() {
 		count /= 50
 	}
 
-	const parts, failuresMax = 4, 3
+	const parts, maxFailures = 4, 3
 	for part := range uint64(parts) {
 		t.Run(fmt.Sprint(part), func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				failures := 0
-				for seed := *firstHistory + part; seed < *firstHistory+count && failures < failuresMax; seed += parts {
+				for seed := *firstHistory + part; seed < *firstHistory+count && failures < maxFailures; seed += parts {
 					h := newModelHistory(seed, time.Now)
 					if seed%5 != 0 {
 						h.useFingerprints()
@@ -53,7 +55,7 @@ func TestRandomHistoriesKeepThePromises(t *testing.T) {
 					}
 					if err := h.play(); err != nil {
 						failures++
-						t.Errorf("%v\nrepeat it with: -first-history %d -histories 1\n%s", err, seed, strings.Join(h.story, "\n"))
+						t.Errorf("%v\nrepeat it with: -first-history %d -histories 1\n%s", err, seed, strings.Join(h.eventLog, "\n"))
 					}
 				}
 			})
@@ -61,13 +63,13 @@ func TestRandomHistoriesKeepThePromises(t *testing.T) {
 	}
 }
 
-// mailServer is a server of the model, or a real Dovecot.
+// mailServer is either a model server or a real Dovecot.
 type mailServer interface {
 	Execute(context.Context, doveadm.Command) ([]byte, error)
 	deliver(letter int, stamp mail.Stamp)
 	logIn()
 	act(action)
-	loseFile(shown)
+	loseFile(listedMessage)
 	loseVolume()
 	takeSnapshot()
 	restoreSnapshot()
@@ -77,25 +79,29 @@ type mailServer interface {
 type history struct {
 	random  *rand.Rand
 	servers [2]mailServer
-	// world is nil in a calm history, in which nothing happens during a round, and which can be replayed with real servers.
-	world *modelWorld
-	pause func() // lets time pass between two events
-	// hasFingerprints needs a world. Otherwise each round asks the servers, as a single round does.
+	// world is nil in a replayable history, in which nothing happens during a
+	// round so that it can also run against real servers.
+	world        *modelWorld
+	advanceClock func() // called between events
+	// hasFingerprints requires a world. Without fingerprints, every round
+	// queries the servers, as with --once.
 	hasFingerprints bool
-	// hasLogouts follows some rounds with a logout, which changes a fingerprint but no mail.
+	// hasLogouts adds a logout after some rounds, which changes a fingerprint
+	// without changing any mail.
 	hasLogouts bool
 
 	service *Pair
-	files   sync.Map // contents by name; the service deletes removed mailboxes beside its jobs
-	// beforeStep runs before each command of the service, and before each change of its files.
+	files   sync.Map // contents by name; the service deletes removed mailboxes concurrently with its jobs
+	// beforeStep is called before the service runs a command or modifies one of
+	// its files.
 	beforeStep func()
-	kill       context.CancelFunc // ends the present round
+	kill       context.CancelFunc // cancels the current round
 	isKilled   bool
 
 	active     side
 	activation uint64
-	isClosed   bool      // for the last round of a switch
-	through    time.Time // of the last report about the passive server
+	isClosed   bool      // during a switchover's final round
+	through    time.Time // the passive server's last reported data-through time
 
 	audit
 }
@@ -103,7 +109,7 @@ type history struct {
 func newModelHistory(seed uint64, now func() time.Time) *history {
 	world, both := newModelServers(now)
 	h := newHistory(seed, both)
-	h.world, h.pause = world, func() { time.Sleep(2 * time.Second) }
+	h.world, h.advanceClock = world, func() { time.Sleep(2 * time.Second) }
 	world.beforeFolder = func(string) { h.beforeStep() }
 	return h
 }
@@ -115,13 +121,13 @@ func (h *history) useFingerprints() {
 
 func newHistory(seed uint64, both [2]mailServer) *history {
 	h := &history{random: rand.New(rand.NewPCG(seed, 0)), servers: both, activation: 1}
-	h.pause, h.beforeStep = func() {}, func() {}
+	h.advanceClock, h.beforeStep = func() {}, func() {}
 	h.uids = map[uidName]int{}
 	h.restartService()
 	return h
 }
 
-// play plays the history until a promise is broken.
+// play runs the history, stopping early if a guarantee is violated.
 func (h *history) play() error {
 	const episodes = 3
 
@@ -129,31 +135,31 @@ func (h *history) play() error {
 	h.work()
 	h.settle()
 
-	for n := 0; n < episodes && h.broken == nil; n++ {
+	for n := 0; n < episodes && h.violation == nil; n++ {
 		f := faults[h.random.IntN(len(faults))]
-		h.tell("== %s", f.name)
-		h.goOn()
+		h.logf("== %s", f.name)
+		h.runWorkload()
 		f.happen(h)
 		h.settle()
 		h.settle() // finds the mailbox unchanged
-		h.auditEpisode()
+		h.auditScenario()
 		if h.hidesDamage {
 			break // flags can stay different until the daily reading
 		}
 	}
-	return h.broken
+	return h.violation
 }
 
 var faults = []struct {
 	name   string
 	happen func(*history)
 }{
-	{name: "no fault", happen: (*history).goOn},
-	{name: "planned switch", happen: func(h *history) { h.switchOver(); h.goOn() }},
+	{name: "no fault", happen: (*history).runWorkload},
+	{name: "planned switch", happen: func(h *history) { h.switchOver(); h.runWorkload() }},
 	{name: "planned switch, and a late use of the former server", happen: (*history).switchOverWithLateUse},
-	{name: "planned switch, and a failover", happen: func(h *history) { h.switchOver(); h.runRound(); h.work(); h.failOver(); h.goOn() }},
-	{name: "failover", happen: func(h *history) { h.failOver(); h.goOn() }},
-	{name: "two failovers without a merge", happen: func(h *history) { h.failOver(); h.failOver(); h.goOn() }},
+	{name: "planned switch, and a failover", happen: func(h *history) { h.switchOver(); h.runRound(); h.work(); h.failOver(); h.runWorkload() }},
+	{name: "failover", happen: func(h *history) { h.failOver(); h.runWorkload() }},
+	{name: "two failovers without a merge", happen: func(h *history) { h.failOver(); h.failOver(); h.runWorkload() }},
 	{name: "the passive server loses a file", happen: func(h *history) { h.damagePassive(h.loseFile) }},
 	{name: "the passive server loses its volume", happen: func(h *history) { h.damagePassive(h.loseVolume) }},
 	{name: "the passive server is rolled back", happen: func(h *history) { h.damagePassive(h.prepareSnapshot(h.active.Other())) }},
@@ -166,8 +172,9 @@ var faults = []struct {
 	{name: "failover, and the old server is rolled back", happen: func(h *history) { h.damageOld(h.prepareSnapshot(h.active)) }},
 }
 
-// goOn lets the user work while the service runs. The service may be killed after any step, and the user may act between two.
-func (h *history) goOn() {
+// runWorkload randomly interleaves user activity with rounds. The service may
+// be killed after any step, and the user may act between steps.
+func (h *history) runWorkload() {
 	for range h.random.IntN(4) {
 		switch kind, step := h.random.IntN(5), h.random.IntN(40); {
 		case kind < 2:
@@ -182,7 +189,7 @@ func (h *history) goOn() {
 	}
 }
 
-// work delivers some mail, and lets the user do some things.
+// work simulates a few deliveries and user actions.
 func (h *history) work() {
 	for range h.random.IntN(3) {
 		n := h.addLetter()
@@ -195,23 +202,23 @@ func (h *history) work() {
 }
 
 func (h *history) send(n int, isRepeated bool) {
-	h.pause()
-	h.tell("#%d is sent", n)
+	h.advanceClock()
+	h.logf("#%d is sent", n)
 	h.letters[n].sentAt = time.Now()
 	h.servers[h.active].deliver(n, mail.Stamp{ID: h.letters[n].id, Activation: h.activation, Repeated: isRepeated})
 }
 
-// resubmit sends the mail again that was delivered since a time, as the Safety Net does.
+// resubmit redelivers all mail sent since the given time, as the Safety Net does.
 func (h *history) resubmit(since time.Time) {
 	for n, l := range h.letters {
 		if !l.id.IsZero() && !l.sentAt.Before(since) {
-			h.noteResubmission(l)
+			h.recordResubmission(l)
 			h.send(n, true)
 		}
 	}
 }
 
-// action is one thing that the user does by IMAP.
+// action is a single IMAP operation by the user.
 type action struct {
 	kind           actionKind
 	folder, target string
@@ -231,9 +238,9 @@ const (
 	isExpunged    actionKind = "lets doveadm expunge"
 )
 
-// useMailbox lets the user do one thing on the active server.
+// useMailbox performs one random user action on the active server.
 func (h *history) useMailbox() {
-	h.pause()
+	h.advanceClock()
 	server := h.servers[h.active]
 	server.logIn()
 	all := h.list(h.active)
@@ -241,7 +248,7 @@ func (h *history) useMailbox() {
 
 	kinds := []actionKind{writes, writes, marksRead, moves, moves, moves, deletes, deletes, deletesFolder, seesExpiry, isExpunged}
 	a := action{kind: kinds[h.random.IntN(len(kinds))], target: []string{"INBOX", "Work", "Sent"}[h.random.IntN(3)]}
-	candidates := slices.DeleteFunc(slices.Clone(all), func(m shown) bool { return !h.suits(a, m) })
+	candidates := slices.DeleteFunc(slices.Clone(all), func(m listedMessage) bool { return !h.canApply(a, m) })
 	if a.kind == writes || len(candidates) == 0 {
 		a.kind, a.letter = writes, h.addLetter()
 	} else {
@@ -249,8 +256,8 @@ func (h *history) useMailbox() {
 		a.folder, a.uid, a.letter = m.Folder, m.UID, int(m.Letter)
 	}
 
-	h.tell("the user %s #%d (%s, %s)", a.kind, a.letter, a.folder, a.target)
-	h.noteAction(a, all)
+	h.logf("the user %s #%d (%s, %s)", a.kind, a.letter, a.folder, a.target)
+	h.recordAction(a, all)
 	switch a.kind {
 	case isExpunged:
 		h.mustChange(h.active, mailbox.Client.Expunge, mailbox.InFolders(a.folder).WithUIDs(fmt.Sprint(a.uid)))
@@ -261,8 +268,8 @@ func (h *history) useMailbox() {
 	}
 }
 
-// suits reports whether an action can be done to a message.
-func (h *history) suits(a action, m shown) bool {
+// canApply reports whether action a can be applied to message m.
+func (h *history) canApply(a action, m listedMessage) bool {
 	switch a.kind {
 	case seesExpiry: // after days, so the service has seen the deletion long ago
 		return !m.isVisible() && slices.ContainsFunc(h.settled, m.isAt)
@@ -274,10 +281,11 @@ func (h *history) suits(a action, m shown) bool {
 	return m.isVisible()
 }
 
-// failOver activates the passive server. The user works there before the old one returns.
+// failOver activates the passive server and simulates user activity there
+// before the old server returns.
 func (h *history) failOver() {
-	h.tell("failover")
-	h.noteFailover()
+	h.logf("failover")
+	h.recordFailover()
 	since := h.through
 	h.activate()
 	h.resubmit(since)
@@ -289,7 +297,8 @@ func (h *history) activate() {
 	h.restartService()
 }
 
-// switchOver moves the user without a loss. The service runs on, so that it can waive the raise.
+// switchOver performs a lossless switchover. The service isn't restarted, so it
+// can exempt the mailbox from the UID bump.
 func (h *history) switchOver() {
 	h.settle()
 	h.work()
@@ -298,7 +307,7 @@ func (h *history) switchOver() {
 		time.Sleep(time.Minute) // no delivery is under way any more
 	}
 
-	h.tell("the server is closed")
+	h.logf("the server is closed")
 	h.isClosed = true
 	h.settle()
 	before := h.list(h.active)
@@ -309,55 +318,59 @@ func (h *history) switchOver() {
 	}
 }
 
-// switchOverWithLateUse lets the former server give out a UID: to a delivery that has begun before the switch, and to a mail program
-// that comes when that server is open again. The user works on the new server meanwhile, and may be moved back.
+// switchOverWithLateUse switches over, then may have the former active server
+// assign UIDs to a delivery that was already in progress and to a client that
+// connects after the server reopens. The user also works on the new server, and
+// may be switched back.
 func (h *history) switchOverWithLateUse() {
 	h.switchOver()
 	former := h.active.Other()
 
 	if h.random.IntN(3) == 0 {
 		n := h.addLetter()
-		h.tell("#%d reaches the former server", n)
+		h.logf("#%d reaches the former server", n)
 		h.servers[former].deliver(n, mail.Stamp{Activation: h.activation - 1})
-		h.noteLateUse(former)
+		h.recordLateUse(former)
 	}
 	h.runRound()
 
 	if h.random.IntN(2) == 0 {
 		n := h.addLetter()
-		h.tell("the user writes #%d on the former server", n)
+		h.logf("the user writes #%d on the former server", n)
 		h.servers[former].act(action{kind: writes, target: "INBOX", letter: n})
-		h.noteLateUse(former)
+		h.recordLateUse(former)
 	}
 	h.work()
 
 	if h.random.IntN(2) == 0 {
 		h.switchOver()
 	}
-	h.goOn()
+	h.runWorkload()
 }
 
-// damage is a fault of the storage of one server.
+// damage injects a storage fault on one server.
 type damage func(side)
 
 func (h *history) damagePassive(d damage) {
 	h.damage(h.active.Other(), d)
-	h.goOn()
+	h.runWorkload()
 }
 
 func (h *history) damageActive(d damage) {
 	h.damage(h.active, d)
-	h.goOnAfterDamage()
+	h.continueAfterDamage()
 }
 
-// goOnAfterDamage lets the administrator send the received mail again, as the guide advises.
-func (h *history) goOnAfterDamage() {
-	h.goOn()
+// continueAfterDamage continues the workload, then has the admin resubmit all
+// received mail, as the failover guide recommends.
+func (h *history) continueAfterDamage() {
+	h.runWorkload()
 	h.settle()
 	h.resubmit(time.Time{})
 }
 
-// rollActiveBack lets the user work before the repair only half of the time, because that work can hide the damage.
+// rollActiveBack rolls the active server back to a snapshot. User activity can
+// mask a rollback, so it precedes the repair only half the time.
 func (h *history) rollActiveBack() {
 	h.damage(h.active, h.prepareSnapshot(h.active))
 	if h.random.IntN(2) == 0 {
@@ -365,7 +378,7 @@ func (h *history) rollActiveBack() {
 	} else {
 		h.settle()
 	}
-	h.goOnAfterDamage()
+	h.continueAfterDamage()
 }
 
 func (h *history) damageOld(d damage) {
@@ -378,51 +391,53 @@ func (h *history) loseFileDuringRound() {
 	if h.world != nil {
 		h.runRoundWith(h.random.IntN(25), func() { h.damage(h.active, h.loseFile) })
 	}
-	h.goOnAfterDamage()
+	h.continueAfterDamage()
 }
 
 func (h *history) damage(s side, d damage) {
-	h.pause()
+	h.advanceClock()
 	before := h.list(s)
 	d(s)
-	h.noteDamage(s, before)
+	h.recordDamage(s, before)
 }
 
 func (h *history) loseFile(s side) {
-	candidates := slices.DeleteFunc(h.list(s), func(m shown) bool { return !m.isVisible() || !h.letters[m.Letter].showsLoss() })
+	candidates := slices.DeleteFunc(h.list(s), func(m listedMessage) bool { return !m.isVisible() || !h.letters[m.Letter].showsLoss() })
 	if len(candidates) > 0 {
 		m := candidates[h.random.IntN(len(candidates))]
-		h.tell("server %d loses %v", s, m)
+		h.logf("server %d loses %v", s, m)
 		h.servers[s].loseFile(m)
 		h.lostFiles = append(h.lostFiles, h.letters[m.Letter])
 	}
 }
 
 func (h *history) loseVolume(s side) {
-	h.tell("server %d loses its volume", s)
+	h.logf("server %d loses its volume", s)
 	h.servers[s].loseVolume()
 }
 
-// prepareSnapshot takes a snapshot, lets time go on, and returns the damage that restores it.
+// prepareSnapshot takes a snapshot, runs more activity, and returns a fault
+// that restores the snapshot.
 func (h *history) prepareSnapshot(s side) damage {
 	h.settle()
-	h.tell("snapshot of server %d", s)
+	h.logf("snapshot of server %d", s)
 	h.servers[s].takeSnapshot()
 	h.work()
 	h.settle()
 	h.work()
 
 	return func(side) {
-		h.tell("server %d is rolled back", s)
+		h.logf("server %d is rolled back", s)
 		h.servers[s].restoreSnapshot()
 	}
 }
 
-// settle runs rounds until the passive server is complete. It recovers the mail that the service asks about.
+// settle runs rounds until the passive server is in sync, recovering mail
+// whenever the service needs an admin's decision.
 func (h *history) settle() {
-	const roundsMax = 10
+	const maxRounds = 10
 	var r Result
-	for range roundsMax {
+	for range maxRounds {
 		r = h.runRound()
 		isComplete := r.Err == nil && len(r.Failed) == 0
 		last := replication.ReadSummary(h, modelUser)
@@ -431,21 +446,22 @@ func (h *history) settle() {
 		case isComplete && last.Quarantined == 0:
 			return
 		case isComplete:
-			h.noteQuarantine()
+			h.recordQuarantine()
 			h.decide()
 		case len(r.Failed) > 0 && r.Failed[0].State == replication.Suspended:
-			h.noteRecovery(r.Failed[0].Err)
+			h.recordRecovery(r.Failed[0].Err)
 			h.decide()
 		}
 	}
 	h.fail("the passive server does not become complete: %v %v", r.Err, r.Failed)
 }
 
-// decide lets the administrator recover the mail. Sometimes the administrator first accepts its loss by mistake.
+// decide has the admin recover the missing mail, sometimes after first
+// accepting the loss by mistake.
 func (h *history) decide() {
 	ask := func(wanted replication.Action) {
-		h.tell("the administrator asks for %d", wanted)
-		h.storeOrder(wanted)
+		h.logf("the administrator asks for %d", wanted)
+		h.enqueueRequest(wanted)
 	}
 
 	if h.random.IntN(3) > 0 {
@@ -459,19 +475,20 @@ func (h *history) decide() {
 	ask(replication.RecoverAccepted)
 }
 
-// storeOrder gives an order without waiting for it, and returns the place of its answer.
-func (h *history) storeOrder(wanted replication.Action) *replication.Answer {
-	answer, order := new(replication.Answer), &replication.Order{Action: wanted}
+// enqueueRequest submits an admin request without waiting for it, and returns a
+// pointer to where the response will be stored.
+func (h *history) enqueueRequest(wanted replication.Action) *replication.Answer {
+	answer, order := new(replication.Answer), &replication.AdminRequest{Action: wanted}
 	order.Reply = func(a replication.Answer) {
 		*answer = a
-		h.service.orders.CompareAndDelete(modelUser, order)
+		h.service.adminRequests.CompareAndDelete(modelUser, order)
 	}
 
-	h.service.orders.Store(modelUser, order)
+	h.service.adminRequests.Store(modelUser, order)
 	return answer
 }
 
-// runRoundWith runs a round, and lets something happen before one of its steps.
+// runRoundWith runs a round and calls event just before the given step.
 func (h *history) runRoundWith(step int, event func()) {
 	h.beforeStep = func() {
 		if step--; step == -1 {
@@ -484,25 +501,25 @@ func (h *history) runRoundWith(step int, event func()) {
 }
 
 func (h *history) runRound() Result {
-	h.pause()
+	h.advanceClock()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	h.kill = cancel
 
-	h.tell("a round begins")
-	before, events := h.list(h.active), len(h.story)
+	h.logf("a round begins")
+	before, events := h.list(h.active), len(h.eventLog)
 	roles, _ := h.service.readRoles(ctx) // fails only if the service is killed
 	r, _ := h.service.synchronize(ctx, roles, 0)
 	h.service.reportedAt = h.service.reportedAt.Add(1) // virtual time stands still between the end of a job and its report
-	isUndisturbed := len(h.story) == events
-	h.tell("the round ends: %v %v", r.Err, r.Failed)
+	isUndisturbed := len(h.eventLog) == events
+	h.logf("the round ends: %v %v", r.Err, r.Failed)
 
 	switch {
 	case ctx.Err() != nil:
 		h.restartService()
 	case r.Err == nil && len(r.Failed) == 0:
 		h.checkCompleteRound(before, isUndisturbed)
-		if s, isModel := h.servers[h.active].(*modelServer); isModel && h.hasLogouts && len(h.story)%3 == 0 {
+		if s, isModel := h.servers[h.active].(*modelServer); isModel && h.hasLogouts && len(h.eventLog)%3 == 0 {
 			s.logouts++
 			return h.runRound()
 		}
@@ -510,9 +527,10 @@ func (h *history) runRound() Result {
 	return r
 }
 
-// killService ends the service, so that its next step has no effect. A run of "doveadm sync" ends after some folders.
+// killService kills the service, so its next step has no effect. If that step
+// is "doveadm sync", it may still finish a few folders.
 func (h *history) killService() {
-	h.tell("the service is killed")
+	h.logf("the service is killed")
 	h.kill()
 	h.isKilled = true
 	h.world.foldersLeft = h.random.IntN(4)
@@ -521,10 +539,10 @@ func (h *history) killService() {
 func (h *history) restartService() {
 	layout := dovecot.Layout{Version: "2.3", Format: "maildir", Expunged: mail.ExpungedFolder, Patterns: []string{"*"}}
 	old := cmp.Or(h.service, &Pair{})
-	h.service = &Pair{Boundary: h, Logger: hclog.NewNullLogger(), Layout: layout, looksAtFiles: h.hasFingerprints}
+	h.service = &Pair{Boundary: h, Logger: hclog.NewNullLogger(), Layout: layout, usesFingerprints: h.hasFingerprints}
 	h.service.attach(h, h)
-	for user, pending := range old.orders.Range { // the command sends its order again
-		h.service.orders.Store(user, pending)
+	for user, pending := range old.adminRequests.Range { // the command sends its order again
+		h.service.adminRequests.Store(user, pending)
 	}
 
 	h.isKilled = false
@@ -606,24 +624,24 @@ func (h *history) Report(ctx context.Context, r Result) error {
 	return ctx.Err()
 }
 
-// shown is a message in a folder, as a mail program sees it.
-type shown struct {
+// listedMessage is a message in a folder, as a mail client sees it.
+type listedMessage struct {
 	Folder string `json:"mailbox"`
 	UID    number
 	Letter number `json:"hdr.subject"`
 	Flags  string
 }
 
-func (m shown) isVisible() bool { return m.Folder != mail.ExpungedFolder }
+func (m listedMessage) isVisible() bool { return m.Folder != mail.ExpungedFolder }
 
-func (m shown) String() string {
+func (m listedMessage) String() string {
 	return strings.TrimSpace(fmt.Sprintf("%s/%d=#%d %s", m.Folder, m.UID, m.Letter, m.Flags))
 }
 
-// list returns the messages of a server, in the order of folders and UIDs.
-func (h *history) list(s side) []shown { return h.listFolders(s, "*") }
+// list returns a server's messages, sorted by folder and UID.
+func (h *history) list(s side) []listedMessage { return h.listFolders(s, "*") }
 
-func (h *history) listFolders(s side, pattern string) (all []shown) {
+func (h *history) listFolders(s side, pattern string) (all []listedMessage) {
 	const fields = "mailbox uid hdr.subject flags"
 	table := h.mustExecute(s, doveadm.Command{Name: "fetch", Args: []string{fields, "mailbox", pattern}, Columns: fields})
 	if err := json.Unmarshal(table, &all); err != nil {
@@ -634,7 +652,7 @@ func (h *history) listFolders(s side, pattern string) (all []shown) {
 		flags := slices.Sorted(strings.FieldsSeq(strings.ReplaceAll(all[i].Flags, `\Recent`, "")))
 		all[i].Flags = strings.Join(flags, " ")
 	}
-	slices.SortStableFunc(all, func(a, b shown) int { return strings.Compare(a.Folder, b.Folder) })
+	slices.SortStableFunc(all, func(a, b listedMessage) int { return strings.Compare(a.Folder, b.Folder) })
 	return all
 }
 

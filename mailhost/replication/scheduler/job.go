@@ -9,57 +9,60 @@ import (
 	"mailraft/mailhost/replication"
 )
 
-// replicator does the jobs of one mailbox. *replication.Mailbox implements it.
+// replicator runs the jobs for one mailbox. *replication.Mailbox implements it.
 type replicator interface {
 	Replicate(context.Context, replication.Request) replication.Result
 }
 
-// account is the state of one mailbox in the scheduler. Pair.mu protects the fields after meter.
+// account is the scheduler's state for one mailbox. The fields after meter are
+// guarded by Pair.mu.
 type account struct {
 	user       string
 	replicator replicator
 	meter      replication.Meter
 
-	// The list of users sets these fields (users.go).
+	// Set when users are listed (users.go).
 	knownSince time.Time
-	isUnlisted bool // the last list has lacked the user
+	isUnlisted bool // missing from Dovecot's latest user list
 
-	// Each look sets these fields (look.go).
+	// Set by each survey (survey.go). The arrays are indexed by side.
 	seen        fingerprints
-	hadFiles    [2]bool // a look since the last successful job has found the mailbox on that server
-	isUnmounted [2]bool // a disk of the mailbox is missing on that server, and may have its files
+	hadFiles    [2]bool // a survey has found the mailbox since the last successful job
+	isUnmounted [2]bool // a disk that may hold the mailbox's files isn't mounted
 
-	// Questions about the location set these fields (verify.go), and so do jobs.
-	verifiedAt time.Time // the name led to last.Locations on the active server at this time
-	doubtedAt  time.Time // when that server last gave another answer, or none
+	// Set by location lookups (verify.go) and by jobs.
+	verifiedAt time.Time // when the name last resolved to last.Locations on the active server
+	doubtedAt  time.Time // when we last had reason to doubt that, such as a failed lookup
 
-	restedIn uint64 // the last activation in which chooseJobs found the mailbox unchanged
+	unchangedIn uint64 // last activation in which chooseJobs found the mailbox unchanged
 
-	// startJob sets these fields.
+	// Set by startJob.
 	isRunning   bool
 	startedAt   time.Time
 	startedWith fingerprints
 
-	// endJob sets these fields. A round advances last.Through while the fingerprints stay the same.
+	// Set by endJob. Each round also advances last.Through while the
+	// fingerprints are unchanged.
 	last          replication.Summary
 	state         replication.State
-	err           error // nil unless the job has failed
+	err           error // nil unless the last job failed
 	isBadFile     bool
 	endedAt       time.Time
-	checkedAt     time.Time     // when both servers were last asked where they keep the mailbox
-	pause         time.Duration // before the next job that no change of the fingerprints has caused
-	comparedAfter mail.Time     // the logTime of the last job that has seen all deliveries; zero after a failure
-	isSlow        bool          // it has failed after a long time, and has not succeeded since
+	checkedAt     time.Time     // when a job last looked up the mailbox's location on both servers
+	backoff       time.Duration // delay before the next job, unless a fingerprint change triggers one
+	comparedAfter mail.Time     // logTime of the last job that saw all deliveries; zero after a failure
+	isSlow        bool          // a job took a long time to fail, and none has succeeded since
 
-	// endJob also follows a first copy.
-	isBulk    bool  // it is large
-	copiedMax int64 // the most bytes that a job has reached
-	hasGained bool  // the last job has raised copiedMax
+	// Progress of the initial sync, also set by endJob.
+	isBulk       bool  // the mailbox is large enough for the bulk queue
+	maxCopied    int64 // furthest point any job has reached, in bytes
+	madeProgress bool  // the last job got at least 1 MiB past the previous maxCopied
 }
 
 var errSlow = errors.New("sync is slow or stalled")
 
-// startJob starts the work on a mailbox.
+// startJob runs a job for a in a new goroutine. When the job finishes, it
+// updates a and sends on p.ended.
 func (p *Pair) startJob(ctx context.Context, a *account, kind priority, current round) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -69,14 +72,14 @@ func (p *Pair) startJob(ctx context.Context, a *account, kind priority, current 
 	r, request := a.replicator, p.buildRequest(a, kind, current)
 
 	p.running.Go(func() {
-		limited, cancel := ctx, func() {}
+		jobCtx, cancel := ctx, func() {}
 		if current.isClosed {
-			limited, cancel = context.WithTimeout(ctx, closedJobTimeout)
+			jobCtx, cancel = context.WithTimeout(ctx, closedJobTimeout)
 		}
 		defer cancel()
 
-		result := replicateUntilStalled(limited, r, request)
-		isInterrupted := limited.Err() != nil // by new roles, or for the sake of other users
+		result := replicateUntilStalled(jobCtx, r, request)
+		isInterrupted := jobCtx.Err() != nil // by a role change, shutdown or closedJobTimeout
 
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -86,20 +89,20 @@ func (p *Pair) startJob(ctx context.Context, a *account, kind priority, current 
 		if willRetry := !current.waitsForJobs() && !isInterrupted; hasFailed && willRetry {
 			p.Logger.Warn("mailbox sync failed, will retry", "mailbox", a.user, "error", a.err)
 		}
-		p.ended <- ending{priority: kind, err: a.err}
+		p.ended <- jobEnd{priority: kind, err: a.err}
 	})
 }
 
-// buildRequest returns the request for a job. The caller holds p.mu.
+// buildRequest returns the request for a's next job. p.mu must be held.
 func (p *Pair) buildRequest(a *account, kind priority, current round) replication.Request {
 	return replication.Request{
-		Activation: current.activation,
-		Active:     current.active,
-		Began:      current.began,
-		Meter:      &a.meter,
-		Order:      p.findOrder(a.user),
+		Activation:   current.activation,
+		Active:       current.active,
+		Began:        current.began,
+		Meter:        &a.meter,
+		AdminRequest: p.pendingRequest(a.user),
 
-		LooksAtFiles: p.looksAtFiles,
+		WatchesFiles: p.usesFingerprints,
 		Seen:         a.seen,
 		Through:      a.last.Through,
 		VerifiedAt:   a.verifiedAt,
@@ -107,29 +110,30 @@ func (p *Pair) buildRequest(a *account, kind priority, current round) replicatio
 		HasVanished:  a.hasVanished(current.passive),
 		MustLocate:   a.mayHaveMoved() || a.err != nil || a.isCheckDue(current.began),
 
-		Unmounted:          current.unmounted,
-		LacksMostMailboxes: current.lacksMostMailboxes,
-		IsPassiveSeeded:    p.seeded[current.passive],
-		IsInUse:            func() bool { return p.isInUse(a, current.passive) },
+		Unmounted:              current.unmounted,
+		IsMissingMostMailboxes: current.mostMailboxesMissing,
+		IsPassiveSeeded:        p.seeded[current.passive],
+		IsInUse:                func() bool { return p.isInUse(a, current.passive) },
 
 		MayReseed:   a.last.NeedsReseed && a.endedAt.Before(p.reportedAt),
 		MayPostpone: kind != bulk && !current.waitsForJobs(),
 		IsSwitching: current.isSwitching,
-		HasRested:   a.restedIn == current.activation,
+		WasInSync:   a.unchangedIn == current.activation,
 	}
 }
 
-// endJob takes over the result of a job that a round has started.
+// endJob applies a job's result to a. started is the round that started the
+// job. Pair.mu must be held.
 func (a *account) endJob(r replication.Result, started round, isInterrupted bool) {
 	a.isRunning, a.endedAt = false, time.Now()
 	a.last, a.state, a.err, a.isBadFile = r.Summary, r.State, r.Err, r.IsBadFile
 
-	// Note the proofs of the job.
+	// Record what the job confirmed.
 	if r.IsLocated {
 		a.checkedAt = started.began
 	}
 	if r.IsVerified {
-		a.verifiedAt = findLater(a.verifiedAt, started.began)
+		a.verifiedAt = laterOf(a.verifiedAt, started.began)
 	}
 	switch {
 	case r.State != replication.Done:
@@ -138,26 +142,27 @@ func (a *account) endJob(r replication.Result, started round, isInterrupted bool
 		a.comparedAfter = started.logTime
 	}
 
-	// Follow a first copy.
-	a.noteGain()
+	// Track the progress of an initial sync.
+	a.recordProgress()
 	if r.State == replication.Done {
-		a.hadFiles, a.copiedMax = [2]bool{}, 0
+		a.hadFiles, a.maxCopied = [2]bool{}, 0
 	}
 	isLarge := a.isBulk || r.State == replication.Postponed
 	a.isBulk = isLarge && !a.last.Copies[started.passive].IsRecorded && !a.isDisabled()
 
-	// A switchover must not wait for a mailbox whose jobs take long to fail.
+	// Flag mailboxes that take a long time to fail, so that a switchover
+	// doesn't wait for them.
 	hasFailed := a.err != nil && !a.isDisabled()
 	took := a.endedAt.Sub(a.startedAt)
-	hasTakenLong := a.isSlow || took > patience || isInterrupted && took > backlogTime
+	hasTakenLong := a.isSlow || took > slowThreshold || isInterrupted && took > backlogTime
 	a.isSlow = hasFailed && hasTakenLong
 	if a.isSlow && isInterrupted {
 		a.state, a.err, a.isBadFile = replication.Failed, errSlow, false
 	}
 
-	// The pause grows as long as the mailbox fails, or has no fingerprints.
-	a.pause = min(2*a.pause+started.length/4, pauseMax)
+	// Back off exponentially while the mailbox keeps failing or has no fingerprints.
+	a.backoff = min(2*a.backoff+started.length/4, maxBackoff)
 	if a.err == nil && a.startedWith.IsKnown() {
-		a.pause = 0
+		a.backoff = 0
 	}
 }

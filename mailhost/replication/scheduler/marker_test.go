@@ -8,7 +8,8 @@ import (
 	"mailraft/mailhost/replication"
 )
 
-// A late login or delivery can reach the old server at any step of the first job after a switch.
+// A late login or delivery can reach the old server at any step of the first
+// job after a switchover.
 func TestLoginOnThePassiveServerCausesNoReseed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for step := range 40 {

@@ -17,8 +17,8 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// This file lets the model answer the commands of the service. It panics at a command that it does not know, so that a new
-// command cannot pass untested.
+// This file implements the model's doveadm commands. Unknown commands panic, so
+// the service can't start using a new one without it being tested.
 
 // Execute implements mailServer.
 func (s *modelServer) Execute(_ context.Context, c doveadm.Command) ([]byte, error) {
@@ -85,7 +85,7 @@ func (s *modelServer) runHook(args []string) []byte {
 	case "release":
 		s.home.marked, s.home.deliveredAt = 0, time.Time{}
 	case "claim":
-		s.claim(s.block)
+		s.bumpUIDs(s.block)
 	case "archive":
 		for _, m := range s.search([]string{"all"}) {
 			s.archived[m.letter] = true
@@ -100,7 +100,7 @@ func (s *modelServer) runHook(args []string) []byte {
 			s.store("INBOX", m)
 		}
 	case "waive":
-		s.waivers = args[1:]
+		s.exemptions = args[1:]
 	case "end-sessions": // a session of the model ends with its action
 		return []byte(mailbox.NoSessions)
 	case "disks", "rescan", "prune":
@@ -118,7 +118,7 @@ func parseNumber(text string) number {
 	return number(n)
 }
 
-func refuse(reason string) error { return &doveadm.Outcome{Failure: reason, ExitCode: 68} }
+func doveadmFailure(reason string) error { return &doveadm.Outcome{Failure: reason, ExitCode: 68} }
 
 // listFolders returns the names of the folders that match a pattern.
 func (s *modelServer) listFolders(pattern string) []string {
@@ -150,7 +150,7 @@ func (s *modelServer) deleteFolder(args []string) error {
 	name := args[len(args)-1]
 	f := s.home.folders[name]
 	if f == nil || args[0] == "-e" && len(f.messages) > 0 {
-		return refuse("the folder is missing, or not empty")
+		return doveadmFailure("the folder is missing, or not empty")
 	}
 	s.removeFolder(name, dovecot.RemovedFolder)
 	return nil
@@ -159,7 +159,7 @@ func (s *modelServer) deleteFolder(args []string) error {
 func (s *modelServer) updateFolder(args []string) error {
 	f := s.home.folders[args[len(args)-1]]
 	if f == nil {
-		return refuse("the folder is missing")
+		return doveadmFailure("the folder is missing")
 	}
 
 	for option := range slices.Chunk(args[:len(args)-1], 2) {
@@ -177,13 +177,13 @@ func (s *modelServer) updateFolder(args []string) error {
 	return nil
 }
 
-// match is a message that a query has found.
+// match is a message found by a search query.
 type match struct {
 	modelMessage
 	folder string
 }
 
-// search returns the messages that match the terms of a query.
+// search returns the messages that match a query's terms.
 func (s *modelServer) search(terms []string) (found []match) {
 	folders := s.listOwn()
 	if terms[0] == "mailbox" {
@@ -201,7 +201,7 @@ func (s *modelServer) search(terms []string) (found []match) {
 	return found
 }
 
-// matchesAll reports whether the message at a position of a folder matches all terms.
+// matchesAll reports whether the message at the given position in f matches all terms.
 func matchesAll(f *modelFolder, position int, terms []string, now time.Time) bool {
 	if len(terms) == 0 {
 		return true
@@ -228,7 +228,7 @@ func matchesAll(f *modelFolder, position int, terms []string, now time.Time) boo
 	return matches && matchesAll(f, position, terms[length:], now)
 }
 
-// isInSet reports whether a set such as "1,5:*" has a UID.
+// isInSet reports whether uid is in an IMAP sequence set such as "1,5:*".
 func isInSet(uid number, set string) bool {
 	for part := range strings.SplitSeq(strings.ReplaceAll(set, "*", fmt.Sprint(math.MaxUint32)), ",") {
 		first, last, isRange := strings.Cut(part, ":")
@@ -298,7 +298,7 @@ func (s *modelServer) addFlags(flags string, terms []string) {
 
 func (s *modelServer) transfer(target string, terms []string, isMove bool, keeper string) error {
 	if s.home.folders[target] == nil {
-		return refuse("the folder is missing")
+		return doveadmFailure("the folder is missing")
 	}
 
 	for _, m := range s.search(terms) {

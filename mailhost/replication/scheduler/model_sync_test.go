@@ -10,10 +10,11 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// This file is "doveadm sync" of the model. It has the habits that make the real one dangerous: it takes a lost file for a
-// deletion, never fills a gap in the UIDs, and gives new UIDs to the messages about which the servers disagree.
+// This file models "doveadm sync", including the behavior that makes the real
+// one dangerous. It treats a lost file as a deletion, never fills gaps in the
+// UIDs, and assigns new UIDs to messages that the servers disagree about.
 
-// syncState has the last UID that both servers have in common, by the GUID of the folder.
+// syncState maps each folder's GUID to the last UID that both servers have in common.
 type syncState map[string]number
 
 // synchronize runs "doveadm sync" from this server to the other one.
@@ -37,7 +38,7 @@ func (s *modelServer) synchronize(args []string) ([]byte, error) {
 		}
 		s.beforeFolder(name)
 		if s.foldersLeft == 0 {
-			return nil, refuse("doveadm was killed")
+			return nil, doveadmFailure("doveadm was killed")
 		}
 		s.foldersLeft = max(s.foldersLeft-1, notLimited)
 
@@ -68,7 +69,7 @@ func (s *modelServer) synchronize(args []string) ([]byte, error) {
 	return json.Marshal(reached)
 }
 
-// importFolder creates or deletes a folder, as the other server has done.
+// importFolder creates or deletes a folder to match the other server.
 func (s *modelServer) importFolder(name string) {
 	ours, theirs := s.home.folders[name], s.other.home.folders[name]
 	switch {
@@ -83,7 +84,7 @@ func (s *modelServer) importFolder(name string) {
 	}
 }
 
-// importMessages changes a folder by what the other server has.
+// importMessages applies the other server's changes to a folder.
 func (s *modelServer) importMessages(name string, theirs *modelFolder, known syncState) {
 	ours := s.home.folders[name]
 	isFuller := cmp.Or(cmp.Compare(len(theirs.messages), len(ours.messages)), cmp.Compare(theirs.validity, ours.validity)) > 0
@@ -119,7 +120,8 @@ func (s *modelServer) importMessages(name string, theirs *modelFolder, known syn
 	ours.next, ours.modSeq = max(ours.next, theirs.next), max(ours.modSeq, theirs.modSeq)
 }
 
-// findLastCommon returns the last UID before the first one about which the folders disagree. Their logs count too.
+// findLastCommon returns the last UID before the folders diverge, taking their
+// expunge logs into account.
 func findLastCommon(ours, theirs *modelFolder) (last number) {
 	guids := maps.Clone(theirs.expunges)
 	for _, m := range theirs.messages {
@@ -146,8 +148,9 @@ func findLastCommon(ours, theirs *modelFolder) (last number) {
 	return last
 }
 
-// chooseUIDs returns the messages after the last common UID, in the order of their final UIDs. A message keeps its UID only
-// if the other server has the same there, or has not given it out.
+// chooseUIDs returns the messages after the last common UID, sorted by their
+// final UIDs. A message keeps its UID only if the other server uses it for the
+// same message or hasn't assigned it yet.
 func chooseUIDs(ours, theirs *modelFolder, lastCommon number) (wanted []modelMessage) {
 	var homeless []modelMessage
 	for _, pair := range [][2]*modelFolder{{ours, theirs}, {theirs, ours}} {
@@ -177,7 +180,7 @@ func chooseUIDs(ours, theirs *modelFolder, lastCommon number) (wanted []modelMes
 	return wanted
 }
 
-// mergeFlags takes the later changes of flags from the other server's copy of a message.
+// mergeFlags applies any newer flag changes from the other server's copy of a message.
 func (f *modelFolder) mergeFlags(theirs modelMessage) {
 	i, _ := f.find(theirs.uid)
 	merged := map[string]flagChange{}

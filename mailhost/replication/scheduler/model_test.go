@@ -14,15 +14,19 @@ import (
 	"mailraft/mailhost/dovecot"
 )
 
-// The model is a Dovecot in memory, with the settings and the hook of our setup, and with one user. This file has its storage, what
-// users and faults do to it, and the hook that raises UIDs. model_doveadm_test.go has the commands, and model_sync_test.go
-// "doveadm sync". replay_test.go compares the model with real Dovecots.
+// The model is an in-memory, single-user Dovecot with our settings and hook.
+// This file contains its storage, the effects of user actions and faults, and
+// the hook's UID bump. The doveadm commands are in model_doveadm_test.go, and
+// "doveadm sync" is in model_sync_test.go. replay_test.go checks the model
+// against real Dovecot servers.
 //
-// Unlike Dovecot, the model notices a lost file at once, and has no quota, no subfolders and no renaming.
+// Unlike Dovecot, the model notices a lost file immediately, and doesn't
+// support quotas, subfolders or renames.
 
 const modelUser = "ann"
 
-// The model shares no constant with the rules, because it stands for Dovecot and our hook.
+// The model represents Dovecot and our hook, so it deliberately doesn't share
+// constants with the sync rules.
 const (
 	uidBlock         = 1 << 16
 	removedPattern   = dovecot.RemovedFolder + "*"
@@ -34,30 +38,30 @@ type number = mailbox.Number
 
 func isHidden(name string) bool { return strings.HasPrefix(name, dovecot.RemovedPrefix) }
 
-// modelServer is one server. It implements mailServer.
+// modelServer models one Dovecot server. It implements mailServer.
 type modelServer struct {
 	subscriptions string // one folder per line; only tests change it
 	logouts       int    // each one touches the list index
 
 	*modelWorld
 	other *modelServer
-	block number // the first block of UIDs that the service has announced
+	block number // first UID block, as announced by the service
 
-	waivers []string // the arguments of the last "waive"
+	exemptions []string // arguments of the last "waive" operation
 
 	home     modelHome
 	snapshot modelHome
 }
 
-// modelWorld has what both servers share.
+// modelWorld is the state shared by both servers.
 type modelWorld struct {
 	now    func() time.Time
-	serial number // gives out GUIDs and values of UIDVALIDITY, and orders the changes of flags
+	serial number // generates GUIDs and UIDVALIDITY values, and orders flag changes
 	// foldersLeft is the number of folders that "doveadm sync" completes before it is killed, or notLimited.
 	foldersLeft  int
-	beforeFolder func(name string) // runs before "doveadm sync" copies a folder
-	waivedClaims int
-	archived     map[int]bool // the letters in mailboxes that were archived
+	beforeFolder func(name string) // called before "doveadm sync" syncs a folder
+	skippedBumps int
+	archived     map[int]bool // letters in archived mailboxes
 }
 
 const notLimited = -1
@@ -65,19 +69,19 @@ const notLimited = -1
 // modelHome is the user's home directory.
 type modelHome struct {
 	folders  map[string]*modelFolder // by name, including Expunged and the hidden ones
-	deleted  map[string]bool         // the GUIDs of deleted folders
-	marked   number                  // the block in the marker; 0: there is no marker
-	isRaised bool                    // the marker says so; it does not if the user had no folder
+	deleted  map[string]bool         // GUIDs of deleted folders
+	marked   number                  // the marker's block, or 0 if there's no marker
+	isBumped bool                    // according to the marker; false if the user had no folders
 
-	deliveredAt time.Time // the time of the marker
-	lastRead    string    // the indexes at the last reading, which Dovecot also writes to them
+	deliveredAt time.Time // the marker's timestamp
+	lastRead    string    // index state at the last read; Dovecot's reads also write to the indexes
 }
 
 type modelFolder struct {
 	guid                   string
 	validity, next, modSeq number
-	messages               []modelMessage    // in the order of their UIDs
-	expunges               map[number]string // the log: the GUID of each former UID, or "" if its file was lost
+	messages               []modelMessage    // sorted by UID
+	expunges               map[number]string // GUIDs of expunged UIDs; "" if the file was lost
 }
 
 type modelMessage struct {
@@ -86,7 +90,7 @@ type modelMessage struct {
 	letter          int
 	stamp           mail.Stamp
 	received, saved time.Time
-	flags           map[string]flagChange // never changed in place, so that copies can share it
+	flags           map[string]flagChange // never modified in place, so copies can share it
 }
 
 type flagChange struct {
@@ -120,19 +124,20 @@ func (f *modelFolder) clone() *modelFolder {
 	return &copied
 }
 
-func (w *modelWorld) count() number {
+func (w *modelWorld) nextSerial() number {
 	w.serial++
 	return w.serial
 }
 
-// openFolder returns a folder, which it creates if necessary. In a Maildir, the other folders lie within INBOX.
+// openFolder returns a folder, creating it if necessary. Creating a user's
+// folder also creates INBOX, which contains the others in a Maildir.
 func (s *modelServer) openFolder(name string) *modelFolder {
 	if name != "INBOX" && !isHidden(name) {
 		s.openFolder("INBOX")
 	}
 
 	if s.home.folders[name] == nil {
-		n := s.count()
+		n := s.nextSerial()
 		s.home.folders[name] = &modelFolder{guid: fmt.Sprint("folder", n), validity: n, next: 1, modSeq: 1, expunges: map[number]string{}}
 	}
 	return s.home.folders[name]
@@ -143,12 +148,12 @@ func (s *modelServer) listOwn() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(s.home.folders)), isHidden)
 }
 
-// find returns the position of a UID, or of the next higher one.
+// find returns the index of uid, or of the next higher UID if it doesn't exist.
 func (f *modelFolder) find(uid number) (position int, exists bool) {
 	return slices.BinarySearchFunc(f.messages, uid, func(m modelMessage, uid number) int { return int(m.uid - uid) })
 }
 
-// store adds a copy of a message with the next UID.
+// store appends a copy of m to a folder, assigning it the next UID.
 func (s *modelServer) store(folder string, m modelMessage) {
 	f := s.openFolder(folder)
 	m.uid, m.saved = f.next, s.now()
@@ -157,7 +162,8 @@ func (s *modelServer) store(folder string, m modelMessage) {
 	f.modSeq++
 }
 
-// expunge removes a message. As the plugin lazy_expunge does, it first copies it to the folder keeper, unless that is "".
+// expunge removes a message. Like the lazy_expunge plugin, it first copies the
+// message to the folder named by keeper, unless keeper is empty.
 func (s *modelServer) expunge(folder string, uid number, keeper string) {
 	f := s.home.folders[folder]
 	i, _ := f.find(uid)
@@ -184,12 +190,13 @@ func (s *modelServer) setFlag(folder string, uid number, flag string, isSet bool
 	i, _ := f.find(uid)
 	flags := map[string]flagChange{}
 	maps.Copy(flags, f.messages[i].flags)
-	flags[flag] = flagChange{isSet: isSet, serial: s.count()}
+	flags[flag] = flagChange{isSet: isSet, serial: s.nextSerial()}
 	f.messages[i].flags = flags
 	f.modSeq++
 }
 
-// describeIndexes returns a text that changes with each change of the user's folders. A lost file is such a change, too.
+// describeIndexes returns a string that changes whenever the user's folders do,
+// including when a file is lost.
 func (s *modelServer) describeIndexes() string {
 	var text []byte
 	for _, name := range s.listOwn() {
@@ -204,7 +211,8 @@ func (s *modelServer) describeIndexes() string {
 	return string(text)
 }
 
-// takeFingerprint returns zero while the user has no folder. The first reading after each change also changes the fingerprint.
+// takeFingerprint returns the mailbox's fingerprint, or zero if the user has no
+// folders. The first read after each change alters the fingerprint again.
 func (s *modelServer) takeFingerprint(l doveadm.Location) doveadm.Fingerprint {
 	indexes := s.describeIndexes()
 	if indexes == "" || l.Index == "" {
@@ -213,20 +221,21 @@ func (s *modelServer) takeFingerprint(l doveadm.Location) doveadm.Fingerprint {
 	return l.NewFingerprint(indexes+s.home.lastRead+strconv.Itoa(s.logouts), s.home.deliveredAt)
 }
 
-// claim creates Expunged, and raises the UIDs of all folders at the first use in an activation, as our hook does.
-func (s *modelServer) claim(block number) {
-	if block == 0 || s.home.marked >= block && s.home.isRaised {
+// bumpUIDs mimics our hook. On first use in an activation, it creates Expunged
+// and bumps the UIDs in all folders.
+func (s *modelServer) bumpUIDs(block number) {
+	if block == 0 || s.home.marked >= block && s.home.isBumped {
 		return
 	}
 	block = max(block, s.home.marked)
-	s.home.marked, s.home.isRaised = block, len(s.listOwn()) > 0
+	s.home.marked, s.home.isBumped = block, len(s.listOwn()) > 0
 
 	s.openFolder(mail.ExpungedFolder)
-	if !s.home.isRaised {
+	if !s.home.isBumped {
 		return
 	}
-	if s.isWaived(block) {
-		s.waivedClaims++
+	if s.isExempt(block) {
+		s.skippedBumps++
 		return
 	}
 
@@ -240,14 +249,14 @@ func (s *modelServer) claim(block number) {
 	}
 }
 
-func (s *modelServer) isWaived(block number) bool {
-	if len(s.waivers) == 0 || parseNumber(s.waivers[0]) != block {
+func (s *modelServer) isExempt(block number) bool {
+	if len(s.exemptions) == 0 || parseNumber(s.exemptions[0]) != block {
 		return false
 	}
-	return slices.Contains(s.waivers, string(mailbox.NewWaiver(modelUser, s.readStatus([]string{"*"}))))
+	return slices.Contains(s.exemptions, string(mailbox.NewExemption(modelUser, s.readStatus([]string{"*"}))))
 }
 
-// deliver runs our Sieve script, and stores the message unless that has found it.
+// deliver stores a message unless our Sieve script would discard it as a duplicate.
 func (s *modelServer) deliver(letter int, stamp mail.Stamp) {
 	isEvidence := func(m modelMessage) bool { return m.stamp.ID == stamp.ID && !m.flags[mail.DuplicateKeyword].isSet }
 	for _, name := range s.listOwn() {
@@ -257,19 +266,19 @@ func (s *modelServer) deliver(letter int, stamp mail.Stamp) {
 	}
 
 	if s.block > 0 {
-		s.claim(max(s.block, 2*number(stamp.Activation)+s.block%2))
+		s.bumpUIDs(max(s.block, 2*number(stamp.Activation)+s.block%2))
 		s.home.deliveredAt = s.now()
 	}
 	s.store("INBOX", s.newMessage(letter, stamp))
 }
 
 func (s *modelServer) newMessage(letter int, stamp mail.Stamp) modelMessage {
-	return modelMessage{guid: fmt.Sprint("message", s.count()), letter: letter, stamp: stamp, received: s.now()}
+	return modelMessage{guid: fmt.Sprint("message", s.nextSerial()), letter: letter, stamp: stamp, received: s.now()}
 }
 
-func (s *modelServer) logIn() { s.claim(s.block) }
+func (s *modelServer) logIn() { s.bumpUIDs(s.block) }
 
-// act does one thing in a session of its own.
+// act performs one action in its own session.
 func (s *modelServer) act(a action) {
 	s.logIn()
 	switch a.kind {
@@ -288,7 +297,7 @@ func (s *modelServer) act(a action) {
 	}
 }
 
-func (s *modelServer) loseFile(m shown) {
+func (s *modelServer) loseFile(m listedMessage) {
 	s.expunge(m.Folder, m.UID, "")
 	s.home.folders[m.Folder].expunges[m.UID] = ""
 }

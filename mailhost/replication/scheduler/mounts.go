@@ -8,22 +8,29 @@ import (
 	"mailraft/mailhost/replication"
 )
 
-// A server without its mail disk looks as if it had lost all mailboxes. But the usual repairs would fill the disk of the queues, or
-// give up the good copy. So no job touches a mailbox below a mount point whose disk is missing (doveadm.Disks).
+// A server whose mail disk isn't mounted appears to have lost every mailbox.
+// The usual repairs would make things worse, by filling the disk that holds the
+// mail queues or by discarding the good copy. Jobs therefore never touch a
+// mailbox under a mount point whose disk is missing (see doveadm.Disks).
 //
-// Mailboxes can also vanish without such a sign, for example if an empty disk was mounted. The service then tells the active server
-// of a mass loss. In both cases, the watchdog of that server reports the disk, and the boundary fails over.
+// Mailboxes can also disappear while all mounts look fine, for example if an
+// empty disk was mounted. This file detects such a mass loss, and the next
+// survey records it on the active server. In both cases, that server's watchdog
+// reports the problem and the cluster fails over.
 
-// triedMin is the number of lost mailboxes that jobs must have confirmed. Fingerprints alone prove nothing, because they also
-// vanish if the indexes are deleted, or if the site moves its mail.
-const triedMin = 3
+// minConfirmedLosses is the number of lost mailboxes that jobs must confirm
+// before we declare a mass loss, or all of them if fewer are lost. Missing
+// fingerprints aren't proof, because they also result from deleting the indexes
+// or moving the mail.
+const minConfirmedLosses = 3
 
-// findMassLoss returns the zero value unless the active server lacks most of the listed mailboxes whose mail the passive one has.
-// The caller holds p.mu.
-func (p *Pair) findMassLoss(active side) (loss doveadm.MassLoss) {
-	var intact, lost, tried int
+// detectMassLoss checks whether the active server has lost most of the listed
+// mailboxes whose mail is still on the passive server. If not, it returns the
+// zero value. p.mu must be held.
+func (p *Pair) detectMassLoss(active side) (loss doveadm.MassLoss) {
+	var intact, lost, confirmed int
 	for _, a := range p.accounts {
-		hadMail := a.last.Copies[active].Shown > 0 && !a.last.Through.IsZero()
+		hadMail := a.last.Copies[active].Visible > 0 && !a.last.Through.IsZero()
 		if !hadMail || a.isUnlisted || a.isDisabled() {
 			continue
 		}
@@ -35,37 +42,40 @@ func (p *Pair) findMassLoss(active side) (loss doveadm.MassLoss) {
 			continue
 		}
 
-		// If Dovecot may not create a new mailbox, the job fails before it can suspend the mailbox.
+		// A failed job also confirms the loss. If Dovecot isn't allowed to
+		// recreate the mailbox, the job fails before it gets as far as
+		// suspending it.
 		hasFailed := !a.last.LostAt.IsZero() && !a.last.IsSuspended
 		if isEmptied || hasFailed {
-			tried++
+			confirmed++
 		}
 
 		dir := a.last.Locations[active].Mail
 		if lost++; lost == 1 {
 			loss = doveadm.MassLoss{Dir: dir, Since: a.last.Through}
 		}
-		loss.Dir, loss.Since = findCommonDir(loss.Dir, dir), findEarlier(loss.Since, a.last.Through)
+		loss.Dir, loss.Since = commonDir(loss.Dir, dir), earlierOf(loss.Since, a.last.Through)
 	}
 
-	if lost <= max(intact, 1) || tried < min(lost, triedMin) {
+	if lost <= max(intact, 1) || confirmed < min(lost, minConfirmedLosses) {
 		return doveadm.MassLoss{}
 	}
 	return loss
 }
 
-// findCommonDir returns the deepest directory that contains two others.
-func findCommonDir(a, b string) string {
+// commonDir returns the deepest directory that contains both a and b.
+func commonDir(a, b string) string {
 	for !doveadm.IsInside(b, a) && a != filepath.Dir(a) {
 		a = filepath.Dir(a)
 	}
 	return a
 }
 
-// blameMassLoss replaces the error of a suspended mailbox during a mass loss, because its advice would do harm.
+// blameMassLoss replaces a suspended mailbox's error during a mass loss, when
+// following the usual advice would do harm.
 func blameMassLoss(loss doveadm.MassLoss, f Failure) Failure {
 	if loss.Dir != "" && f.State == replication.Suspended {
-		f.Err = fmt.Errorf("the active server has lost most mailboxes in %s; %s", loss.Dir, replication.DiskRemedy)
+		f.Err = fmt.Errorf("the active server has lost most mailboxes in %s; %s", loss.Dir, replication.MissingDiskHint)
 	}
 	return f
 }

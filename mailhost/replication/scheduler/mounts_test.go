@@ -8,7 +8,7 @@ import (
 	"mailraft/mailhost/replication"
 )
 
-func TestMassLossNeedsMostListedMailboxesAndTriedOnes(t *testing.T) {
+func TestMassLossRequiresMostMailboxesAndConfirmationByJobs(t *testing.T) {
 	states := map[rune]func(*account){
 		'.': func(*account) {},
 		'v': func(a *account) { a.seen[local] = 0 }, // vanished, and not tried yet
@@ -30,12 +30,12 @@ func TestMassLossNeedsMostListedMailboxesAndTriedOnes(t *testing.T) {
 	} {
 		p, all := newPairWithUsers(len(c.mailboxes))
 		for i, letter := range c.mailboxes {
-			all[i].last = summarizeCopied()
+			all[i].last = summarizeSynced()
 			all[i].last.Through = time.Now()
 			all[i].last.Locations[local] = doveadm.Location{Mail: "/var/vmail/" + all[i].user}
 			states[letter](all[i])
 		}
-		if got := p.findMassLoss(local).Dir; got != c.wantDir {
+		if got := p.detectMassLoss(local).Dir; got != c.wantDir {
 			t.Errorf("%s: the loss is in %q, want %q", name, got, c.wantDir)
 		}
 	}

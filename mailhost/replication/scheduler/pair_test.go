@@ -20,14 +20,14 @@ import (
 
 const testRound = 3 * time.Second
 
-// answeringPeer is enough for rounds whose jobs run no command.
-type answeringPeer struct{ servers }
+// reachablePeer is a minimal stub for rounds whose jobs don't run any commands.
+type reachablePeer struct{ servers }
 
-func (answeringPeer) checkPeer(context.Context) error { return nil }
+func (reachablePeer) checkPeer(context.Context) error { return nil }
 
 func newPairWithUsers(count int) (*Pair, []*account) {
-	p := &Pair{accounts: map[string]*account{}, ended: make(chan ending, 99), Logger: hclog.NewNullLogger()}
-	p.servers = answeringPeer{}
+	p := &Pair{accounts: map[string]*account{}, ended: make(chan jobEnd, 99), Logger: hclog.NewNullLogger()}
+	p.servers = reachablePeer{}
 
 	var all []*account
 	for n := range count {
@@ -37,14 +37,15 @@ func newPairWithUsers(count int) (*Pair, []*account) {
 	return p, all
 }
 
-// fakeJob is a job without rules and without Dovecot. Its result begins with the last summary.
+// fakeJob is a job that uses neither the sync rules nor Dovecot. Its result is
+// initialized with the previous summary.
 type fakeJob struct {
 	user    string
 	request replication.Request
 	replication.Result
 }
 
-// task is the work of a fakeJob. Its error decides the state.
+// task is the body of a fakeJob. The error it returns determines the result's state.
 type task func(*fakeJob, context.Context) error
 
 var (
@@ -55,7 +56,7 @@ var (
 	errReseedPending = errors.New("reseed pending")
 )
 
-// fakeReplicator implements replicator with a task.
+// fakeReplicator implements replicator by running a task.
 type fakeReplicator struct {
 	account *account
 	work    task
@@ -78,7 +79,7 @@ func (f fakeReplicator) Replicate(ctx context.Context, r replication.Request) re
 	return j.Result
 }
 
-// playRound runs one round without a look.
+// playRound runs one round without surveying the mailboxes.
 func playRound(t *testing.T, p *Pair, all []*account, current round, work task) Result {
 	p.mu.Lock()
 	for _, a := range all {
@@ -89,7 +90,7 @@ func playRound(t *testing.T, p *Pair, all []*account, current round, work task) 
 	return p.summarize(Roles{}, p.runJobs(t.Context(), p.chooseJobs(all, current), current))
 }
 
-// playRounds runs rounds for some time, and returns the last result.
+// playRounds runs rounds for the given duration and returns the last result.
 func playRounds(t *testing.T, p *Pair, all []*account, length time.Duration, work task) (r Result) {
 	for end := time.Now().Add(length); time.Now().Before(end); {
 		current := round{passive: peer, began: time.Now(), length: testRound}
@@ -99,15 +100,16 @@ func playRounds(t *testing.T, p *Pair, all []*account, length time.Duration, wor
 	return r
 }
 
-func findEqual(j *fakeJob, _ context.Context) error {
+// reportInSync is a task that reports the mailbox as identical on both servers.
+func reportInSync(j *fakeJob, _ context.Context) error {
 	j.Summary.Activation, j.Summary.Through, j.Summary.Fingerprints = max(j.request.Activation, 1), j.request.Began, j.request.Seen
 	j.IsLocated, j.IsIndexed = true, true
 	return nil
 }
 
-// summarizeCopied returns the summary of a mailbox with mail that was copied.
-func summarizeCopied() replication.Summary {
-	withMail := replication.CopySummary{IsRecorded: true, Messages: 1, Shown: 1}
+// summarizeSynced returns the summary of a non-empty mailbox that has been synced.
+func summarizeSynced() replication.Summary {
+	withMail := replication.CopySummary{IsRecorded: true, Messages: 1, Visible: 1}
 	return replication.Summary{Activation: 1, Copies: [2]replication.CopySummary{withMail, withMail}}
 }
 
@@ -118,15 +120,15 @@ func summarizeDamaged(s side, d replication.Damage) replication.Summary {
 	return summary
 }
 
-func TestUnchangedMailboxesAreCompleteWithoutAJob(t *testing.T) {
+func TestUnchangedMailboxesAreInSyncWithoutAJob(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(20)
-		playRounds(t, p, all, testRound, findEqual)
+		playRounds(t, p, all, testRound, reportInSync)
 		all[7].seen[peer] += 1 << 32
 		var started atomic.Int32
 		count := func(j *fakeJob, ctx context.Context) error {
 			started.Add(1)
-			return findEqual(j, ctx)
+			return reportInSync(j, ctx)
 		}
 		r := playRounds(t, p, all, time.Minute, count)
 		if started.Load() != 1 {
@@ -141,11 +143,11 @@ func TestUnchangedMailboxesAreCompleteWithoutAJob(t *testing.T) {
 	})
 }
 
-func TestMailboxThatFailsOrHangsKeepsATimeOfItsOwn(t *testing.T) {
+func TestFailingOrHangingMailboxHasItsOwnDataThroughTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(20)
 		first := time.Now()
-		playRounds(t, p, all, testRound, findEqual)
+		playRounds(t, p, all, testRound, reportInSync)
 		for _, a := range all {
 			a.seen[local] += 1 << 32
 		}
@@ -159,7 +161,7 @@ func TestMailboxThatFailsOrHangsKeepsATimeOfItsOwn(t *testing.T) {
 				attempts.Add(1)
 				return errBroken
 			}
-			return findEqual(j, ctx)
+			return reportInSync(j, ctx)
 		})
 		want := []Failure{
 			{Mailbox: "user00", State: replication.Failed, Err: errSlow},
@@ -184,18 +186,18 @@ func TestMailboxThatFailsOrHangsKeepsATimeOfItsOwn(t *testing.T) {
 	})
 }
 
-func TestChangeDoesNotWaitForFirstCopies(t *testing.T) {
+func TestChangeDoesNotWaitForInitialSyncs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(99)
-		playRounds(t, p, all[98:], testRound, findEqual)
+		playRounds(t, p, all[98:], testRound, reportInSync)
 		copySlowly := func(j *fakeJob, ctx context.Context) error {
 			if j.Summary.Activation == 0 {
 				time.Sleep(50 * time.Second)
 			}
-			return findEqual(j, ctx)
+			return reportInSync(j, ctx)
 		}
 		r := playRounds(t, p, all, time.Minute, copySlowly)
-		if r.Waiting != 98-jobsMax[background] || r.IsSeeded || len(r.Exceptions) != r.Waiting {
+		if r.Waiting != 98-maxJobs[background] || r.IsSeeded || len(r.Exceptions) != r.Waiting {
 			t.Errorf("after the first copies, the result is %+v", r)
 		}
 		all[98].seen[local] += 1 << 32
@@ -206,15 +208,15 @@ func TestChangeDoesNotWaitForFirstCopies(t *testing.T) {
 	})
 }
 
-func TestMailboxWithoutFingerprintsIsAskedEachMinute(t *testing.T) {
+func TestMailboxWithoutFingerprintsIsPolledEveryMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(1)
 		all[0].seen[peer] = 0
-		playRounds(t, p, all, 5*time.Minute, findEqual)
+		playRounds(t, p, all, 5*time.Minute, reportInSync)
 		count := 0
 		r := playRounds(t, p, all, 10*time.Minute, func(j *fakeJob, ctx context.Context) error {
 			count++
-			return findEqual(j, ctx)
+			return reportInSync(j, ctx)
 		})
 		if count != 10 {
 			t.Errorf("it was asked %d times in ten minutes", count)
@@ -232,7 +234,7 @@ func TestHangingDiskStartsFewJobs(t *testing.T) {
 			<-ctx.Done()
 			return ctx.Err()
 		})
-		if len(r.Failed) != jobsMax[background] || r.Waiting != 99-jobsMax[background] || !r.Through.IsZero() {
+		if len(r.Failed) != maxJobs[background] || r.Waiting != 99-maxJobs[background] || !r.Through.IsZero() {
 			t.Errorf("the result is %+v", r)
 		}
 		p.running.Wait()
@@ -242,7 +244,7 @@ func TestHangingDiskStartsFewJobs(t *testing.T) {
 func TestVanishedFilesShowAnEmptiedServerBeforeAnyJob(t *testing.T) {
 	p, all := newPairWithUsers(3)
 	for i, a := range all {
-		a.last = summarizeCopied()
+		a.last = summarizeSynced()
 		a.last.Fingerprints = a.seen
 		a.seen[peer] = doveadm.Fingerprint(i / 2 << 32)
 	}
@@ -252,7 +254,7 @@ func TestVanishedFilesShowAnEmptiedServerBeforeAnyJob(t *testing.T) {
 }
 
 func TestOnlyAWholeServerCountsAsEmptied(t *testing.T) {
-	copied := summarizeCopied()
+	copied := summarizeSynced()
 	emptied := summarizeDamaged(peer, replication.Emptied)
 	for name, c := range map[string]struct {
 		summaries []replication.Summary
@@ -281,7 +283,7 @@ func TestOnlyAWholeServerCountsAsEmptied(t *testing.T) {
 }
 
 func TestBadFilesOfSomeUsersDoNotKeepAServerUnseeded(t *testing.T) {
-	copied := summarizeCopied()
+	copied := summarizeSynced()
 	for name, c := range map[string]struct {
 		failing  int // of five mailboxes
 		failure  error
@@ -319,7 +321,7 @@ func TestUsersWhomBothServersDenyDoNotKeepAServerUnseeded(t *testing.T) {
 		t.Error("the server is seeded, although the only known user has no mail")
 	}
 
-	all[0].last = summarizeCopied()
+	all[0].last = summarizeSynced()
 	if !p.summarize(Roles{}, nil).IsSeeded {
 		t.Error("the server is not seeded, although the mail of the only known user was copied")
 	}
@@ -362,8 +364,8 @@ func TestOnlyShortFailuresWithoutDamageAreNotReported(t *testing.T) {
 	var omitted []int
 	began := time.Now()
 	for round, r := range []Result{failed, clean, failed, failed, failed, failed, clean, damaged} {
-		r.madeAt = began.Add(time.Duration(round) * passingTime / 3)
-		if p.notePassingFailure(r) {
+		r.madeAt = began.Add(time.Duration(round) * failureGracePeriod / 3)
+		if p.checkGracePeriod(r) {
 			omitted = append(omitted, round)
 		}
 	}
@@ -372,22 +374,22 @@ func TestOnlyShortFailuresWithoutDamageAreNotReported(t *testing.T) {
 	}
 }
 
-func TestFirstCopyOfANewUserRaisesNoAlarmAtOnce(t *testing.T) {
+func TestInitialSyncOfANewUserGetsAGracePeriod(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(2)
 		newUser := all[1]
 		delete(p.accounts, newUser.user)
-		p.notePassingFailure(playRounds(t, p, all[:1], testRound, findEqual))
+		p.checkGracePeriod(playRounds(t, p, all[:1], testRound, reportInSync))
 
 		p.accounts[newUser.user] = newUser
 		copySlowly := func(j *fakeJob, ctx context.Context) error {
-			time.Sleep(2 * passingTime)
-			return findEqual(j, ctx)
+			time.Sleep(2 * failureGracePeriod)
+			return reportInSync(j, ctx)
 		}
-		if r := playRounds(t, p, all, testRound, copySlowly); !p.notePassingFailure(r) {
+		if r := playRounds(t, p, all, testRound, copySlowly); !p.checkGracePeriod(r) {
 			t.Errorf("the first round reports the exceptions %+v", r.Exceptions)
 		}
-		if r := playRounds(t, p, all, passingTime, copySlowly); p.notePassingFailure(r) {
+		if r := playRounds(t, p, all, failureGracePeriod, copySlowly); p.checkGracePeriod(r) {
 			t.Error("a mailbox that stays behind is not reported")
 		}
 		p.running.Wait()

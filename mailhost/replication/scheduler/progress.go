@@ -11,21 +11,25 @@ import (
 	"mailraft/mailhost/replication"
 )
 
-// A copy can take days, so a job has an idle timeout instead of a deadline. Its meter also tells administrators how far the seeding is.
+// This file tracks the progress of running jobs. A sync can take days, so jobs
+// have an idle timeout rather than a deadline. The same measurements tell
+// administrators how far seeding has got.
 
-// rateWindow is the shortest time over which the speed of a long seeding is averaged.
+// rateWindow is the minimum period over which the seeding rate is averaged,
+// once seeding has run that long.
 const rateWindow = 5 * time.Minute
 
 var errStalled = errors.New("sync stalled and was canceled")
 
-// replicateUntilStalled does a job, and cancels it after replication.StallTimeout without progress.
+// replicateUntilStalled runs a job, canceling it if it makes no progress for
+// replication.StallTimeout.
 func replicateUntilStalled(ctx context.Context, r replicator, request replication.Request) replication.Result {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 
 	go func() {
 		for await.Sleep(ctx, time.Minute) {
-			if request.Meter.MeasureStall() >= replication.StallTimeout {
+			if request.Meter.StallDuration() >= replication.StallTimeout {
 				cancel(errStalled)
 			}
 		}
@@ -38,41 +42,46 @@ func replicateUntilStalled(ctx context.Context, r replicator, request replicatio
 	return result
 }
 
-// findFailure returns the failure of a mailbox for a report. Its Err is nil if the mailbox has not failed. A long job is a failure only
-// if a switchover waits for it.
-func (a *account) findFailure(isSwitching bool) Failure {
+// failureToReport returns the mailbox's entry for Result.Failed. Its Err is nil
+// if there's nothing to report. A long job that's making progress counts as a
+// failure only if a switchover is waiting for it.
+func (a *account) failureToReport(isSwitching bool) Failure {
 	last := Failure{Mailbox: a.user, State: a.state, Err: a.err}
 	slow := Failure{Mailbox: a.user, State: replication.Failed, Err: errSlow}
 	age := time.Since(a.startedAt)
-	isCopying := a.meter.HasSent.Load() && age > passingTime
+	isCopying := a.meter.HasSent.Load() && age > failureGracePeriod
 
 	switch {
 	case isSwitching && a.isBulk && a.err == nil:
 		return slow
 	case isSwitching && a.isBulk, !a.isRunning:
 		return last
-	case a.meter.MeasureStall() > patience, isSwitching && age > patience:
+	case a.meter.StallDuration() > slowThreshold, isSwitching && age > slowThreshold:
 		return slow
 	case isCopying && !isSwitching && !a.isBadFile:
-		// The cause of the last failure seems to be gone, and this job may take hours.
+		// The retry is transferring data and may run for hours, so stop
+		// reporting the previous failure.
 		return Failure{}
 	}
 	return last
 }
 
-// noteGain records whether a job has brought the seeding of its mailbox a mebibyte further than any job before.
-func (a *account) noteGain() {
+// recordProgress records whether the job that just finished got more than 1 MiB
+// further with seeding than any earlier job.
+func (a *account) recordProgress() {
 	copied := min(a.meter.Copied.Load(), a.meter.Size.Load())
-	a.hasGained = copied > a.copiedMax+1<<20
-	a.copiedMax = max(a.copiedMax, copied)
+	a.madeProgress = copied > a.maxCopied+1<<20
+	a.maxCopied = max(a.maxCopied, copied)
 }
 
-// measureSeeding returns the progress of all mailboxes of a new server, or else of the single ones that are being seeded. It returns
-// the zero value if none is left. The caller holds p.mu.
+// measureSeeding returns the progress of seeding. For a new server, it covers
+// every enabled mailbox. Once the server is seeded, it covers only those being
+// seeded individually. It returns the zero value if there's nothing left to
+// seed. p.mu must be held.
 func (p *Pair) measureSeeding(passive side) (s api.Seeding) {
 	measured, isWorking := 0, false
 	for _, a := range p.accounts {
-		isDone := a.last.Copies[passive].IsRecorded && a.findDamage(passive) != replication.Emptied
+		isDone := a.last.Copies[passive].IsRecorded && a.passiveDamage(passive) != replication.Emptied
 		if a.isDisabled() || isDone && p.seeded[passive] {
 			continue
 		}
@@ -84,7 +93,7 @@ func (p *Pair) measureSeeding(passive side) (s api.Seeding) {
 			s.MailboxesDone++
 			size, copied = a.last.SeedSize, a.last.SeedSize
 		case a.last.Copies[passive].IsRecorded:
-			size, copied = a.last.SeedSize, 0 // its reseed has not begun
+			size, copied = a.last.SeedSize, 0 // its reseed hasn't started
 		}
 
 		s.Bytes += size
@@ -95,7 +104,7 @@ func (p *Pair) measureSeeding(passive side) (s api.Seeding) {
 		isWorking = isWorking || !isDone && (a.isRunning || a.err == nil)
 	}
 
-	// A mailbox that no job has measured yet counts as an average one.
+	// Assume that mailboxes we haven't measured yet are of average size.
 	s.Bytes += s.Bytes / int64(max(measured, 1)) * int64(s.Mailboxes-measured)
 	if isWorking {
 		s.Remaining = mail.Duration(p.rate.estimate(s.BytesDone, s.Bytes).Milliseconds())
@@ -109,7 +118,8 @@ func (p *Pair) measureSeeding(passive side) (s api.Seeding) {
 	return s
 }
 
-// seedingRate is a moving average over one to two rateWindow.
+// seedingRate is a moving average whose window varies between rateWindow and
+// twice that.
 type seedingRate struct{ older, newer sample }
 
 type sample struct {
@@ -117,7 +127,8 @@ type sample struct {
 	bytes int64
 }
 
-// estimate adds a sample, and returns the time for the remaining bytes. It returns zero if the speed is unknown.
+// estimate records that done out of total bytes have been copied, and returns
+// the estimated time remaining. It returns zero if the rate is unknown.
 func (r *seedingRate) estimate(done, total int64) time.Duration {
 	now := sample{at: time.Now(), bytes: done}
 	switch {
@@ -127,7 +138,7 @@ func (r *seedingRate) estimate(done, total int64) time.Duration {
 		r.older, r.newer = r.newer, now
 	}
 
-	const longest = 365 * 24 * time.Hour // prevents an overflow
+	const longest = 365 * 24 * time.Hour // avoid overflowing time.Duration
 	gain, elapsed := done-r.older.bytes, now.at.Sub(r.older.at)
 	if gain <= 0 {
 		return 0

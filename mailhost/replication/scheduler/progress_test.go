@@ -11,7 +11,8 @@ import (
 	"mailraft/mailhost/replication"
 )
 
-// seedSlowly makes a first copy at 1 MiB a second. The first four users have 3,600 MiB, and the others 1 MiB.
+// seedSlowly simulates an initial sync at 1 MiB/s. The first four users have
+// 3,600 MiB each, and the rest have 1 MiB.
 func seedSlowly(j *fakeJob, ctx context.Context) error {
 	meter := j.request.Meter
 	if !j.Summary.Copies[peer].IsRecorded {
@@ -34,11 +35,11 @@ func seedSlowly(j *fakeJob, ctx context.Context) error {
 		meter.CountTraffic(1 << 20)
 	}
 
-	j.Summary.Copies = summarizeCopied().Copies
-	return findEqual(j, ctx)
+	j.Summary.Copies = summarizeSynced().Copies
+	return reportInSync(j, ctx)
 }
 
-func TestLongFirstCopiesShowProgressAndLetSmallOnesPass(t *testing.T) {
+func TestLongInitialSyncsShowProgressAndDoNotBlockSmallOnes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(10)
 
@@ -73,10 +74,10 @@ func TestLongFirstCopiesShowProgressAndLetSmallOnesPass(t *testing.T) {
 	})
 }
 
-func TestServerIsNotSeededWhileAFailingCopyAdvances(t *testing.T) {
+func TestServerIsNotSeededWhileAFailingSyncMakesProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(3)
-		playRounds(t, p, all[1:], testRound, findEqual)
+		playRounds(t, p, all[1:], testRound, reportInSync)
 
 		for _, bytes := range []int{10 << 20, 0} {
 			r := playRounds(t, p, all, 2*time.Minute, func(j *fakeJob, _ context.Context) error {

@@ -13,7 +13,7 @@ import (
 	"mailraft/mailhost/statedir"
 )
 
-// seededPair is a model of two servers that both have the same letters in the folder Work.
+// seededPair is a pair of model servers with the same messages in the Work folder.
 type seededPair struct {
 	*history
 	t *testing.T
@@ -44,8 +44,8 @@ func (p seededPair) loseFiles(count int) {
 	}
 }
 
-func (p seededPair) ask(wanted replication.Action) replication.Answer {
-	answer := p.storeOrder(wanted)
+func (p seededPair) runRequest(wanted replication.Action) replication.Answer {
+	answer := p.enqueueRequest(wanted)
 	p.runRounds()
 	return *answer
 }
@@ -61,7 +61,7 @@ func (r Result) hasSuspension() bool {
 	return slices.ContainsFunc(r.Failed, func(f Failure) bool { return f.State == replication.Suspended })
 }
 
-func TestSmallLossIsQuarantinedWhileTheCopyingGoesOn(t *testing.T) {
+func TestSmallLossIsQuarantinedWhileReplicationContinues(t *testing.T) {
 	testSeededPair(t, 40, func(p seededPair) {
 		p.loseFiles(2)
 		p.servers[local].act(action{kind: writes, target: "Sent", letter: p.addLetter()})
@@ -122,14 +122,14 @@ func TestQuarantineNeverExpires(t *testing.T) {
 	})
 }
 
-func TestRecoveryReturnsQuarantinedMailAndEndsASuspension(t *testing.T) {
+func TestRecoveryRestoresQuarantinedMailAndLiftsASuspension(t *testing.T) {
 	testSeededPair(t, 40, func(p seededPair) {
 		p.loseFiles(2)
 		p.runRounds()
 		p.loseFiles(30)
 		p.runRounds()
 
-		if got := p.ask(replication.RecoverMissing); got.Count != 32 {
+		if got := p.runRequest(replication.RecoverMissing); got.Count != 32 {
 			p.t.Errorf("the answer is %+v, want 32 messages", got)
 		}
 		p.expect(local, "Work", 40)
@@ -145,7 +145,7 @@ func TestQuarantinedMailIsRecoveredAfterAFailover(t *testing.T) {
 		p.activate()
 		p.runRounds()
 
-		p.ask(replication.RecoverMissing)
+		p.runRequest(replication.RecoverMissing)
 		p.expect(peer, "Work", 5)
 		p.expect(local, "Work", 5)
 	})
@@ -158,12 +158,12 @@ func TestQuarantinedMailReturnsToAFolderThatTheUserHasDeleted(t *testing.T) {
 		p.servers[local].act(action{kind: deletesFolder, folder: "Work"})
 		p.runRounds()
 
-		p.ask(replication.RecoverMissing)
+		p.runRequest(replication.RecoverMissing)
 		p.expect(local, "Work", 1)
 	})
 }
 
-func TestRecoverySkipsMailThatWasSentAgain(t *testing.T) {
+func TestRecoverySkipsResubmittedMail(t *testing.T) {
 	testSeededPair(t, 5, func(p seededPair) {
 		n := p.addLetter()
 		p.letters[n].id = mail.NewID(mail.At(time.Now()), 1, 0)
@@ -173,22 +173,22 @@ func TestRecoverySkipsMailThatWasSentAgain(t *testing.T) {
 		p.runRounds()
 		p.send(n, true)
 
-		p.ask(replication.RecoverMissing)
+		p.runRequest(replication.RecoverMissing)
 		p.expect(local, "INBOX", 1)
 	})
 }
 
-func TestAcceptedLossEndsASuspensionAndIsKeptForThirtyDays(t *testing.T) {
+func TestAcceptedLossLiftsASuspensionAndIsKeptForThirtyDays(t *testing.T) {
 	testSeededPair(t, 40, func(p seededPair) {
 		p.loseFiles(2)
 		p.runRounds()
 		p.loseFiles(30)
 		p.runRounds()
 
-		if got := p.ask(replication.ListMissing); len(got.Messages) != 32 {
+		if got := p.runRequest(replication.ListMissing); len(got.Messages) != 32 {
 			p.t.Errorf("%d messages are listed, want 32", len(got.Messages))
 		}
-		p.ask(replication.AcceptLoss)
+		p.runRequest(replication.AcceptLoss)
 		p.expect(peer, "Work", 8)
 
 		time.Sleep(29 * 24 * time.Hour)
@@ -202,10 +202,10 @@ func TestAcceptedLossEndsASuspensionAndIsKeptForThirtyDays(t *testing.T) {
 }
 
 // Dovecot may notice the missing files at any step of a round.
-func TestFilesMayVanishFromACleanedFolder(t *testing.T) {
+func TestFilesMayVanishFromAPurgedFolder(t *testing.T) {
 	for step := range 20 {
 		testSeededPair(t, 40, func(p seededPair) {
-			_ = statedir.Store(p, cleanedFile, Declaration{Folders: []string{"Work"}}) // fails only in a round
+			_ = statedir.Store(p, purgeListFile, PurgeList{Folders: []string{"Work"}}) // fails only in a round
 			p.servers[local].act(action{kind: writes, target: "Sent", letter: p.addLetter()})
 			p.runRoundWith(step, func() { p.loseFiles(30) })
 
@@ -224,7 +224,7 @@ func TestFileThatIsLostDuringARoundReturnsToItsFolder(t *testing.T) {
 			p.runRoundWith(step, func() { p.loseFiles(1) })
 			p.runRounds()
 
-			p.ask(replication.RecoverMissing)
+			p.runRequest(replication.RecoverMissing)
 			p.expect(local, "Work", 5)
 		})
 	}

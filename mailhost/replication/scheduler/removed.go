@@ -7,22 +7,25 @@ import (
 	"mailraft/mailhost/replication"
 )
 
-// A job archives the passive mailbox of a removed user, which may be the last copy of that mail. This file has the two safeguards
-// that depend on the other mailboxes.
+// When a user is removed, a job archives their mailbox on the passive server,
+// which may be the last copy of that mail. Two of the safeguards against doing
+// this by mistake need to know about other mailboxes, so they're implemented
+// here rather than in package replication.
 
-// massLossTime is how long the mailboxes of one mass loss make the service distrust further missing ones.
-const massLossTime = 24 * time.Hour
+// massLossTTL is how long a lost mailbox continues to count as evidence of a mass loss.
+const massLossTTL = 24 * time.Hour
 
-// lacksMostMailboxes reports whether the active server seems to have lost most mailboxes. Disabled accounts count too, because the
-// user database may have vanished with the same disk. The caller holds p.mu.
-func lacksMostMailboxes(all []*account, active side) bool {
+// mostMailboxesMissing reports whether the active server appears to have lost
+// most of its mailboxes. Disabled accounts count too, because the user database
+// may have been on the same disk. Pair.mu must be held.
+func mostMailboxesMissing(all []*account, active side) bool {
 	var intact, missing int
 	for _, a := range all {
-		// A fingerprint is zero where the files of a mailbox are missing.
+		// A zero fingerprint means that the mailbox's files are missing.
 		hadMail := a.last.Copies[active].Messages > 0 && !a.last.Through.IsZero()
-		isOldLoss := !a.last.LostAt.IsZero() && time.Since(a.last.LostAt) > massLossTime
+		isOldLoss := !a.last.LostAt.IsZero() && time.Since(a.last.LostAt) > massLossTTL
 		switch {
-		case !hadMail || isOldLoss: // it is no evidence about the present disk
+		case !hadMail || isOldLoss: // tells us nothing about the current disk
 		case a.seen[active] == 0 || a.last.IsSuspended:
 			missing++
 		default:
@@ -32,8 +35,9 @@ func lacksMostMailboxes(all []*account, active side) bool {
 	return missing > max(intact, 1)
 }
 
-// isInUse reports whether a name that is not denied leads into the files of a mailbox on one side. Equal fingerprints
-// reveal a symbolic link.
+// isInUse reports whether another user has files within own's directories on
+// side s, ignoring users that Dovecot is known to reject. It detects symbolic
+// links by comparing fingerprints.
 func (p *Pair) isInUse(own *account, s side) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -17,24 +17,25 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// removalSite runs whole rounds for users whose mailboxes were copied, and whose jobs all fail now. The local server is active.
+// removalSite runs full rounds for users whose mailboxes were synced earlier
+// but whose jobs now all fail. The local server is active.
 type removalSite struct {
 	*Pair
 	t          *testing.T
 	activation uint64
 	users      []string
 	denied     [2][]string // by side
-	missing    []string    // users without files on the server missingOn
+	missing    []string    // users with no files on server missingOn
 	missingOn  side
 	lookupCode int  // exit code for a denied user
 	isReadOnly bool // the hook cannot move files
 
 	lock    sync.Mutex
-	retired []string // the homes that the hook has archived
+	retired []string // home directories that the hook has archived
 	erased  []string
 }
 
-// newRemovalSite returns a site on which the user kim was removed.
+// newRemovalSite returns a site from which user kim has been removed.
 func newRemovalSite(t *testing.T) *removalSite {
 	s := &removalSite{t: t, activation: 1, users: []string{"ann", "bob", "kim"}, lookupCode: doveadm.ExitUnknownUser}
 	s.denied, s.missing = [2][]string{{"kim"}, {"kim"}}, []string{"kim"}
@@ -54,7 +55,8 @@ func (s *removalSite) mustStore(name string, value any) {
 	}
 }
 
-// storedCheckpoint has those fields of the file about a mailbox that an earlier run of the service would have left.
+// storedCheckpoint is a subset of the checkpoint file's fields, used to fake
+// the state left by an earlier run of the service.
 type storedCheckpoint struct {
 	Activation  uint64
 	Through     time.Time
@@ -66,7 +68,8 @@ type storedCheckpoint struct {
 	Storage     [2]userfiles.Storage
 }
 
-// storeCheckpoint writes the checkpoint of a copied mailbox, with a change.
+// storeCheckpoint writes the checkpoint for a synced mailbox, after applying
+// change to it.
 func (s *removalSite) storeCheckpoint(user string, change func(*storedCheckpoint)) {
 	r := storedCheckpoint{Activation: 1, Through: time.Now(), Passive: peer}
 	r.Folders[local] = map[string]mailbox.Folder{"INBOX": {Messages: 1}}
@@ -78,13 +81,14 @@ func (s *removalSite) storeCheckpoint(user string, change func(*storedCheckpoint
 	s.mustStore(user+".json", r)
 }
 
-// play starts the service anew, runs it for some time, and returns the last result.
+// play restarts the service, runs it for the given duration, and returns the
+// last result.
 func (s *removalSite) play(length time.Duration) (r Result) {
 	files := s.files
-	s.Pair = &Pair{Logger: hclog.NewNullLogger(), Boundary: s, Peer: "mbx2:12345", looksAtFiles: true}
+	s.Pair = &Pair{Logger: hclog.NewNullLogger(), Boundary: s, Peer: "mbx2:12345", usesFingerprints: true}
 	s.attach(s, files)
 
-	for end := time.Now().Add(length); time.Now().Before(end); time.Sleep(patience / 2) {
+	for end := time.Now().Add(length); time.Now().Before(end); time.Sleep(slowThreshold / 2) {
 		r, _ = s.synchronize(s.t.Context(), Roles{Activation: s.activation}, testRound)
 	}
 	s.running.Wait()
@@ -221,7 +225,7 @@ func TestMailboxStaysUnlessItsUserWasCertainlyRemoved(t *testing.T) {
 	}
 }
 
-func TestNewOwnerIsNotCopiedUntilTheOldMailboxIsArchived(t *testing.T) {
+func TestNewOwnerIsNotSyncedUntilTheOldMailboxIsArchived(t *testing.T) {
 	for activation, want := range map[uint64][]string{1: {"kim"}, 3: nil} { // after a failover, it may have the new owner's mail
 		synctest.Test(t, func(t *testing.T) {
 			s := newRemovalSite(t)

@@ -27,12 +27,13 @@ import (
 	"mailraft/mailhost/hosttest"
 )
 
-// A model is only useful while it behaves like Dovecot. So this file plays the same histories with the model and with two real
-// Dovecots 2.3, and compares what the user has after each episode: the folder, the UID and the flags of each message.
+// The model is only useful if it behaves like Dovecot. This file runs the same
+// histories against the model and two real Dovecot 2.3 servers, and compares
+// each message's folder, UID and flags after every scenario.
 
 var replayCount = flag.Int("replays", 4, "`number` of histories that are replayed with real Dovecots")
 
-func TestRealDovecotsEndAsTheModelDoes(t *testing.T) {
+func TestRealDovecotsMatchTheModel(t *testing.T) {
 	if _, err := exec.LookPath("sievec"); err != nil || os.Getuid() != 0 {
 		t.Skip("needs root, and Dovecot with LMTP, IMAP and Sieve")
 	}
@@ -41,8 +42,8 @@ func TestRealDovecotsEndAsTheModelDoes(t *testing.T) {
 
 	for seed, left := *firstHistory, *replayCount; left > 0; seed++ {
 		// A real history takes as long as it takes, so the rules about the times of duplicates must not decide it.
-		want := playCalmly(seed, 0)
-		if !slices.Equal(want, playCalmly(seed, 2*time.Second)) {
+		want := playOnModel(seed, 0)
+		if !slices.Equal(want, playOnModel(seed, 2*time.Second)) {
 			continue
 		}
 		left--
@@ -60,24 +61,26 @@ func TestRealDovecotsEndAsTheModelDoes(t *testing.T) {
 				t.Errorf("real Dovecots end the episodes with\n%s\nbut the model with\n%s", strings.Join(h.outcomes, "\n"), strings.Join(want, "\n"))
 			}
 			if t.Failed() {
-				t.Log(strings.Join(h.story, "\n"))
+				t.Log(strings.Join(h.eventLog, "\n"))
 			}
 		})
 	}
 }
 
-// playCalmly plays a calm history with the model, whose clock takes one step between two events. It returns the outcomes.
-func playCalmly(seed uint64, step time.Duration) []string {
+// playOnModel runs a replayable history against the model and returns the
+// outcomes. The clock advances by step between events.
+func playOnModel(seed uint64, step time.Duration) []string {
 	now := time.Now()
 	_, both := newModelServers(func() time.Time { return now })
 	h := newHistory(seed, both)
-	h.pause = func() { now = now.Add(step) }
+	h.advanceClock = func() { now = now.Add(step) }
 
-	_ = h.play() // TestRandomHistoriesKeepThePromises judges the model
+	_ = h.play() // TestRandomHistoriesKeepTheGuarantees judges the model
 	return h.outcomes
 }
 
-// realServer is a private Dovecot that our setup has prepared. It implements mailServer.
+// realServer is a private Dovecot instance configured by our setup code. It
+// implements mailServer.
 type realServer struct {
 	doveadm.Server
 	t                   *testing.T
@@ -182,7 +185,7 @@ func (s *realServer) runShell(script string) {
 	}
 }
 
-// Execute needs no tunnel, because both servers are on this host.
+// Execute doesn't need a tunnel because both servers run on this host.
 func (s *realServer) Execute(ctx context.Context, c doveadm.Command) ([]byte, error) {
 	if c.UsesTunnel {
 		c.Args = append(c.Args, "tcp:"+s.other.doveadm)
@@ -204,7 +207,7 @@ func (s *realServer) deliver(letter int, stamp mail.Stamp) {
 	s.must(err)
 }
 
-// runIMAP runs commands in one session. All but CREATE must succeed.
+// runIMAP runs commands in a single session. Every command except CREATE must succeed.
 func (s *realServer) runIMAP(commands ...string) {
 	c, err := textproto.Dial("tcp", s.imap)
 	s.must(err)
@@ -240,8 +243,9 @@ func (s *realServer) act(a action) {
 	}
 }
 
-// loseFile also lets Dovecot notice the loss at once, as the model does.
-func (s *realServer) loseFile(m shown) {
+// loseFile deletes a message file and makes Dovecot notice immediately, as the
+// model does.
+func (s *realServer) loseFile(m listedMessage) {
 	dir := strings.TrimSuffix("mail/home/Maildir/."+m.Folder, "/.INBOX")
 	s.runShell(fmt.Sprintf(`rm "$(grep -rlE '^Subject: %d\s*$' %s/new %[2]s/cur | head -n 1)"; touch %[2]s/cur`, m.Letter, dir))
 }

@@ -12,69 +12,75 @@ import (
 	"mailraft/mailhost/sshlink"
 )
 
-// This file turns the states of all mailboxes into the Result of a round, which the boundary gets as a report.
+// This file summarizes the state of all mailboxes in a Result, which is
+// reported to the cluster after a round.
 
-// Result is the state of the mailboxes after a round.
+// Result describes the state of the passive server's mailboxes after a round.
 type Result struct {
-	IsPeerActive bool // the other fields describe the local server, and not the peer
+	IsPeerActive bool // the passive server described here is the local one
 	Mailboxes    int
-	Waiting      int // number of mailboxes that have not failed, but were never copied, or are behind by more than a minute
-	// Through is the time before which the passive server has all mail of the Healthy mailboxes. It is zero if there are none.
+	Waiting      int // mailboxes that haven't failed, but were never synced or are over a minute behind
+	// Through is the data-through time: the passive server has all mail that
+	// the Healthy mailboxes received before it. It is zero if no mailbox is
+	// healthy.
 	Through      time.Time
 	Healthy      []string
-	Exceptions   []Exception       // the mailboxes for which Through does not hold
-	Naming       mail.Naming       // how the names of the mailboxes follow from addresses
-	Quarantined  []QuarantinedMail // these mailboxes may be healthy nevertheless
+	Exceptions   []Exception       // mailboxes that Through doesn't cover
+	Naming       mail.Naming       // how addresses map to mailbox names
+	Quarantined  []QuarantinedMail // these mailboxes can still be healthy
 	Damage       replication.Damage
-	Unreplicated [2][]string // by server: the mailboxes that the other one lacks as a whole
-	// IsSeeded means that the round has listed the users, and that the passive server has the old mail of all whom Dovecot
-	// knows, although single mailboxes may have failed.
+	Unreplicated [2][]string // mailboxes that exist on only one server, indexed by replication.Side
+	// IsSeeded means that the round listed the users, and that the passive
+	// server has the existing mail of all enabled accounts, although individual
+	// mailboxes may have failed.
 	IsSeeded   bool
 	Seeding    api.Seeding
-	Switchover mail.Time // the deadline of the switchover for which the users' sessions were ended, or zero
+	Switchover mail.Time // deadline of the switchover for which users were disconnected, or zero
 
-	CatchUp  mail.Time             // the deadline of the catch-up that this round has ended, or zero
-	Compared []api.ComparedMailbox // only with Switchover
+	CatchUp  mail.Time             // deadline of the catch-up phase that this round ended, or zero
+	Compared []api.ComparedMailbox // set only with Switchover
 
 	StaleSubscriptions int // number of mailboxes whose folder subscriptions couldn't be replicated
 
-	Failed []Failure // without disabled accounts
-	Err    error     // why the round could not be completed; Failed is empty then
+	Failed []Failure // excludes disabled accounts
+	Err    error     // why the whole round failed; if set, Failed is empty
 
 	madeAt time.Time
 }
 
-// Failure is a mailbox that has failed.
+// Failure describes a mailbox that couldn't be synced.
 type Failure struct {
 	Mailbox string
 	State   replication.State
 	Err     error
 }
 
-// QuarantinedMail counts the messages of one mailbox that the servers keep in quarantine until an administrator decides.
+// QuarantinedMail counts one mailbox's quarantined messages, which are awaiting
+// an administrator's decision.
 type QuarantinedMail struct {
 	Mailbox  string
 	Messages int
 }
 
-// summarize returns the result of a round. If the round has failed, it leaves out the failures of single mailboxes.
+// summarize builds the Result of a round. If roundErr is non-nil, it's reported
+// instead of the individual mailboxes' failures.
 func (p *Pair) summarize(roles Roles, roundErr error) Result {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	active, passive := roles.Source, roles.Source.Other()
 	r := Result{IsPeerActive: active == peer, Mailboxes: len(p.accounts), Naming: p.Naming, madeAt: time.Now()}
-	p.divideMailboxes(&r, passive)
+	p.classifyMailboxes(&r, passive)
 	r.Unreplicated, r.Seeding = p.listUnreplicated(), p.measureSeeding(passive)
 
-	// Count the mailboxes by their state.
+	// Count the mailboxes in each state.
 	stats := seedStats{total: len(p.accounts)}
-	loss := p.findMassLoss(active)
+	loss := p.detectMassLoss(active)
 	for _, user := range slices.Sorted(maps.Keys(p.accounts)) {
 		a := p.accounts[user]
 		if a.last.Quarantined > 0 {
 			r.Quarantined = append(r.Quarantined, QuarantinedMail{Mailbox: user, Messages: a.last.Quarantined})
 		}
-		if a.isDisabled() { // it cannot be copied, and no user misses it in a failover
+		if a.isDisabled() { // it can't be synced, and nobody will miss it after a failover
 			continue
 		}
 		stats.enabled++
@@ -82,16 +88,17 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 			r.StaleSubscriptions++
 		}
 
-		isNewUser := p.seeded[passive] && time.Since(a.knownSince) < patience
-		switch failure := a.findFailure(roles.isSwitching()); {
+		isNewUser := p.seeded[passive] && time.Since(a.knownSince) < slowThreshold
+		switch failure := a.failureToReport(roles.isSwitching()); {
 		case failure.Err != nil:
 			r.Failed = append(r.Failed, blameMassLoss(loss, failure))
-		case time.Since(a.last.Through) > patience+a.pause && !isNewUser:
+		case time.Since(a.last.Through) > slowThreshold+a.backoff && !isNewUser:
 			r.Waiting++
 		}
 
-		// A single emptied mailbox makes the server only RolledBack. Whether the whole server is Emptied is decided after the loop.
-		damage := a.findDamage(passive)
+		// One emptied mailbox only makes the server RolledBack. We decide after
+		// the loop whether the whole server counts as Emptied.
+		damage := a.passiveDamage(passive)
 		r.Damage = max(r.Damage, min(damage, replication.RolledBack))
 		switch {
 		case damage == replication.Emptied:
@@ -108,17 +115,19 @@ func (p *Pair) summarize(roles Roles, roundErr error) Result {
 		// This mailbox isn't seeded. Keep waiting for it unless its last job failed
 		// without making progress and no retry is running.
 		failed := a.err != nil && a.state != replication.ReseedPending
-		if !failed || a.isRunning || a.hasGained {
+		if !failed || a.isRunning || a.madeProgress {
 			stats.pending++
 		}
 
-		// A bad file concerns one user, and must not cost the others their failover. Other failures may be those of the server.
+		// A bad file affects only one user, so it shouldn't prevent a failover
+		// for everyone else. Any other failure could be a problem with the
+		// server.
 		if !a.isBadFile {
 			stats.unexplained++
 		}
 	}
 
-	hasNewSecret := errors.Is(roundErr, sshlink.ErrSecret) && !r.IsPeerActive // it was set up anew
+	hasNewSecret := errors.Is(roundErr, sshlink.ErrSecret) && !r.IsPeerActive // the peer was reinstalled
 	if stats.mostlyEmpty() || hasNewSecret {
 		r.Damage = replication.Emptied
 	}
@@ -153,7 +162,7 @@ func (s seedStats) mostlyEmpty() bool {
 	return s.emptied > s.withMail || s.neverSynced > s.enabled/2
 }
 
-// seeded reports whether seeding has finished. The boundary may fail over to a
+// seeded reports whether seeding has finished. The cluster may fail over to a
 // seeded server, so a false positive could leave users with empty mailboxes.
 func (s seedStats) seeded() bool {
 	if s.enabled == 0 || s.pending > 0 || s.mostlyEmpty() {

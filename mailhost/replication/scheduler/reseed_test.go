@@ -14,27 +14,27 @@ import (
 
 func TestEachReseedCountsAgainstTheLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const reseedsMax = 3
+		const maxReseeds = 3
 		h := newModelHistory(1, time.Now)
 		for range 2 {
 			h.servers[local].deliver(h.addLetter(), mail.Stamp{})
 		}
 		h.settle()
 
-		for n := 1; n <= reseedsMax+1; n++ {
+		for n := 1; n <= maxReseeds+1; n++ {
 			h.loseFile(peer)
 			h.runRound()
 			h.restartService()
 			h.runRound()
 			h.runRound()
-			if got := h.service.accounts[modelUser].last.IsSuspended; got != (n > reseedsMax) {
+			if got := h.service.accounts[modelUser].last.IsSuspended; got != (n > maxReseeds) {
 				t.Fatalf("suspended after damage %d: %t", n, got)
 			}
 		}
 
 		h.maySuspend = true
-		if h.settle(); h.broken != nil {
-			t.Error(h.broken)
+		if h.settle(); h.violation != nil {
+			t.Error(h.violation)
 		}
 	})
 }
@@ -107,9 +107,9 @@ func TestFolderReseedLosesNothingAtAnyStep(t *testing.T) {
 					h.expungeOldest(peer, folder)
 					expectAllMail := func() {
 						for n := range h.letters {
-							isShown := slices.ContainsFunc(h.list(h.active), func(m shown) bool { return m.isVisible() && int(m.Letter) == n })
+							isShown := slices.ContainsFunc(h.list(h.active), func(m listedMessage) bool { return m.isVisible() && int(m.Letter) == n })
 							if mayLack := c.failsOver && n == int(expunged); !isShown && !mayLack {
-								t.Errorf("%s, %s, step %d: #%d is missing\n%s", name, folder, step, n, strings.Join(h.story, "\n"))
+								t.Errorf("%s, %s, step %d: #%d is missing\n%s", name, folder, step, n, strings.Join(h.eventLog, "\n"))
 							}
 						}
 					}

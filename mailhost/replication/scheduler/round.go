@@ -9,33 +9,39 @@ import (
 	"mailraft/mailhost/replication"
 )
 
-// A round looks at all mailboxes, and starts a job for each that has changed. It does not wait for long jobs, so that a mailbox that is
-// huge or hangs does not hold up the others.
+// A round surveys all mailboxes and starts a job for each one that has changed.
+// It normally doesn't wait for long jobs to finish, so a huge or hung mailbox
+// can't hold up the others.
 
-// round has the facts that all jobs of a round share.
+// round holds the state shared by all of a round's jobs.
 type round struct {
-	activation      uint64 // of the boundary
+	activation      uint64 // the cluster's activation number
 	active, passive side
 	began           time.Time
-	// length is the time after which the round starts no more jobs, and leaves the running ones to the next round. If it is
-	// zero, the round ends with the last job.
+	// length is how long the round keeps starting jobs. Any still running after
+	// that carry over to the next round. If length is zero, the round lasts
+	// until all its jobs have finished.
 	length time.Duration
 
-	logTime     mail.Time // Roles.LogTime from before the round; zero if it is unknown, or neither server gets the mail
-	isSwitching bool      // a planned switch waits for the round
-	isClosed    bool      // all users wait too
+	logTime     mail.Time // Roles.LogTime before the round; zero if unknown or neither server is active
+	isSwitching bool      // a switchover, in either phase, is waiting for this round
+	isClosed    bool      // the active server is closed, so its users are waiting too
 
-	// The look sets these fields.
-	lacksMostMailboxes bool        // the active server seems to have lost most mailboxes
-	unmounted          [2][]string // by server: the mount points whose disk is missing
+	// Set by surveyMailboxes.
+	mostMailboxesMissing bool        // the active server appears to have lost most of its mailboxes
+	unmounted            [2][]string // mount points with a missing disk, by side
 }
 
-// waitsForJobs reports whether the round ends only with its last job, as for a switchover or a single round.
+// waitsForJobs reports whether the round lasts until all its jobs have
+// finished, as it does in a switchover's final phase and in SynchronizeOnce.
 func (r round) waitsForJobs() bool { return r.length == 0 }
 
-// runRound returns an error only if the cause is not a single mailbox.
+// runRound runs one round. It returns an error only if the whole round failed.
+// Failures of individual mailboxes are recorded in their accounts.
 func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) error {
-	// If a closed round takes long, the next one begins before the boundary has answered. It must not erase the result of the first.
+	// Keep closedRound for as long as the switchover is in progress. If the
+	// final round was slow, another can start before the cluster has acted on
+	// its report, and must not erase what it established.
 	previous := p.closedRound
 	if staysClosed := roles.Switchover != 0 && roles.Activation == previous.activation; !staysClosed {
 		p.closedRound = closedRound{}
@@ -43,7 +49,7 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 	hasNoSessions, err := p.prepareServers(ctx, roles)
 
 	current := round{activation: roles.Activation, active: roles.Source, passive: roles.Source.Other(), length: length}
-	current.began = time.Now() // before the list of users, which lacks those that are created later
+	current.began = time.Now() // before listing users, since the list will miss any created later
 	current.isSwitching, current.isClosed = roles.isSwitching(), roles.Switchover != 0
 	if roles.Active != ThirdActive {
 		current.logTime = roles.LogTime
@@ -51,10 +57,10 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 
 	// List the users.
 	isFirst := p.accounts == nil
-	if err == nil && p.looksAtFiles && !p.hasRoster {
+	if err == nil && p.usesFingerprints && !p.hasRoster {
 		err = p.adoptRoster(ctx)
 	}
-	if err != nil && current.active == peer { // the peer cannot list its users, so the report is about the known ones
+	if err != nil && current.active == peer { // the peer can't list its users, so report on the ones we know
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.loadAccounts()
@@ -65,17 +71,19 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 		return err
 	}
 
-	// Report at once that the passive server lacks the old mail. After a failure, the end of the round repeats this.
+	// Tell the cluster right away that the passive server isn't seeded. We can
+	// ignore an error because the report at the end of the round will say the
+	// same.
 	if isFirst && !p.seeded[current.passive] {
 		_ = p.Boundary.Report(ctx, Result{IsPeerActive: roles.Source == peer, Damage: replication.Emptied})
 	}
 
-	if p.looksAtFiles {
-		if err := p.look(ctx, all, &current); err != nil {
+	if p.usesFingerprints {
+		if err := p.surveyMailboxes(ctx, all, &current); err != nil {
 			return err
 		}
-		if previous.precedes(current) && !p.forbidsWaivers {
-			p.waiveRaises(ctx, all, current)
+		if previous.precedes(current) && !p.forbidsExemptions {
+			p.grantExemptions(ctx, all, current)
 		}
 		p.checkUsers(ctx, all, current)
 	}
@@ -87,10 +95,12 @@ func (p *Pair) runRound(ctx context.Context, roles Roles, length time.Duration) 
 	return err
 }
 
-// checkUsers looks for the changes of the user database that no fingerprint shows.
+// checkUsers looks for user database changes that fingerprints can't reveal.
+// Once per checkInterval, it also deletes the expired archives of removed
+// users.
 func (p *Pair) checkUsers(ctx context.Context, all []*account, current round) {
-	if current.isSwitching { // first, because verifyLocations would end the doubt
-		p.doubtUnlisted(ctx, all, current)
+	if current.isSwitching { // must come first, or verifyLocations would cancel out doubtedAt
+		p.checkPassiveUsers(ctx, all, current)
 	}
 	if p.hasExceptions {
 		p.verifyLocations(ctx, all, current)
@@ -102,7 +112,9 @@ func (p *Pair) checkUsers(ctx context.Context, all []*account, current round) {
 	}
 }
 
-// prepareServers tells both servers their roles. For a switchover, it also ends the users' sessions, and reports whether none is left.
+// prepareServers announces the roles to both servers. In a switchover's final
+// round, it also disconnects the active server's users and reports whether all
+// their sessions are gone.
 func (p *Pair) prepareServers(ctx context.Context, roles Roles) (hasNoSessions bool, err error) {
 	if err := p.announceRole(ctx, local, roles); err != nil {
 		return false, err
@@ -113,18 +125,19 @@ func (p *Pair) prepareServers(ctx context.Context, roles Roles) (hasNoSessions b
 	if err := p.announceRole(ctx, peer, roles); err != nil || roles.Switchover == 0 {
 		return false, err
 	}
-	return p.reach(roles.Source).EndSessions(ctx)
+	return p.server(roles.Source).EndSessions(ctx)
 }
 
-// announceRole tells the hook on a server its next block of UIDs, and for how long it must keep users out.
+// announceRole tells the hook on side s which UID block to use next, and how
+// long to keep the server closed to users.
 func (p *Pair) announceRole(ctx context.Context, s side, roles Roles) error {
 	activation, closed := roles.Activation, time.Until(p.closedUntil[s])
 	if roles.Active != Role(s) {
 		activation++
 	}
 
-	if err := p.reach(s).AnnounceRole(ctx, replication.FirstBlock(activation, s), closed); err != nil {
-		return replication.NameFullDisk(ctx, p.reach(s), s.NameRole(roles.Source), err)
+	if err := p.server(s).AnnounceRole(ctx, replication.FirstBlock(activation, s), closed); err != nil {
+		return replication.ExplainFullDisk(ctx, p.server(s), s.RoleName(roles.Source), err)
 	}
 	return nil
 }

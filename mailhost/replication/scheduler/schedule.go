@@ -6,120 +6,135 @@ import (
 	"time"
 )
 
-// This file decides which mailboxes get a job in a round, and how many jobs run at a time.
+// This file decides which mailboxes get a job in each round, and how many jobs
+// run concurrently.
 
 const (
-	// patience is how long a mailbox may wait, or make no progress, before a report mentions it.
-	patience = time.Minute
-	// pauseMax limits the growing pause between the jobs of a mailbox that fails, or has no fingerprints.
-	pauseMax = time.Minute
-	// disabledMax limits the disabled accounts that one round asks for again, because a site may have thousands.
-	disabledMax = 10
+	// slowThreshold is how long a mailbox can lag, or its job can stall, before
+	// we report it.
+	slowThreshold = time.Minute
+	// maxBackoff caps the delay between jobs for a mailbox that keeps failing
+	// or has no fingerprints.
+	maxBackoff = time.Minute
+	// maxDisabled limits how many disabled accounts are rechecked per round,
+	// since a site may have thousands.
+	maxDisabled = 10
 )
 
-// priority divides the jobs, so that no kind waits for another.
+// priority is a class of jobs. Each class has its own queue and concurrency
+// limit, so none can starve another.
 type priority int
 
 const (
-	urgent     priority = iota // a user's change, or an administrator's order
-	background                 // a first copy, a check, or a mailbox that keeps failing
-	bulk                       // a large first copy
-	priorities                 // their number
+	urgent        priority = iota // a user's change or an admin request
+	background                    // an initial sync, an hourly check or a mailbox that keeps failing
+	bulk                          // a large initial sync
+	numPriorities                 // must be last
 )
 
-// jobsMax limits the jobs that run at a time.
-var jobsMax = [priorities]int{urgent: 6, background: 3, bulk: 3}
+// maxJobs is the concurrency limit for each priority.
+var maxJobs = [numPriorities]int{urgent: 6, background: 3, bulk: 3}
 
-// ending is the end of a job.
-type ending struct {
+// jobEnd notifies runJobs that a job has finished.
+type jobEnd struct {
 	priority priority
 	err      error
 }
 
-// queues has the jobs that a round must start, by priority.
-type queues [priorities][]*account
+// queues holds the mailboxes that need a job in this round, by priority.
+type queues [numPriorities][]*account
 
-// chooseJobs returns the jobs of a round, with those first that have waited longest. It records that the unchanged
-// mailboxes are complete.
+// chooseJobs returns the mailboxes that need a job, with the longest-waiting
+// ones first. It also advances the data-through time of unchanged mailboxes.
 func (p *Pair) chooseJobs(all []*account, current round) (q queues) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
 	isHeld := p.areUsersReconnecting(len(all), current)
 
-	var disabled, raised []*account
+	var disabled, bumped []*account
 	for _, a := range all {
-		// A mailbox is watched if its fingerprints show each change. endJob raises the pause with each failure, so a pause below
-		// the length of a round means that the failures have only just begun.
+		// A mailbox is watched if we can rely on its fingerprints to reveal
+		// changes. The backoff grows with each failure, so one shorter than a
+		// round means that the mailbox has only just started failing.
 		isWatched := a.err == nil && a.seen.IsKnown()
-		isFirstFailure := a.err != nil && a.pause < current.length
+		isFirstFailure := a.err != nil && a.backoff < current.length
 		isFirstRetry := isFirstFailure && !a.last.NeedsReseed
-		isPressing := isWatched || isFirstRetry
-		wasCopied := a.last.Activation != 0
+		isUrgent := isWatched || isFirstRetry
+		wasSynced := a.last.Activation != 0
 
 		switch {
 		case a.isRunning || a.endedAt.After(current.began):
-			// Its fingerprints may be from the middle of that work, so the next round decides.
-		case p.findOrder(a.user) != nil:
-			// An administrator waits for the answer.
+			// The fingerprints may have been taken in the middle of the job, so
+			// leave the decision to the next round.
+		case p.pendingRequest(a.user) != nil:
+			// An administrator is waiting for the response.
 			q[urgent] = append(q[urgent], a)
 		case a.isUnchanged():
-			// The mailbox is still complete, and needs only its hourly check.
-			a.last.Through, a.restedIn = current.began, current.activation
+			// The mailbox is still in sync, and only needs its hourly check.
+			a.last.Through, a.unchangedIn = current.began, current.activation
 			if a.isCheckDue(current.began) && current.length > 0 && !isHeld {
 				q[background] = append(q[background], a)
 			}
 		case a.awaitsDelivery(current):
-			// One job follows when the delivery must have ended. The mailbox keeps its time until then.
+			// Wait until the delivery must have finished, then run a single
+			// job. The data-through time doesn't advance until then.
 		case a.isDisabled() && a.seen == a.startedWith:
-			// Nothing shows that the account was enabled, so it waits for its turn.
-			if time.Since(a.endedAt) >= a.pause {
+			// There's no sign that the account has been re-enabled, so it can
+			// wait its turn.
+			if time.Since(a.endedAt) >= a.backoff {
 				disabled = append(disabled, a)
 			}
 		case (a.isSlow || a.isBulk) && current.waitsForJobs():
-			// A switchover names the mailbox, and does not wait for it.
+			// A switchover reports the mailbox as failed rather than waiting for it.
 		case a.isBulk:
-			if time.Since(a.endedAt) >= a.pause {
+			if time.Since(a.endedAt) >= a.backoff {
 				q[bulk] = append(q[bulk], a)
 			}
 		case isHeld && isWatched && a.last.Activation != current.activation:
-			// The first job of an activation compares all messages, which would slow down the logins.
-		case a.followsRaise(current):
-			// Its job may have to wait for the logins of other users.
-			raised = append(raised, a)
-		case isPressing && wasCopied:
-			// The user has changed the mailbox, or its job has just failed for the first time.
+			// Hold off. The first job in an activation compares every message,
+			// which would slow down the reconnecting users.
+		case a.changedByUIDBump(current):
+			// The job may have to wait for a login storm to pass.
+			bumped = append(bumped, a)
+		case isUrgent && wasSynced:
+			// The user changed the mailbox, or it has only just started failing.
 			q[urgent] = append(q[urgent], a)
-		case current.waitsForJobs() || time.Since(a.endedAt) >= a.pause:
-			// The mailbox was never copied, keeps failing, or has no fingerprints.
+		case current.waitsForJobs() || time.Since(a.endedAt) >= a.backoff:
+			// The mailbox was never synced, keeps failing or has no fingerprints.
 			q[background] = append(q[background], a)
 		}
 	}
 
-	if !p.crowd.isArriving(len(raised), current) {
-		q[urgent] = append(q[urgent], raised...)
+	if !p.storm.update(len(bumped), current) {
+		q[urgent] = append(q[urgent], bumped...)
 	}
 
-	// Let the jobs go first that have waited longest, and only a few of the disabled accounts.
+	// Add a limited number of disabled accounts, and put the mailboxes that
+	// have waited longest first.
 	byStart := func(a, b *account) int { return a.startedAt.Compare(b.startedAt) }
 	slices.SortStableFunc(disabled, byStart)
-	q[background] = append(q[background], disabled[:min(len(disabled), disabledMax)]...)
+	q[background] = append(q[background], disabled[:min(len(disabled), maxDisabled)]...)
 	for _, queue := range q {
 		slices.SortStableFunc(queue, byStart)
 	}
 	return q
 }
 
-// awaitsDelivery reports whether a job could only find out that a delivery has not written the index, which is rare. The wait is
-// short in any case, because it holds back the time of the report.
+// awaitsDelivery reports whether to postpone the job for a mailbox that's
+// unchanged apart from a delivery that may still be in progress. The job would
+// be useful only if that delivery didn't update the index, which is rare. We
+// wait at most a few rounds, because waiting holds back the reported
+// data-through time.
 func (a *account) awaitsDelivery(current round) bool {
-	const roundsMax = 3
-	hasWaited := current.began.Sub(a.last.Through) >= roundsMax*current.length
+	const maxRounds = 3
+	hasWaited := current.began.Sub(a.last.Through) >= maxRounds*current.length
 	return a.hasSameFingerprints() && !hasWaited && !current.isSwitching
 }
 
-// runJobs runs several jobs at a time. The failure of one mailbox is kept with that mailbox. runJobs starts no more
-// jobs, and returns an error, only if the peer does not answer.
+// runJobs runs the jobs in q until all have finished or the round is over. A
+// failed job is recorded in its account and doesn't affect the others. If the
+// peer stops responding, runJobs stops starting jobs and returns an error.
 func (p *Pair) runJobs(ctx context.Context, q queues, current round) (err error) {
 	var roundEnd <-chan time.Time
 	if current.length > 0 {
@@ -129,34 +144,34 @@ func (p *Pair) runJobs(ctx context.Context, q queues, current round) (err error)
 	for {
 		// Start as many jobs as the limits allow.
 		for kind := range q {
-			canStart := func() bool { return len(q[kind]) > 0 && p.pending[kind] < jobsMax[kind] }
+			canStart := func() bool { return len(q[kind]) > 0 && p.pending[kind] < maxJobs[kind] }
 			for err == nil && canStart() {
 				p.startJob(ctx, q[kind][0], priority(kind), current)
 				q[kind] = q[kind][1:]
 			}
 		}
-		if p.pending == [priorities]int{} {
+		if p.pending == [numPriorities]int{} {
 			return err
 		}
 
-		// Wait until a job ends and makes room, or the round is over.
+		// Wait for a job to free up a slot, or for the round to end.
 		select {
 		case <-roundEnd:
 			return err
 		case e := <-p.ended:
 			p.pending[e.priority]--
-			if e.err != nil && err == nil { // if the peer is down, all further mailboxes would fail too
+			if e.err != nil && err == nil { // if the peer is down, the remaining jobs would all fail too
 				err = p.servers.checkPeer(ctx)
 			}
 		}
 	}
 }
 
-// resetPauses lets the next round try all failed mailboxes again.
-func (p *Pair) resetPauses() {
+// resetBackoffs lets the next round retry every failed mailbox.
+func (p *Pair) resetBackoffs() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, a := range p.accounts {
-		a.pause = 0
+		a.backoff = 0
 	}
 }

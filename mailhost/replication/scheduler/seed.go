@@ -6,25 +6,29 @@ import (
 	"mailraft/mailhost/statedir"
 )
 
-// The boundary must not fail over to a server that lacks the old mail, because the Safety Net cannot make up for that. A round
-// that fails as a whole, for example without a list of users, knows nothing about the passive server. So a server counts as
-// empty until a round has shown the opposite, and a file keeps this knowledge over a restart of the service.
+// The cluster must not fail over to a server that hasn't been seeded with the
+// users' existing mail, because the Safety Net holds only recent messages. A
+// round that fails entirely, for example because it can't list the users, tells
+// us nothing about the passive server. We therefore treat a server as empty
+// until a round proves otherwise, and save that state across restarts.
 
 const seededFile = "seeded"
 
-// seededServers says of each server whether it has the old mail of the users.
+// seededServers records whether each side has the users' existing mail. It's
+// stored in seededFile.
 type seededServers [2]bool
 
-// ForgetSeeding makes the service of a host take the passive server for a new one. The service must be stopped.
-func ForgetSeeding(l dovecot.Layout) error { return findStateDir(l).Remove(seededFile) }
+// ForgetSeeding makes this host's replication service treat the passive server
+// as new and unseeded. The service must not be running.
+func ForgetSeeding(l dovecot.Layout) error { return stateDirFor(l).Remove(seededFile) }
 
-// recordSeeding updates the knowledge about both servers from the result of a round. It returns the result for the boundary,
-// which calls the passive server Emptied until a round has seeded it.
+// recordSeeding updates p.seeded from a round's result. It returns the result
+// to report, with Damage set to Emptied if the passive server isn't seeded.
 func (p *Pair) recordSeeding(roles Roles, r Result) Result {
 	active, passive := roles.Source, roles.Source.Other()
 
 	seeded := p.seeded
-	seeded[active] = true // users work there, so it has all that a passive server can get
+	seeded[active] = true // the active server is the source, so it's seeded by definition
 	switch {
 	case r.IsSeeded:
 		seeded[passive] = true

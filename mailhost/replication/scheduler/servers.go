@@ -12,29 +12,30 @@ import (
 	"mailraft/mailhost/sshlink"
 )
 
-// side is one of the two servers.
+// side identifies one of the two servers.
 type side = replication.Side
 
 const local, peer = replication.Local, replication.Peer
 
-// servers is the only way in which the service reaches the two servers. So tests can put a model in their place.
-// It is safe for concurrent use.
+// servers provides all access to the two Dovecot servers, so that tests can
+// substitute a model. Implementations must be safe for concurrent use.
 type servers interface {
 	replication.Servers
-	// survey looks at the mailboxes and the disks of one side.
+	// survey fingerprints one server's mailboxes and checks its disks.
 	survey(context.Context, side, doveadm.SurveyRequest) (doveadm.Survey, error)
-	// checkPeer returns an error unless the peer answers. It must succeed once before the peer is used.
+	// checkPeer returns an error if the peer isn't responding. It must succeed
+	// once before any other use of the peer.
 	checkPeer(context.Context) error
 }
 
-// reach returns one of the two servers.
-func (p *Pair) reach(s side) mailbox.Server { return replication.Reach(p.servers, s) }
+// server returns a handle for running commands on side s.
+func (p *Pair) server(s side) mailbox.Server { return replication.ServerFor(p.servers, s) }
 
-// dovecots implements servers with the Dovecot of this host, and the link to the other one.
+// dovecots implements servers using the local Dovecot and an SSH link to the peer.
 type dovecots struct {
 	local     doveadm.Server
 	link      sshlink.Config
-	surveyor  doveadm.Surveyor // of local
+	surveyor  doveadm.Surveyor // surveys the local server
 	peerAddr  string
 	onConnect func(context.Context)
 	peer      atomic.Pointer[remote.Peer]
@@ -57,7 +58,7 @@ func (d *dovecots) survey(ctx context.Context, s side, r doveadm.SurveyRequest) 
 	return d.surveyor.Survey(r), nil
 }
 
-// checkPeer connects again if necessary.
+// checkPeer checks the connection to the peer, reconnecting if necessary.
 func (d *dovecots) checkPeer(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return ctx.Err()

@@ -22,117 +22,132 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// The service follows the boundary: it copies from the server that is active to the other one, and reports how far that
-// one is complete. It asks for the roles each second, and begins a new round as soon as they change.
-//
-// A round is one pass over all mailboxes (round.go). A switchover is a planned change of the roles. It closes the active server to
-// users, and waits for a round that has copied everything. doc.go defines the other words.
+// This file contains the replication service's main loop. The service runs
+// rounds (see round.go) that sync mailboxes from the active server to the
+// passive one, and reports the results to the cluster. It polls the cluster for
+// the roles every second. When they change, it cancels all jobs and starts a
+// new round.
 
-// Pair is the Dovecot of this host and its peer. Call only one of its methods, once.
+// Pair is the replication service for the local Dovecot server and its peer.
+// Set Local, Peer, PeerCopy, Boundary and Logger, then call either [Pair.Run]
+// or [Pair.SynchronizeOnce]. A Pair can't be reused.
 type Pair struct {
 	Local    doveadm.Server
-	Peer     string // HOST:PORT of the peer's doveadm
-	PeerCopy CopyID // zero if there is no boundary
+	Peer     string // HOST:PORT of the peer's doveadm port
+	PeerCopy CopyID // zero if there's no cluster
 	Boundary Boundary
 	Logger   hclog.Logger
 
-	// These fields are set before the first round.
+	// Set before the first round.
 	dovecot.Layout
-	servers      servers
-	files        *statedir.Buffer
-	site         *replication.Site
-	looksAtFiles bool // otherwise no mailbox has fingerprints
+	servers          servers
+	files            *statedir.Buffer
+	site             *replication.Site
+	usesFingerprints bool // if false, mailboxes aren't surveyed and have no fingerprints
 
-	// These fields follow the roles.
-	closedUntil    [2]time.Time // until when each server keeps users out
-	catchUpBegan   time.Time    // when the service learned of the last catch-up
-	closedRound    closedRound
-	forbidsWaivers bool
-	crowd          crowd
-	switchedAt     time.Time // end of the last planned switch
+	// Roles and switchovers.
+	closedUntil       [2]time.Time // when each server reopens to users
+	catchUpBegan      time.Time    // when we learned of the latest catch-up phase
+	closedRound       closedRound
+	forbidsExemptions bool
+	storm             loginStorm
+	switchedAt        time.Time // when the last switchover finished
 
-	// These fields follow the jobs (schedule.go).
-	running sync.WaitGroup
-	pending [priorities]int // the number of jobs whose ending runJobs has not seen yet
-	ended   chan ending
-	orders  sync.Map // maps a user to the *replication.Order of an administrator's command
+	// Jobs (schedule.go).
+	running       sync.WaitGroup
+	pending       [numPriorities]int // started jobs whose jobEnd runJobs hasn't received yet
+	ended         chan jobEnd
+	adminRequests sync.Map // user -> pending *replication.AdminRequest
 
-	// These fields follow the reports.
-	reportedAt           time.Time // the boundary knows the results of all jobs that have ended before
-	wasClean             bool      // the last round had no failure, and no exception that needs repair
-	failingSince         time.Time // the end of the first round after the last clean one
-	hasExceptions        bool      // in the last result
+	// Reports.
+	reportedAt           time.Time // the cluster knows about every job that finished before this
+	wasClean             bool      // the last round had no failures, and no exceptions that need fixing
+	failingSince         time.Time // end of the first round after the last clean one
+	hasExceptions        bool      // the last result had exceptions
 	seeded               seededServers
-	damage, storedDamage knownDamage // the present one, and the content of damageFile
+	damage, storedDamage knownDamage // current value, and the one in damageFile
 
-	// These fields follow the users.
-	storedUsers []string  // the content of usersFile
+	// Users.
+	storedUsers []string  // contents of usersFile
 	hasRoster   bool      // adoptRoster has succeeded
-	expiredAt   time.Time // when the mailboxes of removed users were last deleted
+	expiredAt   time.Time // when removed users' expired archives were last deleted
 
 	mu       sync.Mutex
-	accounts map[string]*account // by user
+	accounts map[string]*account // keyed by user
 	rate     seedingRate
 }
 
-// Boundary is the cluster of members, as the service sees it.
+// Boundary is the replication service's view of the cluster. [RemoteBoundary]
+// implements it.
 type Boundary interface {
-	// Roles returns the present roles. It fails without a quorum.
+	// Roles returns the current roles. It fails if the cluster has no quorum.
 	Roles(context.Context) (Roles, error)
-	// Report tells the boundary about the passive server.
+	// Report sends the passive server's state to the cluster.
 	Report(context.Context, Result) error
 }
 
-// Roles says which server gets the mail.
+// Roles describes which server is active, and any switchover in progress.
 type Roles struct {
-	Activation uint64 `json:"Activation"` // rises each time a copy is activated; zero: the roles are unknown
+	Activation uint64 `json:"Activation"` // increases with each activation; zero if the roles are unknown
 	Active     Role   `json:"Active"`
-	// Switchover is the deadline of a planned activation that waits for the service, or zero.
+	// Switchover is the deadline for a switchover's final phase, in which the
+	// active server is closed to users. It is zero outside that phase.
 	Switchover mail.Time `json:"-"`
-	// CatchUp is the deadline of the phase before that, in which users still work, or zero.
+	// CatchUp is the deadline for a switchover's first phase, in which users
+	// are still connected. It is zero outside that phase.
 	CatchUp mail.Time `json:"-"`
-	// LogTime is the time of the boundary's last log entry. Each delivery with an earlier time has ended.
+	// LogTime is the time of the cluster's latest log entry. Every delivery
+	// with an earlier timestamp has finished.
 	LogTime mail.Time `json:"-"`
-	// Source is the active server. If neither is active, it is the one that was active last. The service sets this.
+	// Source is the server to sync from: the active one or, if neither is
+	// active, the one that was active last. It's set by the service, not by the
+	// Boundary.
 	Source side `json:"Source"`
 }
 
-// Role names the active server.
+// Role identifies the active server.
 type Role int
 
-// The servers that can be active.
+// Values for Roles.Active.
 const (
 	LocalActive Role = iota
 	PeerActive
-	ThirdActive // a copy outside of the pair
+	ThirdActive // a database copy outside the pair
 )
 
 const (
 	rolesInterval = time.Second
-	// warningInterval limits the log lines about rounds that fail as a whole.
+	// warningInterval is the minimum time between log messages about failed rounds.
 	warningInterval = time.Minute
-	// passingTime is how long rounds may fail, or have exceptions, without a report. A reload of Dovecot ends our
-	// connections within seconds, a new certificate reloads both servers, and the first copy of a new user takes a moment.
-	passingTime = 15 * time.Second
-	// closedTime limits how long a switchover keeps users out if the service dies. The boundary waits no longer.
-	closedTime = 2 * time.Minute
-	// followTime is how long the old server stays closed after a switchover, until load balancers have followed.
-	followTime = 10 * time.Second
+	// failureGracePeriod is how long rounds can fail or have exceptions before
+	// we report it. Brief failures are routine: reloading Dovecot drops our
+	// connections within seconds, a new certificate reloads both servers, and a
+	// new user's initial sync takes a moment.
+	failureGracePeriod = 15 * time.Second
+	// maxClosedTime limits how long a switchover locks users out if the service
+	// dies. The cluster will have stopped waiting by then.
+	maxClosedTime = 2 * time.Minute
+	// reopenDelay is how long the formerly active server remains closed after a
+	// switchover, to give load balancers time to redirect users.
+	reopenDelay = 10 * time.Second
 )
 
-// Run synchronizes the pair until ctx ends. every is the time from the start of one round to the next.
-func (p *Pair) Run(ctx context.Context, every time.Duration) error {
-	reached, release, err := p.open(ctx)
+// Run replicates the pair's mailboxes until ctx is done, starting a round every
+// interval. It returns an error only if it can't start, for example because
+// another process has locked the state directory. Later failures are logged and
+// retried.
+func (p *Pair) Run(ctx context.Context, interval time.Duration) error {
+	both, release, err := p.open(ctx)
 	if err != nil {
 		return err
 	}
 	defer release()
 
-	if reached.local, err = reached.local.KeepConnections(ctx); err != nil {
+	if both.local, err = both.local.WithConnectionPool(ctx); err != nil {
 		return err
 	}
-	reached.local.UsesRunningConfig = p.Local.Config == ""
-	p.looksAtFiles = p.HasListIndex
+	both.local.UsesRunningConfig = p.Local.Config == ""
+	p.usesFingerprints = p.HasListIndex
 
 	for ctx.Err() == nil {
 		roles, err := p.readRoles(ctx)
@@ -146,17 +161,18 @@ func (p *Pair) Run(ctx context.Context, every time.Duration) error {
 		if roles.Switchover != 0 {
 			p.checkSettings(ctx)
 		}
-		p.keepRoles(ctx, roles, every)
+		p.runUntilRolesChange(ctx, roles, interval)
 	}
 	return nil
 }
 
-// keepRoles runs rounds until the boundary has other roles, and then ends all work.
-func (p *Pair) keepRoles(ctx context.Context, roles Roles, every time.Duration) {
+// runUntilRolesChange runs rounds until the roles change or ctx is done. It
+// then cancels all jobs and waits for them to exit.
+func (p *Pair) runUntilRolesChange(ctx context.Context, roles Roles, interval time.Duration) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer p.running.Wait()
 
-	// Watch the roles, and cancel all work when they change.
+	// Cancel all work as soon as the roles change.
 	var latest atomic.Pointer[Roles]
 	latest.Store(new(roles))
 	wake := make(chan struct{}, 1)
@@ -166,10 +182,11 @@ func (p *Pair) keepRoles(ctx context.Context, roles Roles, every time.Duration) 
 	})
 
 	p.catchUpBegan = time.Now()
-	p.resetPauses()
+	p.resetBackoffs()
 
-	// A switchover needs all mail on the passive server, so its rounds wait for their jobs.
-	length := every
+	// A switchover needs the passive server to have all mail, so its final
+	// round waits for its jobs.
+	length := interval
 	if roles.Switchover != 0 {
 		length = 0
 		await.Sleep(ctx, drainTime)
@@ -180,7 +197,7 @@ func (p *Pair) keepRoles(ctx context.Context, roles Roles, every time.Duration) 
 		began, now := time.Now(), latest.Load()
 		if now.CatchUp != roles.CatchUp {
 			p.catchUpBegan = began
-			p.resetPauses()
+			p.resetBackoffs()
 		}
 		roles.CatchUp, roles.LogTime = now.CatchUp, now.LogTime
 
@@ -194,24 +211,27 @@ func (p *Pair) keepRoles(ctx context.Context, roles Roles, every time.Duration) 
 			warnedAt = time.Now()
 		}
 		if r.Err != nil {
-			p.resetPauses()
+			p.resetBackoffs()
 		}
 
-		// An administrator or a shutdown waits for a catch-up, so its rounds follow each other closely.
-		pause := every
+		// An administrator or a shutdown is waiting for the catch-up, so run
+		// rounds more often until it's complete.
+		delay := interval
 		if r.CatchUp != roles.CatchUp {
-			pause = min(every, rolesInterval)
+			delay = min(interval, rolesInterval)
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-wake:
-		case <-time.After(pause - time.Since(began)):
+		case <-time.After(delay - time.Since(began)):
 		}
 	}
 }
 
-// watchRoles updates latest until the roles change. A catch-up only wakes the rounds, because it must not interrupt a long job.
+// watchRoles polls the cluster and keeps latest up to date. It returns when the
+// activation or the Switchover deadline changes, or ctx is done. A change to
+// CatchUp only signals wake, because it must not interrupt a long job.
 func (p *Pair) watchRoles(ctx context.Context, latest *atomic.Pointer[Roles], wake chan<- struct{}) {
 	for await.Sleep(ctx, latest.Load().pollInterval()) {
 		now, err := p.Boundary.Roles(ctx)
@@ -239,7 +259,9 @@ func (r Roles) pollInterval() time.Duration {
 	return rolesInterval
 }
 
-// SynchronizeOnce asks Dovecot about each mailbox, synchronizes it, and reports the result. The error is about the service or the boundary.
+// SynchronizeOnce syncs every mailbox, without relying on fingerprints, and
+// reports the result to the cluster. Sync failures are returned in the Result.
+// The error covers problems with the service itself or with the cluster.
 func (p *Pair) SynchronizeOnce(ctx context.Context) (Result, error) {
 	_, release, err := p.open(ctx)
 	if err != nil {
@@ -251,9 +273,10 @@ func (p *Pair) SynchronizeOnce(ctx context.Context) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
-	roles.CatchUp, roles.Switchover = 0, 0 // the next round would end it
+	roles.CatchUp, roles.Switchover = 0, 0 // a one-off run can't prepare a switchover
 
-	// A damaged mailbox needs two rounds: the first one reports the damage, and the second one reseeds the mailbox.
+	// A damaged mailbox takes two rounds: one to report the damage, and one to
+	// reseed it.
 	r, err := p.synchronize(ctx, roles, 0)
 	if err == nil && r.needsReseed() {
 		r, err = p.synchronize(ctx, roles, 0)
@@ -261,76 +284,80 @@ func (p *Pair) SynchronizeOnce(ctx context.Context) (Result, error) {
 	return r, errors.Join(err, p.files.Flush())
 }
 
-// open reads the settings, and locks the state directory for this process.
-func (p *Pair) open(ctx context.Context) (reached *dovecots, release func(), err error) {
+// open reads Dovecot's settings, locks the state directory and starts serving
+// admin requests. The caller must call release when it's done.
+func (p *Pair) open(ctx context.Context) (both *dovecots, release func(), err error) {
 	if p.Layout, err = dovecot.ReadLayout(ctx, p.Local); err != nil {
 		return nil, nil, err
 	}
 
-	reached = &dovecots{local: p.Server(), peerAddr: p.Peer}
-	reached.surveyor.StateDir = p.StateDir
-	if reached.link, err = dovecot.ReadLink(ctx, p.Server()); err != nil {
+	both = &dovecots{local: p.Server(), peerAddr: p.Peer}
+	both.surveyor.StateDir = p.StateDir
+	if both.link, err = dovecot.ReadLink(ctx, p.Server()); err != nil {
 		return nil, nil, err
 	}
 
 	if err := doveadm.MakeStateDir(p.StateDir); err != nil {
 		return nil, nil, err
 	}
-	dir := findStateDir(p.Layout)
+	dir := stateDirFor(p.Layout)
 	unlock, err := files.LockDir(string(dir))
 	if err != nil {
 		return nil, nil, err
 	}
 
-	orders, err := p.serveOrders(ctx, dir)
+	listener, err := p.serveControlSocket(ctx, dir)
 	if err != nil {
 		unlock()
 		return nil, nil, fmt.Errorf("open control socket: %w", err)
 	}
 
-	// These steps are best effort, because a full disk must not stop the rounds, which report it.
-	control, other := Control{files: dir, link: reached.link}, knownPeer{Addr: p.Peer, Follower: p.PeerCopy}
+	// The remaining steps are best effort. If the disk is full, we still need
+	// to run rounds in order to report it.
+	control, other := Control{files: dir, link: both.link}, knownPeer{Addr: p.Peer, Follower: p.PeerCopy}
 	if err := statedir.Store(dir, peerFile, other); err != nil {
 		p.Logger.Warn("cannot save peer address", "error", err)
 	}
-	reached.onConnect = func(ctx context.Context) {
+	both.onConnect = func(ctx context.Context) {
 		if err := control.greet(ctx, other); err != nil {
 			p.Logger.Warn("cannot exchange the list of externally purged folders with the peer", "error", err)
 		}
 	}
 
-	p.attach(reached, dir)
-	return reached, func() { orders.Close(); reached.disconnect(); unlock() }, nil
+	p.attach(both, dir)
+	return both, func() { listener.Close(); both.disconnect(); unlock() }, nil
 }
 
-// attach prepares the first round.
-func (p *Pair) attach(reached servers, disk statedir.Files) {
+// attach prepares p for its first round, using the given servers and state files.
+func (p *Pair) attach(both servers, disk statedir.Files) {
 	files := &statedir.Buffer{Disk: disk, Durable: []string{damageFile, replication.RemovedFile}}
-	p.servers, p.files = reached, files
-	p.ended = make(chan ending, jobsMax[urgent]+jobsMax[background]+jobsMax[bulk])
+	p.servers, p.files = both, files
+	p.ended = make(chan jobEnd, maxJobs[urgent]+maxJobs[background]+maxJobs[bulk])
 	p.seeded = statedir.Load[seededServers](files, seededFile)
 	p.damage = statedir.Load[knownDamage](files, damageFile)
 	p.storedDamage = p.damage
 
-	p.site = &replication.Site{Layout: p.Layout, Servers: reached, Files: files, Logger: p.Logger}
+	p.site = &replication.Site{Layout: p.Layout, Servers: both, Files: files, Logger: p.Logger}
 	p.site.PeerHost, _, _ = net.SplitHostPort(p.Peer)
 	p.site.TakeFingerprint = p.takeFingerprint
-	p.site.ListCleaned = func() []string { return statedir.Load[Declaration](files, cleanedFile).Folders }
+	p.site.ListCleaned = func() []string { return statedir.Load[PurgeList](files, purgeListFile).Folders }
 	p.site.ReadActivation = func(ctx context.Context) (uint64, error) {
 		roles, err := p.Boundary.Roles(ctx)
 		return roles.Activation, err
 	}
 }
 
-func findStateDir(l dovecot.Layout) statedir.Dir {
+func stateDirFor(l dovecot.Layout) statedir.Dir {
 	return statedir.Dir(filepath.Join(l.StateDir, "mailboxes"))
 }
 
-// rolesFile has the last known roles.
+// rolesFile stores the last known roles.
 const rolesFile = "roles"
 
-// readRoles asks the boundary for the roles. After an error, it returns the last known ones, which may be zero. With these the
-// service can go on, because it confirms the roles before each step that would harm an active server.
+// readRoles fetches the roles from the cluster and updates p.closedUntil to
+// match. If the request fails, it returns the error along with the last known
+// roles, which may be zero. It's safe to continue with those, because jobs
+// confirm the roles before any step that could harm an active server.
 func (p *Pair) readRoles(ctx context.Context) (Roles, error) {
 	known := statedir.Load[Roles](p.files, rolesFile)
 	roles, err := p.Boundary.Roles(ctx)
@@ -343,15 +370,16 @@ func (p *Pair) readRoles(ctx context.Context) (Roles, error) {
 		roles.Source = known.Source
 	}
 
-	// Keep users out of the active server during a switchover, and out of the old one for a short time afterwards.
+	// Close the active server to users during a switchover, and keep it closed
+	// briefly after it becomes passive.
 	wasClosed := time.Now().Before(p.closedUntil[known.Source])
 	p.closedUntil = [2]time.Time{}
 	if wasClosed && roles.Source != known.Source {
-		p.closedUntil[known.Source] = time.Now().Add(followTime)
+		p.closedUntil[known.Source] = time.Now().Add(reopenDelay)
 		p.switchedAt = time.Now()
 	}
 	if roles.Switchover != 0 {
-		p.closedUntil[roles.Source] = time.Now().Add(closedTime)
+		p.closedUntil[roles.Source] = time.Now().Add(maxClosedTime)
 	}
 
 	return roles, statedir.Store(p.files, rolesFile, roles)
@@ -361,15 +389,20 @@ func (r Roles) equal(o Roles) bool {
 	return r.Activation == o.Activation && r.Switchover == o.Switchover
 }
 
-// synchronize runs a round, and reports it. A damaged mailbox is reseeded in a later round. So the boundary knows of the
-// damage before a mailbox is archived, and learns of an empty server before its long seeding.
-// After length, the round starts no more jobs. With a length of zero, it waits for all of them.
+// synchronize runs a round of the given length (see round.length) and reports
+// the result.
+//
+// Damaged mailboxes aren't reseeded until a later round. This ensures that the
+// cluster learns of the damage before a mailbox is archived, and of an empty
+// server before the long process of seeding it.
 func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duration) (r Result, reportErr error) {
 	roundErr := p.runRound(ctx, roles, length)
 	r = p.recordSeeding(roles, p.summarize(roles, roundErr))
 
-	// Repeating the deadline shows the boundary that this round has run with the users locked out.
-	if !r.needsReseed() { // otherwise the next round answers
+	// Echo the deadline to tell the cluster that this phase of the switchover
+	// has ended, whether or not it succeeded. For the final phase, that means
+	// the round ran with users locked out.
+	if !r.needsReseed() { // otherwise leave it to the round that does the reseed
 		r.Switchover = roles.Switchover
 		if roles.CatchUp != 0 && (r.Err != nil || p.hasCaughtUp()) {
 			r.CatchUp = roles.CatchUp
@@ -379,13 +412,14 @@ func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duratio
 		r.Compared = p.listCompared(r)
 	}
 
-	if isPassing := p.notePassingFailure(r); isPassing && length > 0 {
+	if inGracePeriod := p.checkGracePeriod(r); inGracePeriod && length > 0 {
 		r.CatchUp = 0
 		return r, p.storeDamage()
 	}
 
-	// A reseed ends the evidence of a damage, and may start once reportedAt has advanced. So reportedAt advances only if the damage
-	// is both on the disk and reported.
+	// Advancing reportedAt allows reseeds to start, and a reseed erases the
+	// evidence of damage. Only advance it once the damage has been both saved
+	// and reported.
 	storeErr := p.storeDamage()
 	if reportErr = errors.Join(storeErr, p.Boundary.Report(ctx, r)); reportErr == nil {
 		p.reportedAt = r.madeAt
@@ -393,10 +427,13 @@ func (p *Pair) synchronize(ctx context.Context, roles Roles, length time.Duratio
 	return r, reportErr
 }
 
-// notePassingFailure reports whether a round has a failure that may pass by itself, and so needs no report yet. Without a
-// report, the boundary only keeps an earlier time. Damage cannot wait, because it makes that time wrong.
-func (p *Pair) notePassingFailure(r Result) bool {
-	// An exception warns like a failure. The mailbox of a new user is one until its first job has ended.
+// checkGracePeriod tracks how long rounds have been failing, and reports
+// whether r's failure is recent enough to leave unreported. Skipping a report
+// is safe because the cluster just keeps an older data-through time. Damage
+// gets no grace period, since it invalidates that time.
+func (p *Pair) checkGracePeriod(r Result) bool {
+	// Treat exceptions like failures, because they also raise a warning. A new
+	// user's mailbox is an exception until its first job finishes.
 	needsRepair := slices.ContainsFunc(r.Exceptions, func(e Exception) bool { return !e.IsDisabled })
 	hasFailed := r.Err != nil || len(r.Failed) > 0 || needsRepair
 	if hasFailed && p.wasClean {
@@ -404,7 +441,7 @@ func (p *Pair) notePassingFailure(r Result) bool {
 	}
 	p.wasClean = !hasFailed
 
-	isRecent := r.madeAt.Sub(p.failingSince) < passingTime
+	isRecent := r.madeAt.Sub(p.failingSince) < failureGracePeriod
 	return hasFailed && isRecent && r.Damage == replication.Undamaged
 }
 

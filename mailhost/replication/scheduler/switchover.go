@@ -10,25 +10,35 @@ import (
 	"mailraft/mailhost/replication"
 )
 
-// A switchover has two phases. During the catch-up, users still work, and the service runs ordinary rounds until no mailbox has a
-// backlog. Only then does the boundary ask for the last round, which closes the active server. Its report names the mailboxes
-// that Dovecot has compared, so that the boundary need not send their mail again.
+// A switchover has two phases. During the catch-up, users remain connected
+// while the service runs ordinary rounds until no mailbox has a backlog. The
+// cluster then requests the final round, which closes the active server to
+// users and syncs the remaining changes. The final report lists when Dovecot
+// last compared each mailbox, so the cluster can avoid resubmitting earlier
+// mail.
 
 const (
-	// switchInterval replaces rolesInterval during a switchover, because users wait for each step.
+	// switchInterval replaces rolesInterval during a switchover, when users are
+	// waiting on every step.
 	switchInterval = 50 * time.Millisecond
-	// drainTime lets load balancers stop sending users to the active server, and lets begun logins end, before it is closed.
+	// drainTime is the delay before closing the active server. It lets load
+	// balancers stop sending users there, and lets logins in progress finish.
 	drainTime = 750 * time.Millisecond
 
-	// shortJob is the longest job that the catch-up does not take for a backlog.
+	// shortJob is the longest a job can take during the catch-up without
+	// counting as a backlog.
 	shortJob = 5 * time.Second
-	// backlogTime is how long an interrupted job must have run, so that the last round of a forced switchover leaves it out.
+	// If a forced switchover interrupts a job that has run for longer than
+	// backlogTime, the final round skips that mailbox.
 	backlogTime = 2 * shortJob
-	// closedJobTimeout limits how long one mailbox keeps all users out, if its backlog has come after the catch-up.
+	// closedJobTimeout limits each job in the final round, so that a mailbox
+	// that builds up a backlog after the catch-up can't keep everyone locked
+	// out.
 	closedJobTimeout = 20 * time.Second
 )
 
-// hasCaughtUp reports whether a last round would be short.
+// hasCaughtUp reports whether no mailbox has a backlog, meaning that the final
+// round should be quick.
 func (p *Pair) hasCaughtUp() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -40,16 +50,18 @@ func (p *Pair) hasCaughtUp() bool {
 	return true
 }
 
-// hasBacklog reports whether a catch-up that began at a time must wait for this mailbox.
+// hasBacklog reports whether the catch-up that started at began has to wait for
+// this mailbox.
 func (a *account) hasBacklog(began time.Time) bool {
 	switch {
 	case a.isDisabled():
 		return false
-	case a.isSlow, a.isBulk, a.isRunning && time.Since(a.startedAt) > patience:
-		// The report names the mailbox as failed, and the boundary decides.
+	case a.isSlow, a.isBulk, a.isRunning && time.Since(a.startedAt) > slowThreshold:
+		// Don't wait. We report the mailbox as failed and let the cluster decide.
 		return false
 	case a.err != nil:
-		// The administrator may just have repaired the mailbox, so it gets another attempt.
+		// Retry once during the catch-up, in case the administrator has just
+		// fixed the problem.
 		return a.endedAt.Before(began)
 	case a.last.Through.Before(began):
 		return true
@@ -57,14 +69,17 @@ func (a *account) hasBacklog(began time.Time) bool {
 		return time.Since(a.startedAt) > shortJob
 	}
 
-	// The user may have added as much again during a long job. Only a later round shows that.
+	// If the last job was long, the user may have added just as much mail while
+	// it ran. Wait for a later round to rule that out.
 	return a.endedAt.Sub(a.startedAt) > shortJob && a.last.Through.Before(a.endedAt)
 }
 
-// doubtUnlisted causes a job for each user whom only the active server lists. Fingerprints do not show that the passive server has
-// lost an account, and would return its mail after the switch. It is best effort, because the watchdog reports a missing list.
-func (p *Pair) doubtUnlisted(ctx context.Context, all []*account, current round) {
-	listed, err := p.reach(current.passive).ListUsers(ctx)
+// checkPassiveUsers forces a job for each user that only the active server
+// lists. Fingerprints can't show that an account is missing from the passive
+// server, which would bounce its mail after the switchover. If the users can't
+// be listed, we carry on and leave it to the watchdog to report.
+func (p *Pair) checkPassiveUsers(ctx context.Context, all []*account, current round) {
+	listed, err := p.server(current.passive).ListUsers(ctx)
 	if err != nil {
 		return
 	}
@@ -79,9 +94,12 @@ func (p *Pair) doubtUnlisted(ctx context.Context, all []*account, current round)
 	}
 }
 
-// listCompared returns the last comparisons of the healthy mailboxes, sorted by name. It returns none in any doubt.
+// listCompared returns the latest comparison time of each healthy mailbox,
+// sorted by name. It omits any mailbox that may have lost mail, and returns nil
+// if the comparisons can't be trusted at all.
 func (p *Pair) listCompared(r Result) (compared []api.ComparedMailbox) {
-	// If Dovecot trusts its indexes, even a comparison misses a delivery to a locked Maildir.
+	// If Dovecot is configured to trust its indexes, even a comparison can miss
+	// a delivery to a locked Maildir.
 	if r.Err != nil || r.Damage != replication.Undamaged || p.TrustsIndexes {
 		return nil
 	}
@@ -96,9 +114,10 @@ func (p *Pair) listCompared(r Result) (compared []api.ComparedMailbox) {
 		}
 	}
 
-	// Each delivery causes a comparison, so the latest ones spare the most mail.
+	// If there are too many, keep the most recent. Every delivery triggers a
+	// comparison, so those avoid the most resubmissions.
 	slices.SortFunc(compared, func(a, b api.ComparedMailbox) int { return cmp.Compare(b.After, a.After) })
-	compared = compared[:min(len(compared), api.ComparedMax)]
+	compared = compared[:min(len(compared), api.MaxCompared)]
 	slices.SortFunc(compared, func(a, b api.ComparedMailbox) int { return cmp.Compare(a.Mailbox, b.Mailbox) })
 	return compared
 }

@@ -16,11 +16,12 @@ import (
 	"mailraft/mailhost/replication"
 )
 
-// switchingSite runs the service against the model. Its boundary asks for the last round as soon as the catch-up is answered.
+// switchingSite runs the service against the model. Its fake cluster requests
+// the final round as soon as the catch-up is reported.
 type switchingSite struct {
 	*history
 	roles    atomic.Pointer[Roles]
-	syncTime time.Duration // of each "doveadm sync"
+	syncTime time.Duration // duration of each "doveadm sync"
 	closedAt time.Time
 	last     chan Result
 }
@@ -37,7 +38,7 @@ func (s *switchingSite) Report(_ context.Context, r Result) error {
 	return nil
 }
 
-// The times of the log are decades behind the clock of the service.
+// These cluster log times are decades behind the service's clock.
 const catchUpLogTime, closedLogTime mail.Time = 1000, 2000
 
 func (s *switchingSite) close() {
@@ -77,7 +78,7 @@ func TestBacklogDoesNotKeepTheServerClosed(t *testing.T) {
 			go func() {
 				for t.Context().Err() == nil {
 					roles, _ := s.service.readRoles(t.Context())
-					s.service.keepRoles(t.Context(), roles, time.Minute/2)
+					s.service.runUntilRolesChange(t.Context(), roles, time.Minute/2)
 				}
 			}()
 
@@ -96,13 +97,13 @@ func TestBacklogDoesNotKeepTheServerClosed(t *testing.T) {
 	}
 }
 
-func TestFingerprintsAreNoComparison(t *testing.T) {
+func TestFingerprintsDoNotCountAsAComparison(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(2)
 		for _, logTime := range []mail.Time{catchUpLogTime, closedLogTime} {
 			all[1].seen[local] += 1 << 32
 			current := round{passive: peer, began: time.Now(), logTime: logTime}
-			playRound(t, p, all, current, findEqual)
+			playRound(t, p, all, current, reportInSync)
 			time.Sleep(testRound)
 		}
 
@@ -117,7 +118,7 @@ func TestFingerprintsAreNoComparison(t *testing.T) {
 	})
 }
 
-// lockedSite delays or fails the command with which a job opens the folders.
+// lockedSite delays or fails the command that a job uses to open the folders.
 type lockedSite struct {
 	*history
 	wait time.Duration

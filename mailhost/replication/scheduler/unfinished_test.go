@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// The user moves a message to a folder that the push has passed. The failover comes before the next push.
+// The user moves a message to a folder that the push has already processed, and
+// a failover happens before the next push.
 func TestMessageMovedDuringAPushSurvivesTheLossOfItsServer(t *testing.T) {
 	for name, c := range map[string]struct {
 		source, target string
@@ -31,7 +32,7 @@ func TestMessageMovedDuringAPushSurvivesTheLossOfItsServer(t *testing.T) {
 				h.world.beforeFolder = func(folder string) {
 					if found := h.listFolders(local, c.source); folder == c.source && len(found) > 0 {
 						h.servers[local].act(action{kind: moves, folder: c.source, target: c.target, uid: found[0].UID})
-						h.tell("the user moves #%d", moved)
+						h.logf("the user moves #%d", moved)
 						if c.isKilled {
 							h.beforeStep = h.killService
 						}
@@ -47,14 +48,14 @@ func TestMessageMovedDuringAPushSurvivesTheLossOfItsServer(t *testing.T) {
 				h.loseVolume(local)
 				h.settle()
 				if countVisible(h.list(peer), moved) != 1 {
-					t.Errorf("the user has %v\n%s", h.list(peer), strings.Join(h.story, "\n"))
+					t.Errorf("the user has %v\n%s", h.list(peer), strings.Join(h.eventLog, "\n"))
 				}
 			})
 		})
 	}
 }
 
-func TestCopiedDeletionOutlastsTheLossOfItsServer(t *testing.T) {
+func TestReplicatedDeletionSurvivesTheLossOfItsServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newModelHistory(1, time.Now)
 		h.runRound()

@@ -9,10 +9,14 @@ import (
 	"mailraft/mailhost/replication"
 )
 
-// Dovecot denies a disabled account, so no job can copy it to a new server. A site that renews both servers in turn would lose such
-// mailboxes without any fault. So each report names the mailboxes that only one server has, and giving up that server needs consent.
+// Dovecot rejects commands for a disabled account, so we can't sync its mailbox
+// to a new server. A site that replaced both servers, one after the other,
+// would silently lose such mailboxes. To prevent that, each report lists the
+// mailboxes that exist on only one server, and an administrator has to confirm
+// before that server is removed.
 
-// listUnreplicated returns for each server the mailboxes that the other one lacks as a whole. The caller holds p.mu.
+// listUnreplicated returns, for each side, the mailboxes that exist only there.
+// p.mu must be held.
 func (p *Pair) listUnreplicated() (users [2][]string) {
 	for _, user := range slices.Sorted(maps.Keys(p.accounts)) {
 		for _, s := range replication.BothSides {
@@ -34,15 +38,19 @@ func (a *account) isOnlyOn(s side) bool {
 	case hasFiles && a.seen[s.Other()] == 0:
 		return true
 	case a.isDisabled() && (a.wasLocated() || a.isUnlisted):
-		// The files are on both servers, perhaps by rsync, or on neither. Or the name was dropped before it has ever worked.
+		// The files are either on both servers, perhaps copied with rsync, or
+		// on neither. Or the name was unlisted before it ever worked.
 		return false
 	}
-	return a.last.Copies[s].IsOnly
+	return a.last.Copies[s].IsOnlyCopy
 }
 
-// adoptRoster adds the mailboxes that only the peer remembers, because this host is new. It must precede the first look.
+// adoptRoster adds the mailboxes from the peer's roster, its saved list of
+// surveyed mailboxes. A newly installed driver has no other way to learn about
+// disabled accounts. It must be called before the first survey, which
+// overwrites the roster.
 func (p *Pair) adoptRoster(ctx context.Context) error {
-	found, err := p.servers.survey(ctx, peer, doveadm.SurveyRequest{WantsRoster: true})
+	survey, err := p.servers.survey(ctx, peer, doveadm.SurveyRequest{WantsRoster: true})
 	if err != nil {
 		return err
 	}
@@ -50,7 +58,7 @@ func (p *Pair) adoptRoster(ctx context.Context) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.loadAccounts()
-	for _, l := range found.Roster {
+	for _, l := range survey.Roster {
 		if p.accounts[l.User] == nil {
 			p.accounts[l.User] = p.openAccount(l.User)
 		}

@@ -10,17 +10,20 @@ import (
 	"mailraft/mailhost/statedir"
 )
 
-// This file keeps the list of the mailboxes, which outlasts the lists of Dovecot.
+// This file maintains the set of known mailboxes, including those that Dovecot
+// no longer lists.
 
-// usersFile has the names of all mailboxes, so that a restart does not forget a user whom Dovecot has stopped listing.
+// usersFile stores the names of all known mailboxes, so that unlisted users
+// aren't forgotten on restart.
 const usersFile = "users"
 
-// listUsers returns the mailboxes of all users, in the order of their names. A list can be incomplete without an error, and may
-// lack disabled accounts. So a user who was listed once stays, until the files are gone.
+// listUsers updates the set of known mailboxes and returns them, sorted by
+// name. It queries the active server, since that's where mail is delivered.
 //
-// The list comes from the active server, because its users are those who get mail.
+// Dovecot's list can be silently incomplete and may omit disabled accounts, so
+// once a user has been listed, we keep the account until its files are gone.
 func (p *Pair) listUsers(ctx context.Context, active side) (all []*account, err error) {
-	listed, err := p.reach(active).ListUsers(ctx)
+	listed, err := p.server(active).ListUsers(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -37,24 +40,25 @@ func (p *Pair) listUsers(ctx context.Context, active side) (all []*account, err 
 	}
 
 	for user, a := range p.accounts {
-		// A name that returns may have a new owner with another home, while the old files look unchanged. Setting doubtedAt makes a
-		// job ask Dovecot again where the mailbox is.
+		// A name that reappears may belong to a new user with a different home
+		// directory, while the old files look unchanged. Force a job to look up
+		// its location again.
 		hasReturned := a.isUnlisted && isListed[user]
 		if hasReturned && a.isDisabled() {
 			a.doubtedAt = time.Now()
 		}
 		a.isUnlisted = !isListed[user]
 
-		// A server that is not seeded lacks the files of many users, so missing files prove nothing there.
+		// Missing files prove nothing until both servers are seeded.
 		areBothSeeded := p.seeded[local] && p.seeded[peer]
-		canSeeFiles := p.looksAtFiles && areBothSeeded
+		canSeeFiles := p.usesFingerprints && areBothSeeded
 		if canSeeFiles && a.isGone() {
 			delete(p.accounts, user)
-			_ = p.site.Forget(user) // a later user of this name is another one
+			_ = p.site.Forget(user) // a future user with this name must start from scratch
 		}
 	}
 
-	// Keep the names for the next start.
+	// Save the names for the next startup.
 	users := slices.Sorted(maps.Keys(p.accounts))
 	if !slices.Equal(users, p.storedUsers) {
 		if err := statedir.Store(p.files, usersFile, users); err != nil {
@@ -69,7 +73,8 @@ func (p *Pair) listUsers(ctx context.Context, active side) (all []*account, err 
 	return all, nil
 }
 
-// loadAccounts begins after a start with the users that the last process knew. The caller holds p.mu.
+// loadAccounts initializes p.accounts from usersFile, if it hasn't been
+// already. p.mu must be held.
 func (p *Pair) loadAccounts() {
 	if p.accounts != nil {
 		return
@@ -83,12 +88,13 @@ func (p *Pair) loadAccounts() {
 
 func (p *Pair) openAccount(user string) *account {
 	a := &account{user: user, knownSince: time.Now()}
-	a.checkedAt = time.Now().Add(-rand.N(checkInterval)) // spreads the checks
+	a.checkedAt = time.Now().Add(-rand.N(checkInterval)) // stagger the hourly checks
 	a.replicator, a.last = p.site.Open(user)
 	return a
 }
 
-// isGone reports whether a user is neither listed nor known, and has no mailbox any more on either server.
+// isGone reports whether the account can be forgotten: Dovecot neither lists
+// nor accepts the user, and the mailbox no longer exists on either server.
 func (a *account) isGone() bool {
 	if a.isRunning {
 		return false
@@ -101,9 +107,12 @@ func (a *account) isGone() bool {
 	}
 
 	hasNoFiles := a.wasLocated() && a.seen == fingerprints{} && a.isUnmounted == [2]bool{}
-	wasInspected := a.startedWith == a.seen // a job has looked for remaining files since they vanished
+	wasInspected := a.startedWith == a.seen // a job has checked for leftover files since they vanished
 	return hasNoFiles && wasInspected
 }
 
-// wasLocated reports whether fingerprints would show the files of the mailbox. The peer is located last, and its roster outlives this host.
+// wasLocated reports whether we know where the mailbox's files should be, so
+// that a zero fingerprint really means they're missing. It checks the peer's
+// location because jobs look that up last, and because the peer's roster
+// preserves it if this host is replaced.
 func (a *account) wasLocated() bool { return a.last.Locations[peer].Index != "" }

@@ -9,29 +9,35 @@ import (
 	"mailraft/mailhost/doveadm/mailbox"
 )
 
-// The user database can lead a listed name to another mailbox at any time. Suppose that the alias info moves from Ann's mailbox to
-// Bob's, which is an exception: its copying fails (exceptions.go). The fingerprints of info still watch Ann's files, and show no
-// change. We would report info as complete, and a failover would not send its new mail again, although that was never copied.
+// The user database can point a listed name at a different mailbox at any time.
+// Suppose the alias "info" moves from Ann's mailbox to Bob's, which is failing
+// to sync and is therefore an exception (see exceptions.go). The fingerprints
+// for "info" still track Ann's files and show no change. We would report it as
+// in sync, and a failover wouldn't resubmit its new mail, even though that mail
+// was never replicated.
 //
-// So while there is an exception, the rounds ask the active server in turn where each name leads, and a report claims no later
-// time for a name than that of the last answer.
+// To prevent this, while there are any exceptions, each round looks up the
+// location of some of the names on the active server. A name's data-through
+// time is limited to when its location was last verified.
 
 const (
-	// verifyMax and verifyTime limit the names that one round asks for. 10,000 names need 100 rounds.
-	verifyMax  = 100
+	// maxVerify and verifyTime limit the lookups in one round. It takes at
+	// least 100 rounds to verify 10,000 names.
+	maxVerify  = 100
 	verifyTime = time.Second
-	// verifyTimeout ends the wait for an answer.
+	// verifyTimeout limits the wait for a single lookup.
 	verifyTimeout = 5 * time.Second
 )
 
-// mayHaveMoved reports whether the name may lead to another mailbox than the recorded one. Only a job can settle that.
+// mayHaveMoved reports whether the name might now resolve to a different
+// mailbox than the one we recorded. Only a job can settle that.
 func (a *account) mayHaveMoved() bool { return a.verifiedAt.Before(a.doubtedAt) }
 
-// verifyLocations asks for the names that have waited longest.
+// verifyLocations looks up the least recently verified names on the active server.
 func (p *Pair) verifyLocations(ctx context.Context, all []*account, current round) {
 	p.mu.Lock()
 	needsJob := func(a *account) bool {
-		isUnmounted := a.isUnmounted[current.active] // the question would create directories
+		isUnmounted := a.isUnmounted[current.active] // a lookup would create directories under the mount point
 		return a.mayHaveMoved() || a.last.Locations[current.active].Mail == "" || isUnmounted
 	}
 	due := slices.DeleteFunc(slices.Clone(all), needsJob)
@@ -39,18 +45,18 @@ func (p *Pair) verifyLocations(ctx context.Context, all []*account, current roun
 	p.mu.Unlock()
 
 	end := time.Now().Add(verifyTime)
-	for _, a := range due[:min(len(due), verifyMax)] {
+	for _, a := range due[:min(len(due), maxVerify)] {
 		if time.Now().After(end) {
 			return
 		}
 
-		path, err := p.findPathInTime(ctx, current.active, a.user)
+		path, err := p.lookupInboxPath(ctx, current.active, a.user)
 		if ctx.Err() != nil {
 			return
 		}
 
 		p.mu.Lock()
-		isDenied := doveadm.HasExitCode(err, doveadm.ExitUnknownUser) // such a name gets no mail
+		isDenied := doveadm.HasExitCode(err, doveadm.ExitUnknownUser) // the name can't receive mail anyway
 		if isDenied || path == a.last.Locations[current.active].Mail {
 			a.verifiedAt = current.began
 		} else {
@@ -60,36 +66,38 @@ func (p *Pair) verifyLocations(ctx context.Context, all []*account, current roun
 	}
 }
 
-// findPathInTime returns the directory of a user's INBOX, or errSlow after verifyTimeout. It does not cancel a late question,
-// because that would close the link, and so end the jobs of all other mailboxes.
-func (p *Pair) findPathInTime(ctx context.Context, s side, user string) (string, error) {
+// lookupInboxPath returns the directory of user's INBOX, or errSlow after
+// verifyTimeout. A lookup that times out is left running, because canceling it
+// would close the link to the peer and abort every other job.
+func (p *Pair) lookupInboxPath(ctx context.Context, s side, user string) (string, error) {
 	var path string
-	answered := make(chan error, 1)
+	done := make(chan error, 1)
 	go func() {
 		var err error
-		path, err = mailbox.Client{Server: p.reach(s), User: user}.FindPath(ctx, mailbox.MailPath, "INBOX")
-		answered <- err
+		path, err = mailbox.Client{Server: p.server(s), User: user}.LookupPath(ctx, mailbox.MailPath, "INBOX")
+		done <- err
 	}()
 
 	select {
-	case err := <-answered:
+	case err := <-done:
 		return path, err
 	case <-time.After(verifyTimeout):
 		return "", errSlow
 	}
 }
 
-// limitToVerified lowers the time of a name to that up to which its location is known. earliest is the time of all mailboxes,
-// which holds wherever a name leads.
+// limitToVerified caps a's data-through time at the time its location was last
+// verified. The cap is never before earliest, the minimum over all mailboxes,
+// which is valid no matter where the name points.
 func (p *Pair) limitToVerified(a *account, through, earliest time.Time) time.Time {
-	if !p.looksAtFiles { // each time comes from a job, which works on the mailbox to which the name leads
+	if !p.usesFingerprints { // every time comes from a job, which resolves the name itself
 		return through
 	}
-	return findEarlier(through, findLater(a.verifiedAt, earliest))
+	return earlierOf(through, laterOf(a.verifiedAt, earliest))
 }
 
-func findEarlier(a, b time.Time) time.Time {
+func earlierOf(a, b time.Time) time.Time {
 	return slices.MinFunc([]time.Time{a, b}, time.Time.Compare)
 }
 
-func findLater(a, b time.Time) time.Time { return slices.MaxFunc([]time.Time{a, b}, time.Time.Compare) }
+func laterOf(a, b time.Time) time.Time { return slices.MaxFunc([]time.Time{a, b}, time.Time.Compare) }

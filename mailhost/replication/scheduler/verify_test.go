@@ -11,7 +11,8 @@ import (
 	"mailraft/mailhost/doveadm"
 )
 
-// aliasSite has users whose names lead to paths. The mailbox at the path "broken" cannot be copied.
+// aliasSite resolves usernames to mailbox paths. The mailbox at the path
+// "broken" always fails to sync.
 type aliasSite struct {
 	*Pair
 	all   []*account
@@ -21,8 +22,8 @@ type aliasSite struct {
 func newAliasSite(t *testing.T, count int) *aliasSite {
 	s := &aliasSite{paths: map[string]string{}}
 	s.Pair, s.all = newPairWithUsers(count)
-	s.looksAtFiles = true
-	s.servers = scriptedServers{answer: func(_ side, c doveadm.Command) (string, error) { return s.paths[c.User], nil }}
+	s.usesFingerprints = true
+	s.servers = scriptedServers{respond: func(_ side, c doveadm.Command) (string, error) { return s.paths[c.User], nil }}
 	for user, a := range s.accounts {
 		s.paths[user], a.checkedAt = user, time.Time{}
 	}
@@ -37,14 +38,14 @@ func (s *aliasSite) play(t *testing.T, rounds int) (r Result) {
 	work := func(j *fakeJob, ctx context.Context) error {
 		if j.request.MustLocate {
 			if old := j.Summary.Locations[local].Mail; old != "" && old != s.paths[j.user] {
-				j.Summary.MovedAt, j.Summary.Through = time.Now(), findEarlier(j.Summary.Through, j.request.VerifiedAt)
+				j.Summary.MovedAt, j.Summary.Through = time.Now(), earlierOf(j.Summary.Through, j.request.VerifiedAt)
 			}
 			j.Summary.Locations[local].Mail, j.IsLocated, j.IsVerified = s.paths[j.user], true, true
 		}
 		if s.paths[j.user] == "broken" {
 			return errors.New("broken")
 		}
-		return findEqual(j, ctx)
+		return reportInSync(j, ctx)
 	}
 
 	for range rounds {
@@ -58,9 +59,9 @@ func (s *aliasSite) play(t *testing.T, rounds int) (r Result) {
 	return r
 }
 
-func TestAliasThatMovesToAnExceptionIsNotSpared(t *testing.T) {
+func TestAliasThatMovesToAnExceptionIsNotSkipped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newAliasSite(t, 3*verifyMax)
+		s := newAliasSite(t, 3*maxVerify)
 		s.play(t, 5)
 
 		movedAt := time.Now()
@@ -78,7 +79,7 @@ func TestAliasThatMovesToAnExceptionIsNotSpared(t *testing.T) {
 	})
 }
 
-func TestAliasThatLeavesAnExceptionIsNotSpared(t *testing.T) {
+func TestAliasThatLeavesAnExceptionIsNotSkipped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newAliasSite(t, 3)
 		s.paths["user01"] = "broken"
@@ -93,14 +94,15 @@ func TestAliasThatLeavesAnExceptionIsNotSpared(t *testing.T) {
 
 func TestRoundsVerifyManyNamesInTurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newAliasSite(t, 3*verifyMax).play(t, 20)
+		r := newAliasSite(t, 3*maxVerify).play(t, 20)
 		if behind := time.Since(r.Through); behind != 2*testRound {
 			t.Errorf("the healthy names are %v behind", behind)
 		}
 	})
 }
 
-// slowServer answers after a minute, and reports whether its command was cancelled by then.
+// slowServer responds after a minute and reports whether the command had been
+// canceled by then.
 type slowServer struct {
 	servers
 	cancelled chan error
@@ -112,7 +114,7 @@ func (s slowServer) Execute(ctx context.Context, _ side, _ doveadm.Command) ([]b
 	return nil, nil
 }
 
-func TestSlowAnswerDoesNotCloseTheLink(t *testing.T) {
+func TestSlowResponseDoesNotCloseTheLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, all := newPairWithUsers(1)
 		slow := slowServer{cancelled: make(chan error, 1)}

@@ -1,0 +1,91 @@
+package status
+
+import (
+	"fmt"
+	"slices"
+
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+
+	"github.com/dustin/go-humanize/english"
+)
+
+// This file detects DSNs, such as bounces, that are stuck in the queue. If the
+// notice-next-hop parameter is set, all DSNs are relayed through that server.
+// Nobody is expecting them, so a failure would otherwise go unnoticed.
+//
+// The general check for unusable destinations doesn't catch this. A Postfix
+// that denies relaying still accepts DSNs for its own users, and each of those
+// deliveries makes the destination look healthy again.
+//
+// Instead, we look for old DSNs in the replicated queue. That way every member
+// reports the same problem, and it clears once the DSNs have been sent.
+
+// stuckDSNs summarizes the DSNs that notice-next-hop has failed to accept and
+// that have been queued for at least maxUnusable.
+type stuckDSNs struct {
+	count  int
+	oldest mail.Time
+	reply  mail.Reply // most recent reply for the oldest DSN
+}
+
+// addToDSNs counts m if it is a stuck DSN.
+func (q *queueScan) addToDSNs(m *tables.Message) {
+	// Both DSNs and resubmitted messages have an origin, but only resubmitted
+	// messages belong to a request.
+	isDSN := !m.Origin.IsZero() && m.Request == 0
+	isLate := m.Suspension == nil && q.now.Sub(m.Accepted) >= maxUnusable
+	if !isDSN || !isLate {
+		return
+	}
+
+	// Ignore recipient-specific replies, such as "mailbox full". They don't
+	// indicate a problem with the next hop.
+	i := slices.IndexFunc(m.Recipients, func(r tables.Recipient) bool {
+		isQueuedForHop := r.State == tables.Pending && r.Destination() == mail.QueueRelay.Key(q.dsnHop)
+		isDeferred := r.Reply != nil && !isRecipientSpecific(r.Reply)
+		return isQueuedForHop && isDeferred
+	})
+	if i < 0 {
+		return
+	}
+
+	n := &q.dsns
+	n.count++
+	if n.oldest == 0 || m.Accepted < n.oldest {
+		n.oldest, n.reply = m.Accepted, *m.Recipients[i].Reply
+	}
+}
+
+// recipientCodes lists the temporary enhanced status codes (RFC 3463) that
+// concern a single address, its domain or its mailbox.
+var recipientCodes = []string{"4.1.0", "4.1.1", "4.1.2", "4.1.3", "4.1.4", "4.1.6", "4.1.10", "4.2.1", "4.2.2", "4.2.3"}
+
+func isRecipientSpecific(r *mail.Reply) bool { return slices.Contains(recipientCodes, r.Enhanced) }
+
+// isStuckDSNHop reports whether queue is the notice-next-hop queue and has
+// stuck DSNs, in which case evaluateDSNs already covers it.
+func (e *evaluator) isStuckDSNHop(queue mail.QueueKey) bool {
+	return e.bounces.count > 0 && queue == mail.QueueRelay.Key(e.NoticeNextHop)
+}
+
+// evaluateDSNs adds a problem if notice-next-hop is deferring DSNs or is unreachable.
+func (e *evaluator) evaluateDSNs() {
+	n, hop := e.bounces, e.NoticeNextHop
+	if n.count == 0 {
+		return
+	}
+
+	key := "notice-next-hop " + hop + " is not accepting bounces"
+	e.add(problem{
+		key: key,
+		text: fmt.Sprintf("%s: %s for up to %s: %s",
+			key, english.Plural(n.count, "DSN has been queued", "DSNs have been queued"), e.formatAge(n.oldest), n.reply.String()),
+		headline: "Bounces cannot be sent because notice-next-hop " + hop + " is not accepting them: " + n.reply.String(),
+		fixes: []fix{
+			advise("Allow the members to relay to any address through that server, then retry delivery", "mailraft queue retry", hop),
+			advise("Or use another server", "mailraft config set notice-next-hop=smtp://HOST:PORT").
+				withEffect("Queued DSNs will be sent there."),
+		},
+	})
+}

@@ -1,0 +1,351 @@
+package status
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/fsm/params"
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+)
+
+// This file turns the collected facts into what an administrator needs during
+// an outage: a headline, suggested commands, and the answers to three
+// questions. Is mail being accepted? Is it being delivered? Would it survive
+// the loss of a disk?
+//
+// Evaluation starts with the answers for a healthy cluster. The evaluator's
+// methods in the other files then add problems, each of which can make some
+// answers worse. Finally, writeResults ranks the problems, takes the headline
+// from the worst one, and keeps the worst answer to each question.
+
+// A problem is something wrong with the cluster, along with its impact and
+// suggested fixes.
+type problem struct {
+	critical bool   // some mail isn't being accepted or delivered, or may be lost
+	text     string // one line for Status.Reasons
+	key      string // stable identifier for alerts; only needed if text changes over time
+	headline string // the problem and its effect on mail, in full sentences; defaults to text
+
+	fixes      []fix // most likely fix first
+	lastResort []fix // fixes that may lose mail
+
+	// The problem's effect on the status's answers. Answers that it doesn't
+	// affect are left empty.
+	acceptance api.StatusAnswer // Is mail being accepted?
+	delivery   api.StatusAnswer // Is mail being delivered?
+	protection api.StatusAnswer // Would mail survive the loss of a disk?
+	mailAccess api.StatusAnswer // Can users read their mail? Used only for ranking; site.go computes the answer.
+
+	// The databases that this problem prevents from receiving mail, and when
+	// that started. setStoppedDeliveryAnswers uses these to fill in delivery.
+	stoppedDatabases []string
+	stoppedSince     mail.Time
+}
+
+// health returns the cluster's health if p were its only problem.
+func (p *problem) health() int {
+	if p.critical {
+		return api.Critical
+	}
+	return api.Degraded
+}
+
+// A fix is a suggested command for diagnosing or resolving a problem.
+type fix api.Action
+
+// advise returns a fix that can be run on any host. args are shell-quoted and
+// appended to command.
+func advise(label, command string, args ...string) fix {
+	return fix{Label: label, Command: mail.ShellCommand(command, args...)}
+}
+
+// anyHost is the Host of a fix that can be run anywhere.
+const anyHost = ""
+
+// on returns a copy of f that must be run on the given host.
+func (f fix) on(host string) fix {
+	f.Host = host
+	return f
+}
+
+// withEffect returns a copy of f with a sentence describing what running it will do.
+func (f fix) withEffect(effect string) fix {
+	f.Effect = effect
+	return f
+}
+
+// facts holds the evaluation's inputs from the replicated state and member
+// reports that aren't part of the status document.
+type facts struct {
+	params.Params
+
+	// Members.
+	reports       map[mail.MemberID]api.MemberReport // omits members that didn't respond
+	isBackfilling map[mail.MemberID]bool             // true for new members that are still fetching older mail
+
+	// awaitedMembers names the members that were left out when the cluster was
+	// recovered after losing its majority. Their disks may have the only copy
+	// of some mail, so the cluster is waiting for them to rejoin.
+	awaitedMembers []string
+
+	// Mail.
+	day               dayCount            // totals for the last 24 hours
+	suspensions       []tables.Suspension // queues suspended by an administrator
+	waitingByDatabase map[string]int      // number of undelivered messages
+	shortfalls        []shortfall         // mail that couldn't be restored after an activation
+	bounces           stuckDSNs           // bounces that can't be sent
+	stuck, full       stuckMailboxes      // mailboxes with mail deferred for hours, by an error or by their quota
+	largestClients    []tables.Stored     // SMTP clients by size of stored mail; nil unless disk space is low
+
+	// Other hosts.
+	peers       []tables.Peer          // API clients
+	siteRecords map[string]siteRecords // mailbox server reports by database; omits databases with none
+}
+
+// An evaluator collects the problems for one status. In the embedded Status,
+// Member is the local member (the one building the status), and Members lists
+// all of them.
+type evaluator struct {
+	facts
+	*api.Status                // supplies the remaining inputs and receives the results
+	self        api.MemberInfo // the local member; empty if it isn't in the replicated state yet
+	shards      []api.Shard    // groups of members that store the same mail
+	sites       []*site        // databases whose mailbox servers send reports
+	now         mail.Time
+	problems    []problem
+}
+
+// evaluate finds the cluster's problems and fills in st's health, reasons,
+// headline, answers and suggested actions.
+func evaluate(st *api.Status, f facts) {
+	e := evaluator{facts: f, Status: st, self: st.Self(), shards: st.Shards(), now: st.Now()}
+	e.sites = e.buildSites()
+	base := e.defaultAnswers()
+
+	// Start with whether the cluster is working at all.
+	switch {
+	case st.Boundary.Opened:
+		// The usual case: enough members have joined for SMTP to open.
+		e.evaluateQuorum()
+		e.evaluateAcceptance()
+		e.limitToOwnView()
+	case f.reports[st.Member.ID].RolledBack:
+		// The cluster only looks new because this member has set aside its
+		// corrupt state and is waiting for a fresh copy.
+		text := st.Member.Name +
+			" cannot accept or deliver mail until it has recovered the cluster state. Check the status on another member."
+		notHere := api.StatusAnswer{Value: api.ValueNo, Short: "Not on " + st.Member.Name, Text: text}
+		base = api.Answers{Accepted: notHere, Delivered: notHere, Protected: notHere}
+		e.add(problem{critical: true, text: text, acceptance: notHere, delivery: notHere, protection: notHere})
+	default:
+		// The cluster is new and is waiting for more members.
+		base = e.evaluateSetup()
+	}
+
+	// Member reports are current even if there's no leader.
+	e.evaluateMembers()
+	e.evaluateReports()
+	e.evaluateSettings()
+	e.evaluateDivergence()
+
+	// Everything else comes from the replicated state. Without a leader, that
+	// may be stale, and no fix could change it anyway.
+	if e.hasLeader() {
+		e.evaluateConnectivity()
+		e.evaluateClocks()
+		e.evaluateBoundary()
+		e.evaluateStranded()
+		e.evaluateShards()
+		e.evaluateSites()
+		e.evaluateMail()
+	}
+
+	e.answerForSites(&base)
+	e.evaluateFailoverReadiness(base.Failover)
+	e.writeResults(base)
+}
+
+// hasLeader reports whether the local member knows of a Raft leader. If not,
+// its replicated state may be stale.
+func (e *evaluator) hasLeader() bool { return e.Member.Leader != 0 }
+
+// add records p, unless there's already a problem with the same text.
+func (e *evaluator) add(p problem) {
+	if !slices.ContainsFunc(e.problems, func(known problem) bool { return known.text == p.text }) {
+		e.problems = append(e.problems, p)
+	}
+}
+
+// warn adds a problem that doesn't affect any answers. text must not change
+// while the problem lasts; use warnWithKey if it does.
+func (e *evaluator) warn(text string, fixes ...fix) {
+	e.add(problem{text: text, fixes: fixes})
+}
+
+// warnWithKey is like warn, for text that includes changing counts or ages.
+// Alerts identify the problem by key.
+func (e *evaluator) warnWithKey(key, text string, fixes ...fix) {
+	e.add(problem{key: key, text: text, fixes: fixes})
+}
+
+// warnForMember is like warnWithKey, for a problem that a member reported as
+// plain text. It derives the key from the text.
+func (e *evaluator) warnForMember(member, text string, fixes ...fix) {
+	e.warnWithKey(member+": "+stablePrefix(text), member+": "+text, fixes...)
+}
+
+// stablePrefix derives an alert key from free-form text, such as an operating
+// system error. It returns the words before the first number, since counts and
+// ages change over time.
+func stablePrefix(text string) string {
+	words := strings.Fields(text)
+	isNumber := func(word string) bool { return word[0] >= '0' && word[0] <= '9' }
+	if i := slices.IndexFunc(words, isNumber); i >= 0 {
+		words = words[:i]
+	}
+	return strings.Join(words, " ")
+}
+
+// maxActions limits the number of fixes shown in a status. The rest appear as
+// the first problems are resolved.
+const maxActions = 5
+
+// writeResults ranks the problems, worst first, and writes the results to the
+// status. base holds the answers that apply if there are no problems.
+func (e *evaluator) writeResults(base api.Answers) {
+	e.setStoppedDeliveryAnswers()
+	slices.SortStableFunc(e.problems, func(a, b problem) int {
+		return cmp.Or(b.health()-a.health(), b.severity()-a.severity())
+	})
+	st := e.Status
+
+	st.Reasons = []string{}
+	st.Problems = map[string]string{}
+	st.Answers = base
+	for _, p := range e.problems {
+		st.Reasons = append(st.Reasons, p.text)
+		st.Problems[cmp.Or(p.key, p.text)] = p.text
+		replaceIfWorse(&st.Answers.Accepted, p.acceptance)
+		replaceIfWorse(&st.Answers.Delivered, p.delivery)
+		replaceIfWorse(&st.Answers.Protected, p.protection)
+	}
+	st.Actions = e.chooseActions()
+	st.Warnings = e.collectWarnings()
+	st.Servers = e.listServers()
+	explainFindings(st.Servers)
+
+	if len(e.problems) == 0 {
+		st.Health = api.HealthName(api.Healthy)
+		st.Headline = api.Headline{Value: api.ValueOK, Text: e.describeFailovers() + healthyHeadline(st)}
+		return
+	}
+
+	worst := e.problems[0]
+	st.Health = api.HealthName(worst.health())
+	minSeverity := slices.Index(severities, api.ValueWarn) // even if the problem doesn't affect any answers
+	st.Headline.Value = severities[max(worst.severity(), minSeverity)]
+	headline := e.describeFailovers() + cmp.Or(worst.headline, sentence(worst.text))
+	st.Headline.Text = strings.Join(strings.Fields(headline), " ") // server replies can span several lines
+}
+
+// chooseActions returns up to maxActions fixes, ordered by problem. If there
+// are too many, it keeps the most likely ones for each problem. It includes at
+// most one fix that may lose mail, and always puts it last.
+func (e *evaluator) chooseActions() (actions []api.Action) {
+	type candidate struct {
+		fix
+		problem int // index in e.problems
+		rank    int // index in that problem's fixes
+	}
+
+	// Several problems may suggest the same command, so remove duplicates.
+	var all []candidate
+	var lastResort []fix
+	for i, p := range e.problems {
+		lastResort = append(lastResort, p.lastResort...)
+		for rank, a := range p.fixes {
+			isSame := func(b candidate) bool { return a.Command == b.Command && a.Host == b.Host }
+			if !slices.ContainsFunc(all, isSame) {
+				all = append(all, candidate{fix: a, problem: i, rank: rank})
+			}
+		}
+	}
+
+	// Include every problem's best fix before any problem's second best.
+	lastResort = lastResort[:min(len(lastResort), 1)]
+	slices.SortStableFunc(all, func(a, b candidate) int { return a.rank - b.rank })
+	all = all[:min(len(all), maxActions-len(lastResort))]
+	slices.SortStableFunc(all, func(a, b candidate) int { return a.problem - b.problem })
+
+	for _, c := range all {
+		actions = append(actions, api.Action(c.fix))
+	}
+	if len(lastResort) > 0 {
+		actions = append(actions, api.Action(lastResort[0]))
+	}
+	return actions
+}
+
+// severities lists the answer values from best to worst.
+var severities = []string{api.ValueOK, api.ValueWarn, api.ValueNone, api.ValueNo}
+
+// severityOf returns the index of a's value in severities, or -1 if a is empty.
+func severityOf(a api.StatusAnswer) int { return slices.Index(severities, a.Value) }
+
+// severity returns the severity of p's worst answer, or 0 if p doesn't affect
+// any. Problems are ranked by health first, with severity as the tiebreaker.
+func (p *problem) severity() int {
+	return max(0, severityOf(p.acceptance), severityOf(p.delivery), severityOf(p.protection), severityOf(p.mailAccess))
+}
+
+// replaceIfWorse sets *a to other if other is the worse answer.
+func replaceIfWorse(a *api.StatusAnswer, other api.StatusAnswer) {
+	if severityOf(other) > severityOf(*a) {
+		*a = other
+	}
+}
+
+// sentence capitalizes text and ends it with a period. A leading name such as
+// "m1:" keeps its case. text must not be empty.
+func sentence(text string) string {
+	if first, _, _ := strings.Cut(text, " "); !strings.HasSuffix(first, ":") {
+		text = strings.ToUpper(text[:1]) + text[1:]
+	}
+	return strings.TrimSuffix(text, ".") + "."
+}
+
+// unknownSince stands in for a start time that the replicated state doesn't
+// record. answerHistory fills it in later.
+const unknownSince = 0
+
+// answerNo returns a "No" answer with text as its explanation.
+func answerNo(since mail.Time, text string) api.StatusAnswer {
+	return api.StatusAnswer{Value: api.ValueNo, Short: "No", Since: since, Text: text}
+}
+
+// answerDegraded returns a "Yes, but" answer, for something that works but
+// needs attention.
+func answerDegraded(since mail.Time, text string) api.StatusAnswer {
+	return api.StatusAnswer{Value: api.ValueWarn, Short: "Yes, but", Since: since, Text: text}
+}
+
+// answerPartly is like answerDegraded, but adds the exception to the short
+// form, as in "Yes, but not on m1".
+func answerPartly(exception string, since mail.Time, text string) api.StatusAnswer {
+	a := answerDegraded(since, text)
+	a.Short += " " + exception
+	return a
+}
+
+// answerUnknown returns an "Unknown" answer with text as its explanation.
+func answerUnknown(text string) api.StatusAnswer {
+	return api.StatusAnswer{Value: api.ValueNone, Short: "Unknown", Text: text}
+}
+
+func (e *evaluator) formatAge(t mail.Time) string { return formatSpan(e.now.Sub(t)) }
+
+func formatSpan(d time.Duration) string { return mail.FormatDuration(max(d, 0).Round(time.Second)) }

@@ -1,0 +1,294 @@
+package callout
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
+)
+
+// This file queries a mailbox server about a single recipient and caches the
+// result.
+//
+// A rejection makes us reject or bounce mail, but a server whose user database
+// is down rejects everyone. We therefore only trust a rejection if the server
+// accepts another recipient, the "control", at the same time. See runQuery.
+//
+// There are two levels of caching. Each member caches its own queries, and the
+// replicated state records the recipients that a server has accepted (see
+// Recipient.Known).
+
+// query is a pending or completed check of one recipient. Concurrent requests
+// for the same recipient share a query.
+type query struct {
+	Recipient
+	done chan struct{} // closed once the fields below are set
+
+	result result     // inconclusive if reply is a rejection that couldn't be confirmed
+	reply  mail.Reply // zero if the server didn't reply to RCPT
+	at     time.Time
+	// isConfirmed is set if the server permanently rejected the recipient
+	// twice, for any reason, and accepted a control recipient in between.
+	isConfirmed bool
+	wasSlow     bool // took longer than clientTimeout
+}
+
+// result is what a reply says about whether a recipient exists.
+type result int
+
+const (
+	inconclusive result = iota // server or user database down, or the reply is about something else
+	exists
+	missing
+)
+
+// maxCacheSize limits the number of cached queries, and of verifications
+// waiting to be shared.
+const maxCacheSize = 10_000
+
+// unrelatedStatuses lists the prefixes of enhanced status codes (RFC 3463),
+// without the class, that don't indicate whether a recipient exists. In order,
+// they cover the sender (two codes), a full mailbox, message size, the mail
+// system, the protocol, the content, and security or policy.
+var unrelatedStatuses = []string{"1.7", "1.8", "2.2", "2.3", "3.", "5.", "6.", "7."}
+
+// interpret returns what r says about the recipient. Only replies 550 to 554
+// can mean that it's missing, and only if they aren't about something else.
+func interpret(r mail.Reply) result {
+	_, status, _ := strings.Cut(r.Enhanced, ".")
+	switch {
+	case r.Code/100 == 2:
+		return exists
+	case r.Code < 550 || r.Code > 554:
+		return inconclusive
+	case r.Code == 552 && status == "": // exceeded storage allocation (RFC 5321 §4.2.2)
+		return inconclusive
+	case slices.ContainsFunc(unrelatedStatuses, func(reason string) bool { return strings.HasPrefix(status, reason) }):
+		return inconclusive
+	}
+	return missing
+}
+
+func (q *query) isDone() bool {
+	select {
+	case <-q.done:
+		return true
+	default:
+		return false
+	}
+}
+
+// isDoubtful reports whether the server rejected a recipient that it used to accept.
+func (q *query) isDoubtful() bool {
+	return q.isDone() && interpret(q.reply) == missing && q.wasAccepted()
+}
+
+// isFresh reports whether q's result can be reused for r. The result must be
+// younger than both maxAge and its TTL, must come from r's current server, and
+// must not have been flushed by an administrator.
+func (q *query) isFresh(r *Recipient, maxAge time.Duration) bool {
+	ttl := map[result]time.Duration{exists: existsTTL, missing: missingTTL, inconclusive: inconclusiveTTL}[q.result]
+	switch {
+	case q.reply.Code == 0: // no reply
+		ttl = downBackoff
+	case q.isConfirmed && q.wasSlow: // the sender got a 450, so keep the rejection for its retry
+		ttl = existsTTL
+	}
+	// Known.Forgotten changes when an administrator flushes this recipient's results.
+	stillApplies := q.Server == r.Server && q.Known.Forgotten == r.Known.Forgotten
+	return stillApplies && time.Since(q.at) < min(ttl, maxAge)
+}
+
+// startQuery returns a query for r without waiting for its result. It reuses
+// the last query if that's still pending or is fresh enough for maxAge, and
+// starts a new one otherwise.
+//
+// It blocks until one of the server's slots is available to client. If ctx is
+// done first, it returns an inconclusive query, which isn't cached and so
+// doesn't affect other clients.
+func (v *Verifier) startQuery(ctx context.Context, client mail.Client, r Recipient, maxAge time.Duration) *query {
+	for {
+		q, slotFreed := v.tryStartQuery(client, r, maxAge)
+		if q != nil {
+			return q
+		}
+		select {
+		case <-slotFreed:
+		case <-ctx.Done():
+			return newInconclusiveQuery(r)
+		}
+	}
+}
+
+// tryStartQuery is like startQuery, but doesn't wait for a slot (see
+// acquireSlot). If none is available, it returns a nil query and a channel
+// that's closed when it's worth trying again.
+func (v *Verifier) tryStartQuery(client mail.Client, r Recipient, maxAge time.Duration) (q *query, slotFreed <-chan struct{}) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	last := v.queries[r.Address]
+	s := v.ensureServer(&r)
+	switch {
+	case last != nil && (!last.isDone() || last.isFresh(&r, maxAge)):
+		return last, nil
+	case s.inBackoff():
+		return newInconclusiveQuery(r), nil
+	case !s.acquireSlot(client):
+		return nil, s.slotFreed
+	}
+	q = &query{Recipient: r, done: make(chan struct{})}
+	v.evictIfFull()
+	v.queries[r.Address] = q
+	v.Go(func() { v.runQuery(q, s, client) })
+	return q, nil
+}
+
+// newInconclusiveQuery returns a completed, inconclusive query without
+// contacting the server.
+func newInconclusiveQuery(r Recipient) *query {
+	q := &query{Recipient: r, done: make(chan struct{})}
+	close(q.done)
+	return q
+}
+
+// LastReply returns the most recent reply that this member received for a, and
+// when it arrived. The time is zero if no completed query is cached.
+func (v *Verifier) LastReply(a mail.Address) (text string, at mail.Time) {
+	r, _ := v.lookup(a)
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	q := v.queries[r.Address]
+	switch {
+	case q == nil || !q.isDone():
+		return "", 0
+	case q.reply.Code == 0:
+		return "no reply from the server", mail.At(q.at)
+	}
+	return q.reply.String(), mail.At(q.at)
+}
+
+func domainOf(address string) string {
+	return directory.DomainKey(address[strings.LastIndexByte(address, '@')+1:])
+}
+
+// evictIfFull evicts an arbitrary completed query if the cache is full.
+// Doubtful queries are kept, because recheckRejected needs them. v.mu must be
+// held.
+func (v *Verifier) evictIfFull() {
+	if len(v.queries) < maxCacheSize {
+		return
+	}
+	for key, q := range v.queries {
+		if q.isDone() && !q.isDoubtful() {
+			delete(v.queries, key)
+			return
+		}
+	}
+}
+
+// runQuery performs q, records the result and releases client's slot. A
+// rejection is only trusted if the server then accepts a control recipient and
+// rejects this one a second time. Otherwise its user database may have been
+// down.
+func (v *Verifier) runQuery(q *query, s *server, client mail.Client) {
+	ctx, cancel := context.WithTimeout(v.ctx, queryTimeout)
+	defer cancel()
+
+	start := time.Now()
+	control := inconclusive // result for the control recipients
+	r, res, err := v.queryOnce(ctx, q.Server, q.Address)
+	if r.Permanent() {
+		control = v.queryControls(ctx, q, s)
+	}
+	if control == exists {
+		r, res, err = v.queryOnce(ctx, q.Server, q.Address)
+	}
+
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	q.reply, q.at = r, time.Now()
+	q.isConfirmed = control == exists && r.Permanent()
+	q.wasSlow = q.at.Sub(start) > clientTimeout
+	if res == exists || control == exists {
+		q.result = res
+	}
+	close(q.done)
+	s.releaseSlot(client)
+	s.record(q, err)
+
+	switch domain := domainOf(q.Address); {
+	case res == exists:
+		s.setAccepted(q.Address)
+	case control == missing && !s.rejectsOnlyCallouts(q): // rejects everyone: user database down
+		s.setAnomaly(domain, missing)
+	case control == exists: // rejects this recipient but accepts others
+		delete(s.anomalies, domain)
+	}
+
+	v.shareIfNew(q)
+	if err != nil && v.ctx.Err() == nil {
+		v.Logger.Debug("cannot verify recipient with the mailbox server", "server", q.Server, "error", err)
+	}
+}
+
+// queryControls checks whether a server that just rejected q's recipient still
+// accepts recipients that it accepted before. It returns exists if one is
+// accepted, and missing if all are rejected, for example because the user
+// database is down.
+//
+// If there are no known recipients, it falls back to postmaster, which every
+// domain must have (RFC 5321 §4.5.1). Many domains don't, so a rejection of
+// postmaster is inconclusive. Many servers also accept postmaster without
+// consulting their user database, so the fallback isn't used if the server
+// accepted q's recipient within the last hour.
+func (v *Verifier) queryControls(ctx context.Context, q *query, s *server) result {
+	controls := v.Controls(q.Recipient, maxControls)
+	v.mu.Lock()
+	last := s.accepted[domainOf(q.Address)]
+	v.mu.Unlock()
+
+	// Start with the most recently accepted recipient, unless it's the one
+	// being checked. Older ones may have been deleted along with it, such as a
+	// whole class of students.
+	isRecent := time.Since(last.at) < existsTTL
+	if isRecent && last.address == q.Address && len(controls) == 0 {
+		return inconclusive
+	}
+	if isRecent && last.address != q.Address {
+		if a, err := mail.ParseAddress(last.address); err == nil {
+			controls = append([]mail.Address{a}, controls...)
+		}
+	}
+
+	ifAllRejected := missing
+	if len(controls) == 0 {
+		controls = []mail.Address{{Local: "postmaster", Domain: domainOf(q.Address)}}
+		ifAllRejected = inconclusive
+	}
+
+	for _, a := range controls {
+		if _, res, _ := v.queryOnce(ctx, q.Server, a.String()); res != missing {
+			return res
+		}
+	}
+	return ifAllRejected
+}
+
+// shareIfNew queues q's result to be shared if the replicated state needs it.
+// v.mu must be held.
+//
+//   - An acceptance is shared if the state records a rejection, or has no
+//     acceptance within reshareInterval.
+//   - A rejection is only shared for a previously accepted recipient, because
+//     untrusted clients can make up any number of others.
+func (v *Verifier) shareIfNew(q *query) {
+	switch {
+	case q.result == exists && (q.Known.RejectedSince != 0 || mail.At(q.at).Sub(q.Known.Accepted) > reshareInterval):
+		v.addUnshared(Verification{Address: q.Address})
+	case q.result == missing && q.wasAccepted():
+		v.addUnshared(Verification{Address: q.Address, Rejection: q.reply.String()})
+	}
+}

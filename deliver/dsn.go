@@ -1,0 +1,252 @@
+package deliver
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/emersion/go-msgauth/dkim"
+
+	"mailraft/deliver/dsn"
+	"mailraft/internal/mail"
+)
+
+// This file generates delivery status notifications (DSNs, RFC 3464). Each DSN
+// is queued as a new message.
+//
+// A bounce is part of the same report that marks its recipients as failed, so a
+// crash can't drop a recipient silently. Success, delay and expansion DSNs have
+// their own queue, mail.DSNQueue, so that deliveries never wait for them.
+
+// errDSNGeneration means that a DSN can't be generated, and retrying won't help.
+var errDSNGeneration = errors.New("cannot generate DSN")
+
+// addBounce adds a bounce to report if any recipients failed and the sender
+// asked to be notified. The bounce's content is replicated before the report
+// refers to it, and a single log entry then commits both.
+func (d *Deliverer) addBounce(j *Job, report *mail.AttemptResult, now mail.Time) (err error) {
+	if j.NullSender || j.SuppressDSN || j.ReversePath == "" { // no sender to notify, or a resubmission
+		return nil
+	}
+	n := d.newDSN(j, now)
+	n.Recipients = failedRecipients(j, report.Outcomes, now)
+	if len(n.Recipients) == 0 {
+		return nil
+	}
+	report.Bounce, err = d.storeDSN(j, n, j.Return == mail.ReturnFull)
+	return err
+}
+
+func failedRecipients(j *Job, outcomes []mail.Outcome, now mail.Time) (failed []dsn.Recipient) {
+	byIndex := j.recipientsByIndex()
+	for _, o := range outcomes {
+		r := byIndex[o.Recipient]
+		if !o.Result.IsFailure() || !r.DSN.Notify.Wants(mail.NotifyFailure) {
+			continue
+		}
+		failed = addRecipient(failed, r, dsn.Recipient{
+			Action:      dsn.Failed,
+			Original:    r.DSN.Original,
+			Reply:       o.Reply,
+			Remote:      o.Remote,
+			LastAttempt: now,
+			Tried:       j.Destination.Addr != "",
+			Index:       o.Recipient,
+		})
+	}
+	return failed
+}
+
+// addRecipient appends the DSN entry for r to list.
+//
+// The entry only shows the address that the sender used, so that outsiders
+// can't discover the mailbox behind an alias or the members of a group. A
+// group's members are merged into one entry per action. In these cases the
+// server's name and reply text are withheld too, since they may reveal the
+// hidden address. They're also withheld for a successful delivery, where they
+// only describe how the mailbox is stored. Text supplied by an operator who
+// bounced the message is always kept, because it was written for the sender.
+func addRecipient(list []dsn.Recipient, r Recipient, entry dsn.Recipient) []dsn.Recipient {
+	entry.Final = cmp.Or(r.Original, r.Address)
+	if strings.EqualFold(entry.Final, r.Address) && entry.Action != dsn.Delivered {
+		return append(list, entry)
+	}
+	entry.Remote = ""
+	if entry.Reply.Code != 0 && !r.BouncedByOperator {
+		entry.Reply.Text = "for details, contact the postmaster and include the queue ID"
+	}
+	if slices.ContainsFunc(list, func(o dsn.Recipient) bool { return o.Action == entry.Action && o.Final == entry.Final }) {
+		return list
+	}
+	return append(list, entry)
+}
+
+// runDSNJob sends a single DSN covering all of the job's PendingDSNs. If the
+// DSN can't be stored, the job remains due. If it can't be generated at all,
+// the job is reported as done.
+func (d *Deliverer) runDSNJob(f *flight) {
+	j, now := f.job, d.Now()
+	n := d.newDSN(j, now)
+	report := mail.AttemptResult{ID: j.ID}
+	for i := range j.PendingDSNs {
+		p := &j.PendingDSNs[i]
+		n.Recipients = addRecipient(n.Recipients, p.Recipient, p.dsnRecipient())
+		report.Notified = append(report.Notified, mail.DSNEvent{Recipient: p.Index, Event: p.Event})
+	}
+
+	submission, err := d.storeDSN(j, n, false) // only bounces may include the whole message
+	if errors.Is(err, errDSNGeneration) {
+		d.Logger.Error("cannot generate DSN, sender will not be notified", "id", j.ID, "error", err)
+		err = nil
+	}
+
+	report.StatusDSN = submission
+	if !d.finishDSNJob(f, now, report, err) {
+		return
+	}
+
+	if submission != nil {
+		d.Logger.Info("DSN sent", "id", j.ID, "message_id", j.Fields.MessageID, "to", j.ReversePath, "events", len(j.PendingDSNs))
+	}
+	d.reporter.add(&pendingReport{flight: f, report: report, finished: j.indices()})
+	d.Kick()
+}
+
+// finishDSNJob releases a DSN job's slot and reports whether report should be
+// submitted. err is the error from storing the DSN, if any. An error ends the
+// flight and opens the DSN queue's circuit breaker, so that its other jobs wait
+// while DSNs can't be stored.
+func (d *Deliverer) finishDSNJob(f *flight, now mail.Time, report mail.AttemptResult, err error) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	f.returned = true
+	f.circuit.inFlight--
+	d.slotsOf(f.job.Destination).leave(f)
+	if err != nil {
+		d.Logger.Warn("cannot store DSN, will retry", "id", f.job.ID, "error", err)
+		f.circuit.recordDown(now, f.generation, f.job.ID, false, *mail.Replyf(451, "4.3.0", "%v", err))
+		d.endFlight(f)
+		return false
+	}
+	f.circuit.recordUp(false, now)
+	d.countOutcomes(f, report)
+	return true
+}
+
+func (p *PendingDSN) dsnRecipient() dsn.Recipient {
+	r := dsn.Recipient{
+		Action:      dsn.Delivered,
+		Original:    p.DSN.Original,
+		Reply:       p.Reply,
+		Remote:      p.Remote,
+		LastAttempt: p.LastAttempt,
+		Tried:       p.Reply.Code != 0,
+		Index:       p.Index,
+	}
+	switch {
+	case p.Event == mail.NotifyDelay:
+		r.Action = dsn.Delayed
+	case p.Event == groupExpanded:
+		r.Action = dsn.Expanded
+	case p.Relayed:
+		r.Action = dsn.Relayed
+	}
+	return r
+}
+
+// newDSN returns a DSN for j's message, with no recipients yet.
+func (d *Deliverer) newDSN(j *Job, now mail.Time) *dsn.Notification {
+	return &dsn.Notification{
+		Host:       d.Host,
+		ID:         j.ID,
+		EnvelopeID: j.EnvelopeID,
+		Arrival:    j.Accepted,
+		Expires:    d.expiryOf(j),
+		Now:        now,
+		Subject:    j.Fields.Subject,
+		MessageID:  j.Fields.MessageID,
+	}
+}
+
+// storeDSN renders n, signs it, stores it on enough members to be durable, and
+// returns the submission that will queue it. The DSN includes the original
+// message if whole is set, and only its headers otherwise. If the sender's
+// address is invalid, storeDSN returns nil, nil.
+func (d *Deliverer) storeDSN(j *Job, n *dsn.Notification, whole bool) (s *mail.Submission, err error) {
+	defer func() {
+		if r := recover(); r != nil {
+			err = fmt.Errorf("write DSN for %s: %w: %v", j.ID, errDSNGeneration, r)
+		}
+	}()
+
+	sender, err := mail.ParseAddress(j.ReversePath)
+	if err != nil {
+		d.Logger.Warn("cannot notify the sender: invalid sender address", "id", j.ID)
+		return nil, nil
+	}
+	n.To = sender.String()
+
+	if err := d.readOriginal(j, n, whole); err != nil {
+		d.Logger.Warn("cannot read the original message, omitting it from the DSN", "id", j.ID, "error", err)
+	}
+
+	var text bytes.Buffer
+	written, err := n.Write(&text)
+	if err != nil {
+		return nil, fmt.Errorf("write DSN for %s: %w: %w", j.ID, errDSNGeneration, err)
+	}
+
+	content, holders, err := d.upload(d.signDSN(j, &text))
+	if err != nil {
+		return nil, fmt.Errorf("store DSN for %s: %w", j.ID, err)
+	}
+
+	return &mail.Submission{
+		Content:  content,
+		Envelope: mail.Envelope{Recipients: []string{n.To}, UTF8: written.UTF8, EightBit: written.EightBit},
+		Trace:    mail.Trace{Helo: d.Host, Address: "127.0.0.1", By: d.Host, Protocol: "local"},
+		Fields:   written.Fields,
+		Primary:  d.Self,
+		Holders:  holders,
+	}, nil
+}
+
+// signDSN adds a DKIM signature to text, without which DMARC checks would
+// reject the DSN. Signing happens before replication, so another member can
+// deliver the DSN without having the key. If there's no usable key, signDSN
+// returns text unchanged.
+func (d *Deliverer) signDSN(j *Job, text *bytes.Buffer) *bytes.Buffer {
+	if d.SigningKey == nil {
+		return text
+	}
+	key, err := d.SigningKey()
+	if key == nil && err == nil {
+		return text
+	}
+	var signed bytes.Buffer
+	if err == nil {
+		err = dkim.Sign(&signed, bytes.NewReader(text.Bytes()), key)
+	}
+	if err != nil {
+		d.Logger.Warn("cannot sign DSN, sending it without a DKIM signature", "id", j.ID, "error", err)
+		return text
+	}
+	return &signed
+}
+
+func (d *Deliverer) readOriginal(j *Job, n *dsn.Notification, whole bool) error {
+	r, err := d.open(j)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	if whole {
+		n.Original, n.Whole, err = dsn.ReadMessage(r, j.Overlay.Size(j.Content.Size))
+	} else {
+		n.Original, err = dsn.ReadHeader(r)
+	}
+	return err
+}

@@ -1,0 +1,82 @@
+package remote
+
+import (
+	"context"
+	"fmt"
+
+	"mailraft/internal/mail"
+)
+
+// VerifyRecipient asks the server at addr whether it accepts recipient, so that
+// package callout can reject unknown addresses before we accept a message. It
+// sends MAIL and RCPT but no message, and returns the reply to RCPT.
+//
+// It returns an error if there's no such reply, for example because the server
+// rejects the null reverse-path (which bounces also require).
+func (t *Transport) VerifyRecipient(ctx context.Context, addr, recipient string) (r mail.Reply, err error) {
+	to, err := t.target(addr)
+	if err != nil {
+		return r, err
+	}
+	if s := t.takeIdle(to); s != nil && s.wake() {
+		if r, err := t.verifyOnSession(ctx, s, recipient); err == nil && !mayConcernSession(r) {
+			return r, nil
+		}
+		// The failure may be due to an earlier message on that connection, so
+		// retry on a new one.
+	}
+	s, err := t.openSession(ctx, to)
+	if err != nil {
+		return r, fmt.Errorf("cannot connect to %s: %w", to.addr, err)
+	}
+	return t.verifyOnSession(ctx, s, recipient)
+}
+
+// maxRejections is the number of rejected verifications after which we close a
+// session. After ten errors, Postfix delays every reply in the session, even
+// for valid recipients.
+const maxRejections = 5
+
+// verifyOnSession verifies recipient using s, then returns s to the pool or closes it.
+func (t *Transport) verifyOnSession(ctx context.Context, s *session, recipient string) (r mail.Reply, err error) {
+	stop := s.closeOnCancel(ctx)
+	defer stop()
+	r, err = s.verify(recipient)
+	if r.Code/100 != 2 {
+		s.rejections++
+	}
+	reusable := err == nil && !isClosing(r) && s.rejections < maxRejections && s.reset()
+	if !reusable || !stop() {
+		s.conn.Close()
+		return r, err
+	}
+	t.putIdle(s)
+	return r, nil
+}
+
+// verify sends MAIL with the null reverse-path followed by RCPT, and returns
+// the reply to RCPT.
+func (s *session) verify(recipient string) (r mail.Reply, err error) {
+	if rejection := s.checkCharacters(recipient); rejection != nil {
+		return *rejection, nil
+	}
+
+	s.transactions++
+	if s.transactions > 1 && !s.reset() {
+		return r, fmt.Errorf("cannot start another transaction with %s", s.name)
+	}
+	if _, err := s.conn.exchange(s.mailCommand("", !mail.IsASCII(recipient))); err != nil {
+		return r, fmt.Errorf("%s rejected MAIL FROM:<>: %w", s.name, err)
+	}
+
+	_, err = s.conn.exchange(rcptCommand(recipient))
+	if err == nil {
+		return mail.Reply{Code: 250}, nil
+	}
+
+	r, ok := serverReply(err)
+	if !ok || isOutOfSync(err) {
+		return r, fmt.Errorf("no reply to RCPT from %s: %w", s.name, err)
+	}
+	return softenRejection(softenRecipientLimit(r), s.target), nil
+}

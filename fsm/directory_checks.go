@@ -1,0 +1,224 @@
+package fsm
+
+import (
+	"fmt"
+	"strings"
+
+	"mailraft/fsm/command"
+	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
+	"mailraft/internal/mail/ops"
+)
+
+// This file guards against directory changes that would strand mail, such as
+// removing a domain that still has mailboxes. These changes require Force. The
+// admin API calls the exported functions to warn the administrator before
+// proposing a change, and the state machine checks again in case someone else
+// has modified the directory since.
+//
+// An accepted domain has its mailboxes listed in the directory. Mail for a
+// relay domain is forwarded to another server, called its next hop.
+
+// checkAddressDomains returns an error if a mailbox or group in c has an
+// address in a domain that, after the change, is unlisted or relays all of its
+// mail. Force doesn't override this check.
+func checkAddressDomains(t *tables.Tx, c command.Directory) error {
+	domains := DomainsAfter(t.Tables, c)
+	for _, m := range c.Mailboxes {
+		for _, a := range append([]string{m.Address}, m.Aliases...) {
+			if err := directory.CheckAddressDomain(domains, a); err != nil {
+				return fmt.Errorf("mailbox %s: %w", m.Address, err)
+			}
+		}
+	}
+	for _, g := range c.Groups {
+		if err := directory.CheckAddressDomain(domains, g.Address); err != nil {
+			return fmt.Errorf("group %s: %w", g.Address, err)
+		}
+	}
+	return nil
+}
+
+// DomainsAfter returns a function that looks up a domain by key as it would be
+// after applying c.
+func DomainsAfter(t tables.Tables, c command.Directory) func(key string) (directory.Domain, bool) {
+	changed := map[string]*directory.Domain{} // nil means removed
+	for _, n := range c.Remove {
+		if n.Kind == ops.Domain {
+			changed[directory.DomainKey(n.Name)] = nil
+		}
+	}
+	for i := range c.Domains {
+		changed[c.Domains[i].Key()] = &c.Domains[i]
+	}
+	return func(key string) (directory.Domain, bool) {
+		switch d, ok := changed[key]; {
+		case !ok:
+			return t.Domain(key)
+		case d != nil:
+			return *d, true
+		}
+		return directory.Domain{}, false
+	}
+}
+
+// DomainsInUse returns a warning for each domain whose mail c would cut off.
+// This happens if c removes the domain, or switches it to relaying everything,
+// while the directory still lists addresses in it. It also happens if c removes
+// a relay domain and leaves its queued mail without a next hop.
+func DomainsInUse(t tables.Tables, c command.Directory) (warnings []string) {
+	after := DomainsAfter(t, c)
+	orphans := map[string]*addressCount{} // domains losing their address list, by key
+	var names []string
+
+	consider := func(name string) {
+		key := directory.DomainKey(name)
+		old, exists := t.Domain(key)
+		next, remains := after(key)
+		isRemovedRelay := exists && old.Kind == directory.Relay && !remains
+		if isRemovedRelay && wouldStrandMail(t, old, after) {
+			warnings = append(warnings, fmt.Sprintf(
+				"domain %s: mail queued for its next hop %s would be stuck until the domain is added back",
+				name, old.NextHop))
+		}
+		losesList := old.HasAddresses() && !next.HasAddresses()
+		if orphans[key] == nil && (!remains || losesList) {
+			orphans[key] = new(addressCount)
+			names = append(names, name)
+		}
+	}
+
+	for _, n := range c.Remove {
+		if n.Kind == ops.Domain {
+			consider(n.Name)
+		}
+	}
+	for _, d := range c.Domains {
+		consider(d.Name)
+	}
+	if len(orphans) == 0 {
+		return warnings
+	}
+
+	// Count the addresses that would be orphaned.
+	countAddresses(t, orphans, c)
+	for _, name := range names {
+		if count := orphans[directory.DomainKey(name)]; count.n > 0 {
+			warnings = append(warnings, fmt.Sprintf(
+				"domain %s: the directory still lists %d of its addresses, including %s; those mailboxes and groups would stop receiving mail",
+				name, count.n, strings.Join(count.examples, ", ")))
+		}
+	}
+	return warnings
+}
+
+// addressCount counts a domain's addresses.
+type addressCount struct {
+	n        int
+	examples []string // the first maxExamples addresses
+}
+
+const maxExamples = 3
+
+// add counts an address. A nil receiver represents a domain that we aren't
+// counting, and is a no-op.
+func (count *addressCount) add(address string) {
+	if count == nil {
+		return
+	}
+	count.n++
+	if count.n <= maxExamples {
+		count.examples = append(count.examples, address)
+	}
+}
+
+// countAddresses counts the addresses that each domain in orphans would have
+// after applying c. Address keys are sorted by local part rather than by
+// domain, so this takes one scan of the whole directory.
+func countAddresses(t tables.Tables, orphans map[string]*addressCount, c command.Directory) {
+	countOf := func(address string) *addressCount { return orphans[address[strings.LastIndexByte(address, '@')+1:]] }
+	for _, m := range c.Mailboxes {
+		for _, address := range m.Keys() {
+			countOf(address).add(address)
+		}
+	}
+	for _, g := range c.Groups {
+		countOf(g.Key()).add(g.Key())
+	}
+	superseded := supersededObjects(c)
+	for address := range t.MailboxKeys() {
+		if countOf(address) == nil {
+			continue
+		}
+		m, _ := t.Mailbox(address) // address may be an alias
+		if !superseded[canonicalName(ops.Mailbox, m.Address)] {
+			countOf(address).add(address)
+		}
+	}
+	for address := range t.GroupKeys() {
+		if !superseded[command.ObjectName{Kind: ops.Group, Name: address}] {
+			countOf(address).add(address)
+		}
+	}
+}
+
+// wouldStrandMail reports whether mail is queued for relay domain d's next hop,
+// and no other domain still uses that next hop. after looks up a domain as it
+// will be after the change.
+func wouldStrandMail(t tables.Tables, d directory.Domain, after func(string) (directory.Domain, bool)) bool {
+	if d.NextHop == directory.MX+":" { // with MX routing, each recipient domain has its own queue
+		return hasQueued(t, func(queue mail.QueueKey) bool {
+			domain, ok := strings.CutPrefix(queue.NextHop(), d.NextHop)
+			return ok && (domain == d.Key() || d.Name == directory.DefaultRoute)
+		})
+	}
+	for other := range t.Domains() {
+		if x, ok := after(other.Key()); ok && x.NextHop == d.NextHop {
+			return false
+		}
+	}
+	return hasQueued(t, func(queue mail.QueueKey) bool { return queue == mail.QueueRelay.Key(d.NextHop) })
+}
+
+// hasQueued reports whether any queue that satisfies match contains messages.
+// It costs one seek per queue, regardless of queue length.
+func hasQueued(t tables.Tables, match func(queue mail.QueueKey) bool) bool {
+	for _, m := range t.Settings().Members {
+		for _, queue := range t.Destinations(m.ID) {
+			if match(queue) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// NextHopsInUse returns a warning for each of the given next hops whose
+// settings are needed by queued mail. Without them, that mail would be sent
+// without a password or encryption, or not sent at all.
+func NextHopsInUse(t tables.Tables, addresses []string) (warnings []string) {
+	for _, address := range addresses {
+		h, ok := t.NextHop(address)
+		if !ok {
+			continue
+		}
+		queues := map[mail.QueueKey]bool{}
+		for d := range t.Databases() {
+			for _, c := range d.Copies {
+				if directory.NextHopKey(c.Addr) == h.Key() {
+					queues[mail.QueueDatabase.Key(d.Name)] = true
+				}
+			}
+		}
+		usesHop := func(queue mail.QueueKey) bool {
+			return queues[queue] || queue.Kind() == mail.QueueRelay && directory.NextHopKey(queue.NextHop()) == h.Key()
+		}
+		if hasQueued(t, usesHop) {
+			warnings = append(warnings, fmt.Sprintf(
+				"next hop %s: queued mail would be sent without these settings: %s",
+				address, h.Settings()))
+		}
+	}
+	return warnings
+}

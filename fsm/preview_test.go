@@ -1,0 +1,45 @@
+package fsm
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"mailraft/fsm/command"
+
+	"github.com/hashicorp/raft"
+)
+
+// Keys deleted in a preview must remain in the real state until the entries are
+// actually applied.
+func TestPreviewRemovesNothing(t *testing.T) {
+	m := newMachine(t)
+	m.boundary()
+	for n := range byte(4) {
+		m.must(command.KindAccept, command.Accept{Submission: m.submission(1+n, m1, m1, m2)})
+		m.now = m.now.Add(time.Second)
+	}
+	m.now = m.now.Add(2 * time.Hour)
+	m.must(command.KindTick, command.Tick{})
+	var tail []*raft.Log
+	for range 3 { // each forgets one answer
+		e, err := command.Encode(command.KindExpire, command.Limit{Rows: 1})
+		if err != nil {
+			t.Fatal(err)
+		}
+		command.SetTimestamp(e, m.now)
+		tail = append(tail, &raft.Log{Type: raft.LogCommand, Data: e, Index: uint64(len(m.log)+len(tail)) + 1, Term: m.term})
+	}
+	preview, end := m.f.Preview(slices.Values(tail))
+	want := preview.Hash()
+	end()
+	m.f.Replay(slices.Values(tail))
+	if m.hash() != want {
+		t.Error("the state is another than the preview")
+	}
+	other := newMachine(t)
+	other.f.ApplyBatch(slices.Concat(m.log, tail))
+	if other.hash() != want {
+		t.Error("the state is another than that of a member that has seen no preview")
+	}
+}

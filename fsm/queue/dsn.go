@@ -1,0 +1,172 @@
+package queue
+
+import (
+	"slices"
+
+	"mailraft/fsm/command"
+	"mailraft/fsm/params"
+	"mailraft/fsm/tables"
+	"mailraft/internal/directory"
+	"mailraft/internal/mail"
+)
+
+// Besides bounces, senders get delivery status notifications (DSNs) for delays
+// and, on request, for successful deliveries and group expansions (RFC 3461).
+// Each of these DSNs is generated exactly once:
+//
+//  1. The log entry that triggers the DSN marks it as pending, in
+//     Recipient.PendingDSNs or, for a group, in Message.Expanded.
+//  2. The primary server composes the DSN and includes it in a Report command.
+//  3. Report accepts the DSN as a new message and clears the mark in the same
+//     entry.
+//
+// Messages with a null sender and resubmitted messages never generate DSNs; see
+// Message.SuppressesDSN.
+
+// addExpansionDSNs marks an "expanded" DSN as pending for each envelope
+// recipient that is a group and has NOTIFY=SUCCESS (RFC 3461 §5.2.7.3 (c)). We
+// recognize a group by its presence in pendingGroups, or because one of m's
+// recipients was reached through it.
+func addExpansionDSNs(m *tables.Message, pendingGroups []directory.GroupRef) {
+	if m.SuppressesDSN() {
+		return
+	}
+	for i, address := range m.Envelope.Recipients {
+		if !m.Envelope.DSNParamsOf(i).Notify.Wants(mail.NotifySuccess) {
+			continue
+		}
+
+		position := i + 1 // DSNPosition is 1-based
+		isThisGroup := func(g directory.GroupRef) bool { return g.Original == address }
+		isGroupMember := func(r tables.Recipient) bool { return len(r.Via) > 0 && r.DSNPosition == position }
+		if slices.ContainsFunc(pendingGroups, isThisGroup) || slices.ContainsFunc(m.Recipients, isGroupMember) {
+			m.Expanded = append(m.Expanded, i)
+		}
+	}
+}
+
+// Delays marks delay warnings as pending for any of the listed messages that
+// have been queued for at least the delay notification timeout.
+func Delays(t *tables.Tx, c command.Delays) command.Result {
+	acceptedBy := t.Now().Add(-t.Params().DelayNotificationTimeout)
+	return changeMessages(t, c.IDs, func(e *tables.Edit) bool { return addDelayWarnings(e.Message, acceptedBy) })
+}
+
+// NeedsDelayWarning reports whether applying Delays at time now would change m.
+// It doesn't modify m.
+func NeedsDelayWarning(m *tables.Message, p *params.Params, now mail.Time) bool {
+	trial := *m // dry run on a copy
+	trial.Recipients = slices.Clone(m.Recipients)
+	return addDelayWarnings(&trial, now.Add(-p.DelayNotificationTimeout))
+}
+
+// addDelayWarnings marks a delay warning as pending for each pending recipient
+// that wants one and hasn't had one, provided that m was accepted no later than
+// acceptedBy. It reports whether it marked any.
+func addDelayWarnings(m *tables.Message, acceptedBy mail.Time) (added bool) {
+	isLate := m.Active() && m.Accepted <= acceptedBy
+	if !isLate || m.SuppressesDSN() {
+		return false
+	}
+
+	for r := range m.PendingRecipients() {
+		if !r.DelayNotified && m.RequestedDSN(r).Notify.Wants(mail.NotifyDelay) {
+			r.DelayNotified = true
+			r.PendingDSNs |= mail.NotifyDelay
+			added = true
+		}
+	}
+	return added
+}
+
+// applyPendingDSN accepts the DSN in r.Notice and clears the pending marks for
+// the events listed in r.Notified. If the sender can't be notified, r.Notice is
+// nil and the marks are simply cleared.
+//
+// If any of the events is no longer pending, or the DSN is rejected,
+// applyPendingDSN changes nothing and returns the reason.
+func applyPendingDSN(t *tables.Tx, m *tables.Message, r mail.AttemptResult) *mail.Reply {
+	for _, x := range r.Notified {
+		if !isDSNPending(m, x) {
+			return mail.Replyf(451, "4.3.0", "the DSN is no longer pending")
+		}
+	}
+
+	var adm admission
+	if r.StatusDSN != nil {
+		var rejection *mail.Reply
+		if adm, rejection = admitDSN(t, *r.StatusDSN); rejection != nil {
+			return rejection
+		}
+	}
+
+	for _, x := range r.Notified {
+		if isGroupEvent(x) {
+			m.Expanded = slices.DeleteFunc(m.Expanded, func(i int) bool { return i == x.Recipient })
+		} else {
+			m.Recipients[x.Recipient].PendingDSNs &^= x.Event
+		}
+	}
+
+	if r.StatusDSN != nil {
+		createDSN(t, m, *r.StatusDSN, adm)
+	}
+	return nil
+}
+
+// isGroupEvent reports whether x is a group expansion. If so, x.Recipient is an
+// index into the envelope's recipients rather than the message's.
+func isGroupEvent(x mail.DSNEvent) bool { return x.Event == 0 }
+
+// isDSNPending reports whether the DSN for x still has to be sent.
+func isDSNPending(m *tables.Message, x mail.DSNEvent) bool {
+	if isGroupEvent(x) {
+		return slices.Contains(m.Expanded, x.Recipient)
+	}
+	return hasRecipient(m, x.Recipient) && m.Recipients[x.Recipient].PendingDSNs&x.Event == x.Event
+}
+
+// dropPendingDSNs discards all of m's pending DSNs.
+func dropPendingDSNs(m *tables.Message) {
+	m.Expanded = nil
+	for i := range m.Recipients {
+		m.Recipients[i].PendingDSNs = 0
+	}
+}
+
+// The sender's DSN parameters (RFC 3461) are stored once, in
+// Envelope.DSNParams, and recipients refer to them by DSNPosition. This avoids
+// storing a thousand copies for a group with a thousand members.
+
+// dsnPositions maps each envelope recipient that has DSN parameters to their
+// 1-based position in Envelope.DSNParams. If an address is listed more than
+// once, its first set of parameters wins.
+func dsnPositions(m *tables.Message) map[string]int {
+	if len(m.Envelope.DSNParams) == 0 {
+		return nil
+	}
+	positions := make(map[string]int, len(m.Envelope.Recipients))
+	for i, address := range m.Envelope.Recipients {
+		if _, seen := positions[address]; !seen && !m.Envelope.DSNParamsOf(i).IsZero() {
+			positions[address] = i + 1
+		}
+	}
+	return positions
+}
+
+// usedDSNParams returns a copy of Envelope.DSNParams containing only the
+// entries that m's recipients refer to. Unused entries are zeroed so that
+// positions don't change. It's used when mail to a large group is split into
+// pieces.
+func usedDSNParams(m *tables.Message) (used []mail.DSNParams) {
+	for i := range m.Recipients {
+		n := m.Recipients[i].DSNPosition
+		for len(used) < n {
+			used = append(used, mail.DSNParams{})
+		}
+		if n > 0 {
+			used[n-1] = m.Envelope.DSNParamsOf(n - 1)
+		}
+	}
+	return used
+}

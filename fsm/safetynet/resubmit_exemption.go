@@ -1,0 +1,89 @@
+package safetynet
+
+import (
+	"cmp"
+	"slices"
+
+	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
+)
+
+// This file lets an activation's resubmit request skip deliveries that
+// the newly active copy already has. Suppose replication has been failing for
+// Ann's mailbox since Monday, but worked for everyone else until today. The
+// request has to start on Monday. The other mailboxes already have that mail,
+// though, and resending it could restore messages that their users have
+// deleted.
+//
+// Request.Exemption holds what replication reported: the healthy mailboxes, which
+// are in sync as of Exemption.Before, and exceptions like Ann's, each with its own
+// time. Skipping the wrong delivery would lose mail, so a delivery is only
+// exempt if the report explicitly covers its mailbox.
+
+// loadHealthy returns the set of healthy mailboxes from the replication report
+// that r is based on. It returns nil if there was no report, or if a later one
+// has replaced the set.
+func loadHealthy(t tables.Tables, r *tables.Request) tables.NameSet {
+	report := cmp.Or(r.Copied.Healthy, r.Exemption)
+	if report == nil {
+		return nil
+	}
+	set := t.HealthyMailboxes(r.Database, report.Copy)
+	if set.Digest() != report.Digest {
+		return nil
+	}
+	return set
+}
+
+// isExempt reports whether the request can skip a delivery because the copy is
+// known to have it.
+func (d *decider) isExempt(rc *tables.Recipient) bool { return d.isCovered(d.request.Exemption, rc) }
+
+// isReplicated reports whether a delivery is known to have reached the
+// activated copy, so that failing to resubmit it costs the user nothing. It's
+// also true for an earlier failed resubmission, which was already reported by
+// its own request. It's always false unless the request was created by an
+// activation.
+func (d *decider) isReplicated(rc *tables.Recipient) bool {
+	if d.request.Activation == 0 {
+		return false
+	}
+	copied := d.request.Copied
+	return rc.State == tables.Undelivered || rc.Done < copied.Before || d.isCovered(copied.Healthy, rc)
+}
+
+// isCovered reports whether the exemption, which may be nil,
+// shows that the copy has the delivery to rc.
+func (d *decider) isCovered(exemption *tables.Exemption, rc *tables.Recipient) bool {
+	if exemption == nil {
+		return false
+	}
+	address, err := mail.ParseAddress(rc.Address)
+	if err != nil {
+		return false
+	}
+
+	// The detail is the "+news" in ann+news@example.org. We deliver with it
+	// first, and without it if the server rejects that. Either address may have
+	// received the message, so both must be covered.
+	withDetail := address
+	withDetail.Local += rc.Detail
+	return d.hasDelivery(exemption, address, rc.Done) && d.hasDelivery(exemption, withDetail, rc.Done)
+}
+
+// hasDelivery reports whether address's mailbox is known to have the mail
+// delivered at the given time.
+func (d *decider) hasDelivery(exemption *tables.Exemption, address mail.Address, at mail.Time) bool {
+	switch {
+	case at < exemption.ComparedBefore && d.compared.Covers(address, at):
+		return true
+	case exemption.Naming.IsUnknown: // we can't map addresses to the report's mailbox names
+		return false
+	case at >= exemption.Before: // even a healthy mailbox may be missing this delivery
+		return false
+	}
+
+	name := exemption.Naming.Username(address)
+	isComplete := func(m tables.Exception) bool { return m.Mailbox == name && at < m.Through }
+	return d.healthy.Has(name) || slices.ContainsFunc(exemption.Named, isComplete)
+}

@@ -1,0 +1,283 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"os"
+	"strings"
+	"sync"
+	"testing"
+)
+
+// Setup runs a self-test that delivers a message twice. These tests cover
+// problems that setup's configuration checks can't detect, and settings that
+// could make the self-test write outside its own directory.
+
+const selfTestPassed = "Self-test passed"
+
+// startForSelfTest starts a site with the user ann, runs a shell script in its
+// directory and adds the settings, which take effect when setup reloads
+// Dovecot.
+func startForSelfTest(t *testing.T, script, settings, fields string) syncPeer {
+	d := syncPeer{startUnprepared(limitScenario(t), t, dovecotSite{})}
+	d.runScript("install -d -o 65534 -g 65534 mail; " + script)
+	writeText(t, d.dir+"/users", strings.ReplaceAll("ann:{PLAIN}secret:65534:65534::DIR/mail/ann::"+fields+"\n", "DIR", d.dir), 0o644)
+
+	text, _ := os.ReadFile(d.config())
+	writeText(t, d.config(), string(text)+strings.ReplaceAll(settings, "DIR", d.dir), 0o644)
+	d.await("Dovecot knows ann", func() error { return d.command("doveadm", "-c", d.config(), "user", "-u", "ann").Run() })
+	return d
+}
+
+// findSelfTestDir prints the self-test's directory, if any. It ignores the
+// empty lock file, which is left in place because a waiting self-test may have
+// it open.
+const findSelfTestDir = "find run -name 'mailraft-r*' ! -name '*.lock'"
+
+func (d syncPeer) runScript(script string) string {
+	d.t.Helper()
+	return runCommand(d.t, "sh", "-ec", "cd "+d.dir+"; "+script)
+}
+
+// inPluginSection wraps plugin settings in the plugin section that Dovecot 2.3
+// requires.
+func inPluginSection(lines string) string { return byVersion("plugin {\n"+lines+"}\n", lines) }
+
+func TestDovecotSelfTestDetectsAHookThatFailsSilently(t *testing.T) {
+	t.Parallel()
+	const withoutRoot = "service imap {\n user = nobody\n group = nogroup\n}\n"
+
+	for name, c := range map[string]struct{ script, settings, want, remedy string }{
+		"only root can read the settings": {
+			script: "chmod 600 dovecot.conf", settings: withoutRoot, want: "Permission denied", remedy: "chmod 644 dovecot.conf",
+		},
+		"only root can read an included file": {
+			script:   "echo >secret.conf; chmod 600 secret.conf",
+			settings: withoutRoot + "log_debug = category=sieve\n!include DIR/secret.conf\n",
+			want:     "secret.conf: Permission denied", remedy: "sed -i 's/^!include .*secret/!include_try secret/' dovecot.conf",
+		},
+		"an IMAP plugin is missing": {
+			settings: "protocol imap {\n mail_plugins = quota absent\n}\n",
+			want:     "Plugin 'absent' not found", remedy: "sed -i 's/ absent//' dovecot.conf",
+		},
+		"only root can look up users": {
+			settings: withoutRoot + "service auth {\n unix_listener auth-userdb {\n mode = 0600\n user = root\n }\n}\n",
+			want:     "auth-userdb", remedy: "sed -i 's/mode = 0600/mode = 0666/' dovecot.conf",
+		},
+		"only root can enter the directory for sockets": {
+			script:   "mkdir -m 700 run/sockets; touch run/sockets/other", // the setup would replace an empty one
+			settings: inPluginSection("sieve_execute_socket_dir = sockets\n"), want: "sockets",
+			remedy: "chmod 755 run/sockets",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			d := startForSelfTest(t, c.script, c.settings, "")
+			const listFiles = "cat dovecot.conf; find . -type f ! -path './run/*' ! -name '*.log' | sort; " + findSelfTestDir
+			before := d.runScript(listFiles)
+
+			out, err := d.setUp()
+			_, refusal, _ := strings.Cut(out, "self-test ")
+			if err == nil || !strings.Contains(refusal, c.want) {
+				t.Fatalf("want a refusal with %q, got %v:\n%s", c.want, err, out[max(0, len(out)-600):])
+			}
+			t.Log(refusal)
+			if after := d.runScript(listFiles); after != before {
+				t.Errorf("the refused setup has left changes:\n%s", after)
+			}
+
+			d.runScript(c.remedy)
+			d.mustSetUp()
+			d.deliverStamped("ann", 1, 1)
+			d.deliverStamped("ann", 1, 2)
+			d.expectVisible("1 INBOX")
+		})
+	}
+}
+
+// The hook runs as root, so the mail owner doesn't need permission to read the
+// settings.
+func TestDovecotFindsDuplicatesWithSettingsThatOnlyRootCanRead(t *testing.T) {
+	t.Parallel()
+	d := startForSelfTest(t, "echo >secret.conf; chmod 600 secret.conf", "!include DIR/secret.conf\n", "")
+	d.mustSetUp()
+	d.deliverStamped("ann", 1, 1)
+	d.deliverStamped("ann", 1, 2)
+	d.expectVisible("1 INBOX")
+}
+
+// These sites write all per-user data under the mail directory.
+func TestDovecotSelfTestLeavesNoTrace(t *testing.T) {
+	t.Parallel()
+	const program = `mkdir programs; printf '#!/bin/sh\n: >%s/mail/piped\n' "$PWD" >programs/pipe; chmod 755 programs/pipe; ` +
+		`echo 'require "vnd.dovecot.pipe"; pipe "pipe";' >site.sieve`
+	ownScripts := byVersion("plugin {\n sieve_plugins = sieve_extprograms\n sieve_extensions = +vnd.dovecot.pipe\n"+
+		" sieve_pipe_bin_dir = DIR/programs\n sieve_before = DIR/site.sieve\n sieve_discard = DIR/site.sieve\n}\n",
+		"sieve_plugins = sieve_extprograms\nsieve_extensions {\n vnd.dovecot.pipe = yes\n}\nsieve_pipe_bin_dir = DIR/programs\n"+
+			"sieve_script site {\n type = before\n path = DIR/site.sieve\n}\n")
+	databases := byVersion("mail_plugins = quota quota_clone last_login\nplugin {\n quota = dict:user::file:DIR/mail/quota\n"+
+		" quota_clone_dict = file:DIR/mail/clone\n last_login_dict = file:DIR/mail/logins\n}\n",
+		"mail_plugins = quota quota_clone last_login\nquota user {\n}\nquota_clone {\n dict file {\n path = DIR/mail/clone\n }\n}\n"+
+			"last_login {\n dict file {\n path = DIR/mail/logins\n }\n}\n")
+	const detailAsFolder = "lmtp_save_to_detail_mailbox = yes\nlda_mailbox_autocreate = yes\n"
+	sharing := byVersion("mail_plugins = acl\nplugin {\n acl = vfile\n acl_shared_dict = file:DIR/mail/shares\n}\n"+
+		"namespace others {\n type = shared\n separator = .\n prefix = Users.%%u.\n"+
+		" location = maildir:%%h/Maildir:INDEXPVT=DIR/mail/seen/%u/%%u\n}\n",
+		"mail_plugins = acl\nacl_driver = vfile\nnamespace others {\n type = shared\n separator = .\n prefix = Users.$user.\n"+
+			" mail_path = %{owner_home}/Maildir\n mail_index_private_path = DIR/mail/seen/%{user}/%{owner_user}\n}\n")
+	shared := sharing + publicNamespace()
+
+	for name, c := range map[string]struct {
+		script, settings, fields string
+		isSingle                 bool
+	}{
+		"mdbox outside of the home": {settings: byVersion("mail_location = mdbox:DIR/mail/box/%u:INDEX=DIR/mail/index/%u:ALT=DIR/mail/alt/%u\n",
+			"mail_driver = mdbox\nmail_path = DIR/mail/box/%{user}\nmail_index_path = DIR/mail/index/%{user}\n")},
+		"location from the user database": {fields: byVersion("userdb_mail=maildir:DIR/mail/box", "userdb_mail_path=DIR/mail/box")},
+		// The home of nobody does not exist, so the rehearsal would fail if it went there.
+		"home of a system user": {settings: byVersion("mail_location = maildir:~nobody/Maildir\n", "mail_path = ~nobody/Maildir\n")},
+		"location in a field of its own": {fields: "userdb_place=DIR/mail/box", settings: "namespace inbox {\n " +
+			byVersion("location = maildir:", "mail_path = ") + "%{userdb:place}\n}\n"},
+		"location of the namespace": {settings: "namespace inbox {\n prefix = INBOX.\n " +
+			byVersion("location = maildir:DIR/mail/box/%u:INDEX=%h/index", "mail_path = DIR/mail/box/%{user}") + "\n}\n"},
+		"namespaces without a name": {settings: byVersion(strings.NewReplacer(" others {", " {", " public {", " {").Replace(shared), "")},
+		"home as Maildir":           {settings: byVersion("mail_location = maildir:%h\n", "mail_path = %{home}\n")},
+		"hyphen as delimiter":       {settings: "recipient_delimiter = -\n" + detailAsFolder},
+		"own scripts":               {script: program, settings: ownScripts},
+		"plugins with databases":    {settings: databases},
+		"post-login script": {script: program, settings: "service imap {\n executable = imap theirs\n}\n" +
+			"service theirs {\n executable = script-login DIR/programs/pipe\n unix_listener theirs {\n }\n}\n"},
+		"shared and public folders": {settings: shared},
+		"user as its own master":    {settings: sharing, fields: "userdb_master_user=ann"},
+		"user named for the ACLs":   {settings: sharing, fields: "userdb_acl_user=ann"},
+		"LMTP without root":         {settings: "service lmtp {\n user = nobody\n group = nogroup\n}\n"},
+		"single server with mbox": {isSingle: true, settings: byVersion("mail_location = mbox:~/mail:INBOX=DIR/mail/spool/%u\n",
+			"mail_driver = mbox\nmail_path = %{home}/mail\nmail_inbox_path = DIR/mail/spool/%{user}\n")},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			d := startForSelfTest(t, c.script, c.settings, c.fields)
+			command := []string{exe, "dovecot", "setup", "--dovecot-config", d.config(), "--lmtp-port", portOfAddress(d.lmtp)}
+			command = append(command, "--confirm", "Expunged,public") // otherwise the setup opens the mailbox of ann
+			if !c.isSingle {
+				command = append(command, "--doveadm-port", portOfAddress(d.shippedDovecot.doveadm))
+			}
+
+			if out, err := d.command(command...).CombinedOutput(); err != nil || !strings.Contains(string(out), selfTestPassed) {
+				t.Fatalf("the setup has not rehearsed: %v\n%s", err, out[max(0, len(out)-600):])
+			}
+			if traces := d.runScript("find mail -mindepth 1; " + findSelfTestDir + "; grep -E 'rehearsal|self-test|Error' *.log || :"); traces != "" {
+				t.Errorf("the rehearsal has left:\n%s", traces)
+			}
+		})
+	}
+}
+
+// Debian's configuration lists system accounts alongside the site's users. The
+// self-test must not base its test user on a system account.
+func TestDovecotSelfTestIgnoresSystemAccountsWithoutMail(t *testing.T) {
+	t.Parallel()
+	const lookupOnlyForOwner = "service auth {\n unix_listener auth-userdb {\n mode = 0600\n user = nobody\n }\n}\n"
+	d := startForSelfTest(t, "", "first_valid_uid = 1\n"+lookupOnlyForOwner, "")
+	d.editFile("users", "ann:", "daemon::1:1::/::\nbob::65534:65534::"+d.home("bob")+"::\nann:")
+	d.runScript("echo bin::2:2::/:: >>users")
+	d.restartFully()
+
+	if out, err := d.setUp(); err != nil || !strings.Contains(out, selfTestPassed) {
+		t.Fatalf("the setup has not rehearsed: %v\n%s", err, out[max(0, len(out)-600):])
+	}
+}
+
+func TestDovecotSelfTestsWaitForEachOtherAndCleanUpAfterAKill(t *testing.T) {
+	t.Parallel()
+	d := startForSelfTest(t, "", "", "")
+	d.mustSetUp()
+
+	// The setup runs chown when it has created the mailbox.
+	d.runScript(`mkdir bin; printf '#!/bin/sh\n/bin/chown "$@"; kill -9 $PPID\n' >bin/chown; chmod 755 bin/chown`)
+	killed := d.command(exe, "dovecot", "setup", "--dovecot-config", d.config())
+	killed.Env = append(os.Environ(), "PATH="+d.dir+"/bin:"+os.Getenv("PATH"))
+	if err := killed.Run(); err == nil || d.runScript(findSelfTestDir) == "" {
+		t.Fatalf("the setup was not killed during its rehearsal: %v", err)
+	}
+
+	var setups sync.WaitGroup
+	for range 2 {
+		setups.Go(func() {
+			if out, err := d.setUp(); err != nil || !strings.Contains(out, selfTestPassed) {
+				t.Errorf("the setup has not rehearsed: %v\n%s", err, out)
+			}
+		})
+	}
+	setups.Wait()
+	if left := d.runScript(findSelfTestDir); left != "" {
+		t.Errorf("the rehearsals have left %s", left)
+	}
+}
+
+// The new settings are live during the self-test, so any mail that a user
+// deletes at that time goes to Expunged.
+func TestDovecotSetupCanBeRerunAfterItsSettingsWereInUse(t *testing.T) {
+	t.Parallel()
+	d := startForSelfTest(t, "", "", "")
+	d.save("INBOX", 1, "", "\ntext\n")
+
+	// The rehearsal runs chown. This one waits for Ann, and then fails.
+	d.runScript(`mkdir bin; printf '#!/bin/sh\ncd %s; : >begun; until [ -e deleted ]; do sleep 0.1; done; exit 1\n' "$PWD" >bin/chown`)
+	d.runScript("chmod 755 bin/chown")
+	failing := d.command(exe, "dovecot", "setup", "--dovecot-config", d.config(), "--lmtp-port", portOfAddress(d.lmtp))
+	failing.Env = append(os.Environ(), "PATH="+d.dir+"/bin:"+os.Getenv("PATH"))
+	output := make(chan []byte, 1)
+	go func() {
+		out, _ := failing.CombinedOutput()
+		output <- out
+	}()
+
+	d.await("the rehearsal has begun", func() error { return os.Remove(d.dir + "/begun") })
+	d.awaitPort(d.lmtp)
+	d.imap("SELECT INBOX", `STORE 1 +FLAGS \Deleted`, "EXPUNGE")
+	d.runScript(": >deleted")
+	if out := string(<-output); !strings.Contains(out, "users may see a folder named Expunged") {
+		t.Fatalf("the failed setup does not say what it has left:\n%s", out)
+	}
+	d.awaitClosedPort(d.lmtp)
+
+	// If the mail had come an hour after the failure, Ann would have filed it there herself.
+	d.runScript(`marker=$(find . -name rolled-back); cp -p $marker time; touch -d '1 hour ago' $marker`)
+	if out, err := d.setUp(); err == nil || !strings.Contains(out, "ann already has mail in folder Expunged") {
+		t.Fatalf("want a refusal for later mail, got %v:\n%s", err, out)
+	}
+	d.runScript(`touch -r time $(find . -name rolled-back)`)
+
+	d.mustSetUp()
+	if d.doveadm("", "search", "-u", "ann", "mailbox", "Expunged") == "" {
+		t.Error("the deleted message is no longer kept")
+	}
+}
+
+func TestDovecotSetupAsksOnceToConfirmPublicFolders(t *testing.T) {
+	t.Parallel()
+	d := startForSelfTest(t, "", publicNamespace(), "")
+	d.setUpSingle()
+
+	if out, err := d.setUpWithConfirm("Expunged"); err == nil || !strings.Contains(out, "add --confirm Expunged,public") {
+		t.Fatalf("want a refusal that names the consent, got %v:\n%s", err, out)
+	}
+	for _, consent := range []string{"Expunged,public", ""} {
+		if out, err := d.setUpWithConfirm(consent); err != nil {
+			t.Fatalf("with the consent %q: %v\n%s", consent, err, out)
+		}
+	}
+}
+
+// Debian 13 ships with this setting, which only works for system users.
+func TestDovecotSetupReportsThatLMTPStripsTheDomain(t *testing.T) {
+	t.Parallel()
+	d := startForSelfTest(t, "", "protocol lmtp {\n auth_username_format = "+byVersion("%Ln", "%{user | username | lower}")+"\n}\n", "")
+	d.editFile("users", "ann:", "ann@example.org:")
+	d.restartFully()
+
+	if out, err := d.setUp(); err == nil || !strings.Contains(out, "remove auth_username_format") {
+		t.Fatalf("want a refusal that names the setting, got %v:\n%s", err, out[max(0, len(out)-600):])
+	}
+}

@@ -1,0 +1,245 @@
+package dovecot
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"mailraft/mailhost/doveadm"
+)
+
+// Some configurations work on a single Dovecot server but would lose mail in a
+// failover. The checks in this file let setup reject them and explain the fix.
+// There are more in users.go and sieve.go.
+
+// preflightErrors collects every problem that a check finds, so that the admin
+// can fix them all before rerunning the command.
+type preflightErrors []error
+
+// add appends a formatted error, unless one with the same message is already present.
+func (l *preflightErrors) add(format string, args ...any) {
+	err := fmt.Errorf(format, args...)
+	if !slices.ContainsFunc(*l, func(other error) bool { return other.Error() == err.Error() }) {
+		*l = append(*l, err)
+	}
+}
+
+func (l preflightErrors) join() error { return errors.Join(l...) }
+
+// checkStorage returns an error if some personal folders couldn't be replicated
+// or merged.
+func (a *additions) checkStorage() error {
+	var found preflightErrors
+	if a.Format == "mbox" {
+		found.add("replication does not support mbox, because Dovecot cannot merge it after a failover; " +
+			`set "separator = /" in the inbox namespace, stop all mail delivery, ` +
+			`run "doveadm backup -u USER maildir:~/Maildir" for each user, then set the mail location to maildir:~/Maildir; ` +
+			`see "Convert mbox" in docs/standalone/dovecot.md`)
+	}
+
+	for _, n := range a.namespaces {
+		if n.kind == personal && n.hasOwnLocation {
+			found.add("%s has its own location, which would not be replicated; move its folders into %s", n.section, a.inbox)
+		}
+	}
+	return found.join()
+}
+
+// CheckPublicFolders returns an error if this server is part of a pair and has
+// a public namespace, unless the admin has confirmed that it won't be
+// replicated (Options.SkipsPublic). Disabled namespaces count too, since the
+// userdb may enable them.
+func (s *Setup) CheckPublicFolders() error {
+	if !s.isPair() || s.SkipsPublic {
+		return nil
+	}
+
+	for _, kind := range slices.Concat(s.site.find("namespace*/type"), s.site.find("*/namespace*/type")) {
+		if kind.value == "public" {
+			return fmt.Errorf("public folders in namespace %s are not replicated, "+
+				"so after a failover users will only see the other server's version of them", kind.sectionName())
+		}
+	}
+	return nil
+}
+
+// checkReplicator returns an error if Dovecot 2.3's own replicator might run.
+// It would merge two mailboxes while our replication service is removing their
+// duplicates, which would restore deleted mail. Even a partial configuration is
+// rejected, because the userdb can supply mail_replica.
+func (a *additions) checkReplicator() error {
+	var parts []string
+	for _, protocol := range []string{"imap", "pop3", "lmtp", "lda", "doveadm"} {
+		if a.site.get(protocol, "plugin/mail_replica") != "" {
+			parts = append(parts, "mail_replica")
+		}
+		if a.site.listContains(protocol, "mail_plugins", "replication") {
+			parts = append(parts, "replication in mail_plugins")
+		}
+	}
+	if cmp.Or(a.site.get("", "service replicator/process_min_avail"), "0") != "0" {
+		parts = append(parts, "service replicator")
+	}
+	if cmp.Or(a.site.get("doveadm", "doveadm_port"), "0") != "0" { // would make every doveadm command do a proxy lookup
+		parts = append(parts, "doveadm_port")
+	}
+
+	if len(parts) == 0 {
+		return nil
+	}
+	slices.Sort(parts)
+	return fmt.Errorf("mailraft's replication conflicts with Dovecot's replicator, which would restore deleted mail; "+
+		`on both servers, remove these settings: %s; see "Migrate from the Dovecot replicator" in docs/install/behind-postfix.md`,
+		strings.Join(slices.Compact(parts), ", "))
+}
+
+// checkPrefixes returns an error if "doveadm sync" would replicate the wrong
+// namespace, or the same folders twice. It syncs the namespace with an empty
+// prefix or, failing that, the one whose prefix is INBOX.
+func (a *additions) checkPrefixes() error {
+	var found preflightErrors
+	if a.Prefix != "" && a.Prefix[:len(a.Prefix)-1] != "INBOX" {
+		found.add("cannot replicate %s with prefix %s; use an empty prefix, or INBOX followed by the separator",
+			a.inbox, a.Prefix)
+	}
+
+	// a.namespaces doesn't include the INBOX namespace.
+	for _, n := range a.namespaces {
+		isUndeclaredAlias := n.showsOwnFolders() && !n.isAlias
+		switch {
+		case n.prefix == "":
+			found.add("%s has no prefix, so it would be replicated instead of %s; add a prefix or remove the namespace", n.section, a.inbox)
+		case isUndeclaredAlias && a.Version == "2.3":
+			found.add("%s exposes the same folders as %s, so they would be replicated twice; declare it as an alias: alias_for = %s",
+				n.section, a.inbox, a.Prefix)
+		}
+	}
+	return found.join()
+}
+
+// checkHiddenNamespaces returns an error if a cluster member that inspects a
+// mailbox over IMAP could mistake shared mail for the user's own.
+func (a *additions) checkHiddenNamespaces() error {
+	if _, hasMasterUser := a.site.findWithValue("passdb*/master", "yes"); !hasMasterUser {
+		return nil
+	}
+
+	var found preflightErrors
+	for _, n := range a.namespaces {
+		looksPersonal := n.isHidden && n.isListed // its folders appear in LIST, but NAMESPACE doesn't show who owns them
+		if n.kind != personal && looksPersonal {
+			found.add("%s is hidden but listed, so a master user checking for missing mail would mistake its folders for the user's "+
+				"own; set hidden = no or list = no in that namespace", n.section)
+		}
+	}
+	return found.join()
+}
+
+// CheckLMTP reports everything that would break if mail for addresses were
+// delivered over LMTP instead of by the current delivery agent. delimiters is
+// Postfix's recipient_delimiter. The LMTP listener doesn't have to exist yet.
+func (s *Setup) CheckLMTP(ctx context.Context, addresses []string, delimiters string) error {
+	if len(addresses) == 0 {
+		return nil
+	}
+
+	var found preflightErrors
+	for _, name := range []string{"lda_mailbox_autocreate", "lda_mailbox_autosubscribe"} {
+		if s.site.get("lda", name) == "yes" && s.site.get("lmtp", name) != "yes" {
+			found.add(`mail will be delivered via LMTP instead of dovecot-lda; also set %s = yes in "protocol lmtp"`, name)
+		}
+	}
+
+	for _, address := range addresses {
+		if err := s.CheckDomainKept(ctx, []string{address}); err != nil {
+			found.add("%w", err)
+		} else if s.isUnknownToLMTP(ctx, address) {
+			dropsDomain := map[string]string{"2.3": "%Ln", "2.4": "%{user | username | lower}"}[s.Version]
+			found.add("mail to %s would bounce because Dovecot's LMTP service can't find that user; "+
+				"for system users, set auth_username_format = %s", address, dropsDomain)
+		}
+	}
+
+	// Dovecot must recognize all of Postfix's delimiters, such as the "+" in
+	// anna+lists@example.org. Trim returns "" only if it does.
+	if strings.Trim(delimiters, s.Naming.Delimiters) != "" {
+		found.add("mail to addresses with an extension would bounce; configure Dovecot to match Postfix: recipient_delimiter = %s",
+			delimiters)
+	}
+	return found.join()
+}
+
+// ErrDomainStripped means that LMTP can't find users because it strips the
+// domain from their addresses. That is Debian 13's default, which only works
+// for system users.
+var ErrDomainStripped = errors.New("user lookups fail because Dovecot's LMTP service strips the domain from each address; " +
+	`remove auth_username_format from "protocol lmtp" (/etc/dovecot/conf.d/20-lmtp.conf on Debian 13) and reload Dovecot`)
+
+// CheckDomainKept returns ErrDomainStripped if any of users exists but can't be
+// found by LMTP once the domain has been stripped.
+func (l Layout) CheckDomainKept(ctx context.Context, users []string) error {
+	for _, name := range users {
+		losesDomain := l.Naming.DropsDomain && strings.Contains(name, "@")
+		if !losesDomain || !l.isUnknownToLMTP(ctx, name) {
+			continue
+		}
+
+		if _, err := l.Server().Doveadm(ctx, "user", "-u", "--", name); err == nil { // otherwise the account is disabled
+			return ErrDomainStripped
+		}
+	}
+	return nil
+}
+
+func (l Layout) isUnknownToLMTP(ctx context.Context, name string) bool {
+	_, err := l.Server().Doveadm(ctx, "user", "-u", "-x", asLMTP[l.Version], "--", name)
+	return doveadm.HasExitCode(err, doveadm.ExitUnknownUser)
+}
+
+// asLMTP maps a Dovecot version to the -x argument that makes "doveadm user"
+// look up a user the way LMTP does.
+var asLMTP = map[string]string{"2.3": "service=lmtp", "2.4": "protocol=lmtp"}
+
+// CheckLowerCase returns an error if lowercasing one of the usernames would
+// select a different mailbox, or none at all. Cluster members always deliver to
+// the lowercase form of an address.
+func (s *Setup) CheckLowerCase(ctx context.Context, users []string) error {
+	if s.Naming.IsLowerCase {
+		return nil
+	}
+
+	lookupHome := func(name string) string {
+		home, err := s.Server().Doveadm(ctx, "user", "-f", "home", "-x", asLMTP[s.Version], "--", name)
+		if err != nil {
+			return ""
+		}
+		return string(home)
+	}
+	for _, name := range users {
+		lower := strings.ToLower(name)
+		if lower == name {
+			continue
+		}
+		if home := lookupHome(name); home != "" && home != lookupHome(lower) {
+			format := map[string]string{"2.3": "%Lu", "2.4": "%{user | lower}"}[s.Version]
+			return fmt.Errorf("users such as %s would not receive mail because mailraft delivers to %s; "+
+				"lowercase their usernames without changing their home directories, and make logins case-insensitive, "+
+				"for example with auth_username_format = %s", name, lower, format)
+		}
+	}
+	return nil
+}
+
+// CheckDeliveredTo returns an error unless LMTP adds a Delivered-To header with
+// the final recipient. Call it when LMTP replaces a Postfix transport that
+// added this header.
+func (s *Setup) CheckDeliveredTo() error {
+	if value := s.site.get("lmtp", "lmtp_hdr_delivery_address"); value != "" && value != "final" {
+		return errors.New("mail would lose the Delivered-To header that Postfix currently adds; " +
+			"in Dovecot, set lmtp_hdr_delivery_address = final")
+	}
+	return nil
+}

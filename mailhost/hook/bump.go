@@ -1,0 +1,279 @@
+package hook
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"sync"
+
+	"mailraft/internal/files"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/doveadm/mailbox"
+	"mailraft/mailhost/userfiles"
+)
+
+// This file implements the UID bump.
+//
+// The passive server may be missing the active server's latest messages, so
+// after a failover it could assign their IMAP UIDs to different ones. To
+// prevent that, the first use of a mailbox in each activation raises UIDNEXT
+// and HIGHESTMODSEQ in every folder past anything the other server can have
+// used. The bump is recorded in a marker file in the home directory, and later
+// uses only need to read the marker.
+//
+// The UID space is divided into blocks. One server uses the even-numbered
+// blocks and the other the odd ones, so their bumps never land in the same
+// block.
+
+const (
+	blockSize = 1 << 16
+	maxBlocks = 1<<16 - 1 // UIDs are 32 bits
+
+	// Dovecot rereads the folder list for every command, which makes mailboxes
+	// with many folders slow to bump. We split the folders into batches of at
+	// least minBatchSize and give each batch its own connection.
+	maxConnections, minBatchSize = 3, 100
+)
+
+// planBump returns the change that moves f to the next of this server's blocks
+// that starts more than half a block above its UIDNEXT. first is the server's
+// first block in this activation, and sets both the minimum and the parity of
+// the result. It returns an error if the folder has run out of UIDs.
+func planBump(f mailbox.Folder, first uint64) (mailbox.Change, error) {
+	target := max(uint64(f.UIDNext+blockSize/2)/blockSize+1, first)
+	target += (target + first) % 2
+	if target >= maxBlocks {
+		return mailbox.Change{}, fmt.Errorf("folder %s has run out of UIDs", f.Name)
+	}
+
+	modSeq := max(f.HighestModSeq+1<<32, mailbox.Number(first<<32))
+	return mailbox.Change{MinUIDNext: mailbox.Number(target * blockSize), MinHighestModSeq: modSeq}, nil
+}
+
+// purpose is the reason for a UID bump.
+type purpose int
+
+const (
+	forLogin    purpose = iota // skip the bump if the role changes while waiting
+	forDelivery                // bump INBOX without waiting for a slot
+	// forService is a bump requested by the replication service.
+	forService
+)
+
+// readMarker returns the mailbox's marker, or the zero Marker on any error. The
+// resulting bump will either write a new marker or report why it can't.
+func (a *account) readMarker() (m userfiles.Marker) {
+	_ = a.owner.impersonate(func() (err error) {
+		m, err = userfiles.ReadMarker(a.home)
+		return err
+	})
+	return m
+}
+
+// bumpUIDs bumps every folder to at least block, unless the marker shows that
+// this has already been done. If ctx expires partway through, the marker
+// records the finished folders so that the next attempt can resume.
+func (a *account) bumpUIDs(ctx context.Context, block uint64, p purpose) error {
+	if err := a.requireHome(); err != nil || a.readMarker().Covers(block) {
+		return err
+	}
+
+	a.welcome(ctx)
+
+	var lock *os.File
+	err := a.owner.impersonate(func() (err error) {
+		lock, err = userfiles.CreateLock(a.home)
+		return err
+	})
+	if err == nil {
+		defer lock.Close()
+		err = a.lockAndBump(ctx, lock, block, p)
+	}
+
+	if err != nil {
+		return fmt.Errorf("cannot bump UIDs for %s: %w", a.user, err)
+	}
+	return nil
+}
+
+// lockAndBump acquires the home directory lock and a semaphore slot, and then
+// bumps all folders.
+//
+// It never waits for one while holding the other. Users can hold their own home
+// directory lock indefinitely, and that must not tie up a slot. Conversely, a
+// delivery needs the lock to bump INBOX while a login by the same user may be
+// waiting for a slot.
+func (a *account) lockAndBump(ctx context.Context, lock *os.File, block uint64, p purpose) error {
+	for {
+		if err := files.AwaitLock(ctx, lock); err != nil || a.readMarker().Covers(block) {
+			return err
+		}
+
+		held, gotSlot := a.trySlots()
+		if !gotSlot {
+			if p == forDelivery {
+				logError(a.bumpLocked(ctx, block, onlyInbox))
+			}
+			files.Unlock(lock)
+
+			var err error
+			if held, err = a.awaitSlot(ctx); err != nil {
+				return err
+			}
+		}
+
+		if gotSlot || files.TryLock(lock) {
+			defer held.release()
+			current, err := a.readRole()
+			roleChanged := err != nil || current.isClosed() || current.block != block
+			if roleChanged && p == forLogin {
+				return nil // confirmLogin will disconnect the client
+			}
+			return a.bumpLocked(ctx, block, allFolders)
+		}
+		held.release()
+	}
+}
+
+// bumpScope selects the folders to bump.
+type bumpScope int
+
+const (
+	allFolders bumpScope = iota
+	onlyInbox
+)
+
+// bumpLocked bumps the folders in scope that aren't listed in the marker yet,
+// and then updates the marker. The caller must hold the home directory lock.
+func (a *account) bumpLocked(ctx context.Context, block uint64, scope bumpScope) error {
+	m := a.readMarker()
+	if m.Covers(block) {
+		return nil
+	}
+	if m.Block < block {
+		m = userfiles.Marker{Block: block}
+	}
+
+	// Write the marker first. If the replication service saw bumped UIDs
+	// without one, it would consider the mailbox damaged.
+	writeMarker := func() error { return userfiles.WriteMarker(a.home, m) }
+	m.State = userfiles.Begun
+	if err := a.owner.impersonate(writeMarker); err != nil {
+		return err
+	}
+
+	// The user is let in even if the bump fails, so retry once. The retry uses
+	// separate processes without ACLs, in case the cause was an overloaded
+	// doveadm server or missing rights.
+	err := a.bumpFolders(ctx, &m, scope)
+	if err != nil && ctx.Err() == nil {
+		a.disableACLs()
+		err = a.bumpFolders(ctx, &m, scope)
+	}
+
+	switch {
+	case err != nil || scope == onlyInbox:
+	case len(m.Raised) == 0:
+		m.State = userfiles.Empty
+	default:
+		m.State, m.Raised = userfiles.Done, nil
+	}
+	return errors.Join(err, a.owner.impersonate(writeMarker))
+}
+
+// bumpFolders bumps the outstanding folders in scope and adds each success to
+// m. It continues past broken folders and returns the first error. If the
+// mailbox is exempt, all folders are added to m without being bumped.
+func (a *account) bumpFolders(ctx context.Context, m *userfiles.Marker, scope bumpScope) error {
+	folders, firstErr := a.listFolders(ctx)
+	if firstErr == nil && len(m.Raised) == 0 && a.isExempt(a.user, folders, m.Block) {
+		for _, f := range folders {
+			m.Raised = append(m.Raised, f.GUID)
+		}
+		return nil
+	}
+
+	// Skip finished folders, since bumping them again would waste blocks. Put
+	// INBOX first, because a delivery may time out before we get through the
+	// rest.
+	folders = slices.DeleteFunc(folders, func(f mailbox.Folder) bool {
+		outOfScope := scope == onlyInbox && f.Name != "INBOX"
+		return outOfScope || slices.Contains(m.Raised, f.GUID)
+	})
+	if i := slices.IndexFunc(folders, func(f mailbox.Folder) bool { return f.Name == "INBOX" }); i > 0 {
+		folders[0], folders[i] = folders[i], folders[0]
+	}
+
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	for batch := range slices.Chunk(folders, max(len(folders)/maxConnections+1, minBatchSize)) {
+		wg.Go(func() {
+			for _, f := range batch {
+				err := a.bumpFolder(ctx, f, m.Block)
+				mu.Lock()
+				if err == nil {
+					m.Raised = append(m.Raised, f.GUID)
+				}
+				firstErr = cmp.Or(firstErr, err)
+				mu.Unlock()
+			}
+		})
+	}
+	wg.Wait()
+	return firstErr
+}
+
+func (a *account) bumpFolder(ctx context.Context, f mailbox.Folder, block uint64) error {
+	change, err := planBump(f, block)
+	if err := errors.Join(err, ctx.Err()); err != nil {
+		return err
+	}
+	return a.client().Update(ctx, f.Name, change)
+}
+
+// listFolders returns the user's folders, creating the deleted-mail folder if
+// necessary. It may return a partial list along with an error.
+func (a *account) listFolders(ctx context.Context) ([]mailbox.Folder, error) {
+	folders, err := a.client().Status(ctx, a.Patterns...)
+	isNew, createErr := a.createExpunged(ctx, folders)
+	if ctx.Err() != nil {
+		return nil, ctx.Err()
+	}
+	logError(createErr) // not fatal: it can't cause UID reuse
+
+	// List again to include the new deleted-mail folder. It needs a bump too,
+	// because the other server may create its own. If there were no folders
+	// before, return none so that the mailbox still counts as empty.
+	if isNew && len(folders) > 0 {
+		return a.client().Status(ctx, a.Patterns...)
+	}
+	return folders, err
+}
+
+// createExpunged creates the deleted-mail folder unless it's already in
+// folders, and reports whether it was missing. We create it up front because no
+// ACL can stop a user from renaming another folder to that name.
+func (a *account) createExpunged(ctx context.Context, folders []mailbox.Folder) (isNew bool, err error) {
+	isNew = !slices.ContainsFunc(folders, func(f mailbox.Folder) bool { return f.Name == a.Expunged })
+	if isNew {
+		if err := a.client().Create(ctx, a.Expunged); err != nil && !doveadm.HasExitCode(err, doveadm.ExitNameTaken) {
+			return isNew, err
+		}
+	}
+	if a.Version == "2.3" {
+		return isNew, nil
+	}
+
+	// Our settings don't apply in a shared namespace, where the folder could
+	// inherit INBOX's rights, so it needs its own ACL. Write the file directly.
+	// After "doveadm acl set", syncing would fail unless doveadm has the acl
+	// plugin loaded.
+	dir, err := a.client().LookupPath(ctx, mailbox.MailPath, a.Expunged)
+	if err != nil {
+		return isNew, err
+	}
+	return isNew, a.owner.impersonate(func() error { return userfiles.DenyAccess(dir) })
+}

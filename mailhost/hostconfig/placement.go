@@ -1,0 +1,59 @@
+package hostconfig
+
+import (
+	"context"
+	"net"
+	"net/url"
+	"slices"
+
+	"mailraft/admin/api"
+	"mailraft/mailhost/drift"
+)
+
+// Placement describes the mailbox database that a host belongs to, according to
+// the cluster.
+type Placement struct {
+	Database api.Database
+	// Servers lists the database's copies that are on a member's host.
+	Servers Servers
+	// HasOwnCopy is set if this host has a copy, which is then Servers[0].
+	HasOwnCopy bool
+}
+
+// FindPlacement returns the placement for the first database that has a copy on
+// the named member's host. If there is none, as on a witness, it returns the
+// last database with HasOwnCopy unset. Copies are matched to members by IP
+// address, which may require DNS lookups.
+func FindPlacement(ctx context.Context, status api.Status, member string) (p Placement) {
+	for _, db := range status.Databases {
+		p = Placement{Database: db}
+		for _, c := range db.Copies {
+			u, err := url.Parse(c.Addr)
+			if err != nil {
+				continue // a Maildir path
+			}
+
+			addrs, _ := net.DefaultResolver.LookupHost(ctx, u.Hostname()) // an unresolvable copy matches no member
+			for _, m := range status.Members {
+				switch addr, _, _ := net.SplitHostPort(m.Address); {
+				case !slices.Contains(addrs, addr):
+				case m.Name == member:
+					p.Servers, p.HasOwnCopy = slices.Insert(p.Servers, 0, Server{Copy: c.Name, Addr: addr}), true
+				default:
+					p.Servers = append(p.Servers, Server{Copy: c.Name, Addr: addr})
+				}
+			}
+		}
+		if p.HasOwnCopy {
+			break
+		}
+	}
+	return p
+}
+
+// DriftPeer returns the other server in the form that package drift needs. It
+// panics if p has fewer than two servers.
+func (p Placement) DriftPeer() drift.Peer {
+	own, other := p.Servers.Self(), p.Servers.Peer()
+	return drift.Peer{Addr: other.Addr, IsFirst: other.Copy < own.Copy}
+}

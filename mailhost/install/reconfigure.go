@@ -1,0 +1,231 @@
+package install
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"mailraft/admin/api"
+	"mailraft/internal/files"
+	"mailraft/internal/program"
+	"mailraft/internal/system"
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/dovecot"
+	"mailraft/mailhost/hostconfig"
+	"mailraft/mailhost/watchdog"
+	"mailraft/member/config"
+)
+
+// A package upgrade replaces our executable, but not the copy of the hook or
+// the configuration that we generated for Dovecot, HAProxy and nftables. This
+// file brings those up to date and detects anything that is still outdated. It
+// relies only on locally saved state, because upgrades are often unattended and
+// the other hosts may be down.
+
+const proxyReloadTimeout = 30 * time.Second
+
+// Reconfigure implements "mailraft host reconfigure". It regenerates outdated
+// files and reloads or restarts the programs that need it. If a program rejects
+// its new files, it keeps the old ones and the other programs are still
+// updated.
+func Reconfigure(ctx context.Context, server doveadm.Server, screen io.Writer) error {
+	setup, err := dovecot.NewSetup(ctx, server)
+	if err != nil {
+		return ConfigError{err}
+	}
+	dovecotErr := updateDovecot(ctx, screen, setup)
+
+	// There's nothing more to update if only "dovecot setup" has been run on
+	// this host, or for a non-default Dovecot instance.
+	if _, err := system.Stat(hostconfig.FirewallFile); err != nil || server.Config != "" {
+		return dovecotErr
+	}
+	h, err := loadHost(ctx, setup)
+	if err != nil {
+		return errors.Join(dovecotErr, err)
+	}
+
+	h.Screen = screen
+	return errors.Join(dovecotErr, h.updateFirewall(), h.updateProxy(), h.writeActiveURL(), h.restartOldPrograms())
+}
+
+// loadHost returns a host with the template data restored from saved state,
+// without contacting the member.
+func loadHost(ctx context.Context, setup *dovecot.Setup) (*host, error) {
+	h, err := newHost(ctx, Options{Screen: io.Discard, Out: io.Discard})
+	if err != nil {
+		return nil, err
+	}
+	if len(h.saved.MailHosts) == 0 { // the new rules would block the other server
+		return nil, fmt.Errorf(`server addresses are missing from %s; run "mailraft host connect"`, hostconfig.HostFile)
+	}
+
+	h.setup, h.Ports = setup, setup.Moved
+	h.Database, h.Servers = api.Database{Name: h.saved.Database}, h.saved.Servers
+	h.Firewall = firewall{Addresses: h.saved.Addresses, Monitors: h.saved.Allow}
+	return h, h.collectInternalPorts()
+}
+
+func updateDovecot(ctx context.Context, screen io.Writer, setup *dovecot.Setup) error {
+	plan, err := setup.PlanReconfigure(ctx)
+	if err != nil || len(plan.Files) == 0 {
+		return err
+	}
+	if err := setup.CheckPermissions(); err != nil {
+		return err
+	}
+	if err := plan.Apply(ctx); err != nil {
+		return fmt.Errorf("cannot update Dovecot files: %w", err)
+	}
+
+	// Reloading disconnects users, so skip it unless the configuration changed.
+	// A new hook takes effect without one.
+	hasSettings := func(f dovecot.File) bool { return filepath.Ext(f.Path) == ".conf" }
+	if slices.ContainsFunc(plan.Files, hasSettings) {
+		if err := reloadDovecot(ctx, screen, setup); err != nil {
+			return plan.Undo(err)
+		}
+	}
+
+	fmt.Fprintf(screen, "Updated the files in %s.\n", setup.Dir)
+	return nil
+}
+
+func (h *host) updateFirewall() error {
+	if !h.isOutdated(hostconfig.FirewallFile) {
+		return nil
+	}
+	if err := h.applyRules(); err != nil {
+		return err
+	}
+
+	h.println("Updated the firewall rules.")
+	return nil
+}
+
+// updateProxy regenerates HAProxy's configuration and reloads HAProxy if
+// necessary. A reload keeps the ports open and also switches to an upgraded
+// executable.
+func (h *host) updateProxy() error {
+	isOld := func() bool { return h.proxyRunsOldConfig() || program.IsUnitStale(h.ctx, haproxyService) }
+	if !h.isOutdated(hostconfig.HAProxyFile) && !isOld() {
+		return nil
+	}
+
+	old, _ := system.ReadFile(hostconfig.HAProxyFile) // HAProxy couldn't have started without it
+	if err := h.writeTemplate(hostconfig.HAProxyFile, "haproxy", "-c", "-f"); err != nil || !isOld() {
+		return err
+	}
+
+	// Only the running process remembers the active server. If no member can
+	// report it, a new process would lock out all users.
+	if !slices.ContainsFunc(h.Servers, h.isKnownActive) {
+		return errors.New(`HAProxy was not reloaded: no member reports an active server; see "mailraft status"`)
+	}
+	if err := h.runSystemctl("reload", haproxyService); err != nil {
+		return err
+	}
+
+	// Verify the reload. If the new process fails, the old one keeps running
+	// and systemd doesn't report an error.
+	for start := time.Now(); isOld(); time.Sleep(time.Second) {
+		if time.Since(start) > proxyReloadTimeout {
+			err := fmt.Errorf("HAProxy failed to reload and is still using its old configuration; see: journalctl -u %s", haproxyService)
+			return errors.Join(err, files.WriteFile(system.Path(hostconfig.HAProxyFile), old))
+		}
+	}
+	h.println("HAProxy reloaded.")
+	return nil
+}
+
+// isKnownActive reports whether the members consider s active, using the same
+// endpoint as HAProxy's health checks.
+func (h *host) isKnownActive(s hostconfig.Server) bool {
+	client := http.Client{Timeout: probeTimeout}
+	resp, err := client.Get(fmt.Sprintf("http://127.0.0.1:%d/active/%s/%s", proxyCheckPort, h.Database.Name, s.Copy))
+	if err != nil {
+		return false
+	}
+	defer resp.Body.Close()
+	return resp.StatusCode == http.StatusOK
+}
+
+// restartOldPrograms restarts the units whose executables have been replaced,
+// without waiting for them.
+func (h *host) restartOldPrograms() (err error) {
+	for _, unit := range ListOldPrograms(h.ctx) {
+		switch unit {
+		case haproxyService:
+			// updateProxy would have reloaded it if a new process could work.
+		case config.ServiceName:
+			err = errors.Join(err, h.runSystemctl("start", "--no-block", "mailraft-restart"))
+			h.println("Scheduled a rolling restart of this member. To follow its progress: journalctl -fu mailraft-restart")
+		default:
+			err = errors.Join(err, h.runSystemctl("restart", "--no-block", unit))
+		}
+	}
+	return err
+}
+
+// ListOldPrograms returns the systemd units that are still running an
+// executable that an upgrade has replaced.
+func ListOldPrograms(ctx context.Context) []string {
+	units := []string{"dovecot", haproxyService, config.ServiceName, hostconfig.Service}
+	return slices.DeleteFunc(units, func(unit string) bool { return !program.IsUnitStale(ctx, unit) })
+}
+
+// ListOldFiles returns the base names of the files that [Reconfigure] would
+// rewrite or reload.
+func ListOldFiles(ctx context.Context) (names []string, err error) {
+	setup, err := dovecot.NewSetup(ctx, doveadm.Server{})
+	if err != nil {
+		return nil, errors.New("cannot read the Dovecot configuration") // doveconf's error may quote a password
+	}
+	plan, err := setup.PlanReconfigure(ctx)
+	if err != nil {
+		return nil, err
+	}
+	h, err := loadHost(ctx, setup)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, f := range plan.Files {
+		names = append(names, filepath.Base(f.Path))
+	}
+	if h.isOutdated(hostconfig.FirewallFile) {
+		names = append(names, filepath.Base(hostconfig.FirewallFile))
+	}
+	if h.isOutdated(hostconfig.HAProxyFile) || h.proxyRunsOldConfig() {
+		names = append(names, filepath.Base(hostconfig.HAProxyFile))
+	}
+	return names, nil
+}
+
+// isOutdated reports whether path exists and differs from what this version
+// would generate.
+func (h *host) isOutdated(path string) bool {
+	text, err := system.ReadFile(path)
+	return err == nil && string(text) != h.render(path)
+}
+
+var proxyDescription = regexp.MustCompile(`(?m)^description: (\S+)`)
+
+// proxyRunsOldConfig reports whether HAProxy is running with a configuration
+// other than the one this version would generate.
+func (h *host) proxyRunsOldConfig() bool {
+	info, err := watchdog.QueryProxy(h.ctx, system.Path(hostconfig.ProxySocket), "show info")
+	if errors.Is(err, os.ErrNotExist) { // systemd removes the socket when HAProxy stops
+		return false
+	}
+	match := proxyDescription.FindStringSubmatch(info)
+	return match == nil || !strings.Contains(h.render(hostconfig.HAProxyFile), match[1])
+}

@@ -1,0 +1,218 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"mailraft/mailhost/doveadm/mailbox"
+)
+
+// This file handles an administrator's requests to list, recover or write off
+// missing mail. They apply to quarantined messages, which vanished from the
+// active server and are being kept on the passive one (quarantine.go), and to
+// suspended mailboxes, which are too damaged to replicate (sync.go).
+//
+// A request is carried out by the mailbox's next job, so that only one process
+// ever modifies mailboxes.
+
+// AdminRequest is an administrator's request concerning a mailbox's missing mail.
+type AdminRequest struct {
+	Action Action
+	// Reply is called as soon as the result is ready, because the rest of the
+	// job can take hours. If a job ends without calling it, the caller must
+	// pass the AdminRequest to the next job.
+	Reply func(Answer)
+}
+
+// Action is the operation that an [AdminRequest] performs.
+type Action int
+
+// Values for AdminRequest.Action.
+const (
+	// RecoverMissing restores quarantined mail, and mail that a suspended
+	// mailbox has only on the passive server.
+	RecoverMissing  Action = iota
+	RecoverAccepted        // restore mail whose loss was previously accepted
+	AcceptLoss             // treat the active server as correct, and let the missing mail expire
+	ListMissing
+)
+
+// Answer is the result of an [AdminRequest]. Failure holds the error message,
+// and is empty on success.
+type Answer struct {
+	Count    int              // number of messages affected
+	Messages []MissingMessage // set only for ListMissing
+	Failure  string
+}
+
+// MissingMessage describes a message that's missing from the user's mailbox but
+// can be recovered.
+type MissingMessage struct {
+	Folder     string // the folder it would be restored to
+	Received   time.Time
+	From       string
+	Subject    string
+	IsAccepted bool // an administrator has accepted the loss
+}
+
+// handleAdminRequest carries out the pending admin request, if any. If it
+// returns an error, the job must stop.
+func (j *job) handleAdminRequest(ctx context.Context) (err error) {
+	if j.AdminRequest == nil {
+		return nil
+	}
+	if !j.last.summarize(j.user).AwaitsDecision() { // the suspension may have been lifted automatically
+		return j.replyToAdmin(ctx, Answer{}, nil)
+	}
+	action := j.AdminRequest.Action
+
+	// Lifting a suspension archives the passive mailbox, so the cluster must
+	// first be told that it's incomplete. Stop this job and leave the request
+	// pending. A later job will carry it out, once MayReseed confirms that the
+	// damage has been reported.
+	isDecision := action == RecoverMissing || action == AcceptLoss
+	endsSuspension := j.last.isSuspended() && isDecision
+	isDamageReported := j.last.needsReseed() && j.MayReseed
+	if endsSuspension && !isDamageReported {
+		return j.scheduleReseed(RolledBack)
+	}
+
+	// Make sure that new mail will be visible in every folder, including those
+	// that have nothing to restore.
+	if endsSuspension {
+		if err := j.reviveUnlistedFolders(ctx); err != nil {
+			return j.failAdminRequest(ctx, err)
+		}
+	}
+
+	var result Answer
+	switch action {
+	case RecoverMissing:
+		result.Count, err = j.recoverMail(ctx)
+	case RecoverAccepted:
+		result.Count, err = j.restoreQuarantined(ctx, acceptedPrefix)
+	case AcceptLoss:
+		result.Count, err = j.acceptLoss(ctx)
+	case ListMissing:
+		result.Messages, err = j.listMissing(ctx)
+	}
+	return j.replyToAdmin(ctx, result, err)
+}
+
+// failAdminRequest replies to the pending admin request, if any, with an error
+// that kept the job from carrying it out. It returns err.
+func (j *job) failAdminRequest(ctx context.Context, err error) error {
+	return j.replyToAdmin(ctx, Answer{}, err)
+}
+
+// replyToAdmin completes the pending admin request, if any, reporting err as
+// its failure. It returns err.
+func (j *job) replyToAdmin(ctx context.Context, result Answer, err error) error {
+	if j.AdminRequest == nil || ctx.Err() != nil { // if the job was canceled, leave the request for the next one
+		return err
+	}
+
+	if err != nil {
+		result.Failure = err.Error()
+	}
+	j.AdminRequest.Reply(result)
+	return err
+}
+
+// recoverMail restores all quarantined mail and returns the number of messages
+// restored. For a suspended mailbox, it also restores mail that only the
+// passive server has, and ends the suspension.
+func (j *job) recoverMail(ctx context.Context) (int, error) {
+	restored, err := j.restoreQuarantined(ctx, quarantinePrefix)
+	if err != nil || !j.last.isSuspended() {
+		return restored, err
+	}
+
+	copied, f, err := j.copyMissing(ctx)
+	if err == nil {
+		err = j.endSuspension(ctx, f)
+	}
+	return restored + copied, err
+}
+
+// acceptLoss moves the mail that recoverMail would restore to hidden folders,
+// where it will expire, and ends any suspension. It returns the number of
+// messages.
+func (j *job) acceptLoss(ctx context.Context) (int, error) {
+	quarantined, err := j.fetchQuarantined(ctx, quarantinePrefix)
+	if err == nil {
+		err = j.hideMessages(ctx, bySilentMove, acceptedPrefix, quarantined)
+	}
+	if err != nil || !j.last.isSuspended() {
+		return len(quarantined), err
+	}
+
+	// Copy rather than move, so that the passive mailbox is still intact and
+	// recoverable if a later step fails.
+	missing, f, err := j.findMissing(ctx)
+	if err == nil {
+		err = j.hideMessages(ctx, bySilentCopy, acceptedPrefix, missing)
+	}
+	if err == nil {
+		err = j.endSuspension(ctx, f)
+	}
+	return len(quarantined) + len(missing), err
+}
+
+// endSuspension records the administrator's decision and archives the passive
+// mailbox. f is the status from the final comparison, and the call must follow
+// that comparison immediately. The checkpoint predates the damage, so it can't
+// tell us whether a later change is a deletion or another loss.
+func (j *job) endSuspension(ctx context.Context, f folders) error {
+	j.last.recordDecision()
+	return j.archivePassive(ctx, f[j.active])
+}
+
+// listMissing returns the messages that the other actions would affect.
+func (j *job) listMissing(ctx context.Context) (list []MissingMessage, err error) {
+	quarantined, quarantineErr := j.fetchQuarantined(ctx, quarantinePrefix)
+	accepted, acceptedErr := j.fetchQuarantined(ctx, acceptedPrefix)
+	f, err := j.readFolders(ctx)
+	var missing copies
+	if j.last.isSuspended() {
+		missing, f, err = j.findMissing(ctx)
+	}
+	if err := errors.Join(quarantineErr, acceptedErr, err); err != nil {
+		return nil, err
+	}
+
+	list, err = j.describeMessages(ctx, slices.Concat(missing, quarantined), f)
+	if err != nil {
+		return nil, err
+	}
+	expiring, err := j.describeMessages(ctx, accepted, f)
+	for _, m := range expiring {
+		m.IsAccepted = true
+		list = append(list, m)
+	}
+	return list, err
+}
+
+func (j *job) describeMessages(ctx context.Context, messages copies, now folders) (list []MissingMessage, err error) {
+	type row struct {
+		Received number `json:"date.received.unixtime"`
+		From     string `json:"hdr.from"`
+		Subject  string `json:"hdr.subject"`
+	}
+
+	for target, group := range messages.groupBy(func(m message) string { return j.restoreTarget(m, now) }) {
+		for _, q := range buildQueries(group) {
+			rows, err := mailbox.Fetch[row](ctx, j.on(q.side), "date.received.unixtime hdr.from hdr.subject", q.Query, mailbox.LongListing)
+			if err != nil {
+				return nil, err
+			}
+			for _, r := range rows {
+				received := time.Unix(int64(r.Received), 0)
+				list = append(list, MissingMessage{Folder: target, Received: received, From: r.From, Subject: r.Subject})
+			}
+		}
+	}
+	return list, nil
+}

@@ -1,0 +1,219 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"strings"
+
+	"mailraft/mailhost/doveadm/mailbox"
+)
+
+// An initial sync is a push to a passive mailbox that has no status in the
+// checkpoint, because it's new or was archived. That mailbox isn't necessarily
+// empty. It may be a replica made by rsync or Dovecot's replicator, or a
+// partial copy from an interrupted sync. This file prepares it for the push.
+
+// An initial sync counts as large if it has to copy more than this many bytes
+// or messages.
+const bulkBytes, bulkMessages = 100 << 20, 5000
+
+// errPostponed stops a job that has found a large initial sync, so that small
+// mailboxes can go first. It isn't a failure.
+var errPostponed = errors.New("initial sync is queued behind other large mailboxes")
+
+func (j *job) isInitialSync() bool { return j.last.Folders[j.passive] == nil }
+
+// measureInitialSync records the size of both mailboxes in the meter. It
+// returns errPostponed if the sync is large and the request allows postponing
+// it.
+func (j *job) measureInitialSync(ctx context.Context, f folders) error {
+	var sizes [2]int64
+	for _, s := range BothSides {
+		if f[s].countMessages() == 0 {
+			continue
+		}
+		sizes[s], _ = j.on(s).MeasureSize(ctx, j.Patterns...) // best effort; the sync itself will report any bad file
+	}
+
+	j.last.setSeedSize(sizes[j.active])
+	j.meter.Size.Store(sizes[j.active])
+	j.meter.Copied.Store(sizes[j.passive])
+
+	isMissingMany := f[j.active].countMessages()-f[j.passive].countMessages() > bulkMessages
+	isLarge := isMissingMany || sizes[j.active]-sizes[j.passive] > bulkBytes
+	if isLarge && j.MayPostpone {
+		return errPostponed
+	}
+	return nil
+}
+
+// adoptReplica updates a passive mailbox that was copied before mailraft was
+// installed, and returns the new folder status.
+//
+// Mail deleted since that copy was made may have no tombstone, so our rules
+// would consider it lost. Dovecot's indexes still record those deletions, so we
+// catch up with one sync that bypasses the rules. That sync keeps any mail that
+// only the replica ever had.
+func (j *job) adoptReplica(ctx context.Context, f folders) (folders, error) {
+	// Bypassing the rules would hide a real loss, so it's allowed only before
+	// they've first been applied to this mailbox, and before any failover.
+	if j.last.IsAdopted || j.activation > 1 {
+		return f, nil
+	}
+
+	isReplica, err := j.isReplica(ctx, f)
+	if err == nil && isReplica {
+		f, err = j.updateReplica(ctx, f)
+	}
+	if err != nil {
+		return f, err
+	}
+
+	j.last.endAdoption()
+	return f, j.save()
+}
+
+// isReplica reports whether the passive mailbox is an unused copy that predates
+// mailraft's setup. A missing checkpoint doesn't prove that, since it may have
+// been lost. We check for Expunged instead: a copy that has it was made after
+// deletions started leaving tombstones, and doesn't need adopting.
+func (j *job) isReplica(ctx context.Context, f folders) (bool, error) {
+	isCopy := f[j.passive].countMessages() > 0 && f[j.passive]["INBOX"].GUID == f[j.active]["INBOX"].GUID
+	predatesSetup := j.last.IsAdopting || f[j.passive].expunged().GUID == ""
+	if !isCopy || !predatesSetup {
+		return false, nil
+	}
+
+	m, err := j.readMarker(ctx, j.passive)
+	return !m.exists, errors.Join(err, j.confirmRoles(ctx))
+}
+
+// updateReplica runs the sync for adoptReplica and returns the new folder status.
+func (j *job) updateReplica(ctx context.Context, f folders) (folders, error) {
+	if err := j.measureInitialSync(ctx, f); err != nil {
+		return f, err
+	}
+	j.last.beginAdoption()
+	if err := j.save(); err != nil {
+		return f, err
+	}
+
+	// Remove passive folders that the user has since deleted and recreated. The
+	// sync would otherwise mix the two and give the new folder the old
+	// UIDVALIDITY.
+	replaced := f
+	replaced[j.passive] = maps.Clone(f[j.passive])
+	maps.DeleteFunc(replaced[j.passive], func(name string, old folder) bool { return f[j.active][name].UIDValidity <= old.UIDValidity })
+	if err := j.deleteStaleFolders(ctx, replaced); err != nil {
+		return f, err
+	}
+
+	if _, err := j.runSync(ctx, j.active, mailbox.SyncOptions{IsOneWay: true, ComparesAll: true}); err != nil {
+		return f, err
+	}
+	return j.readAllFolders(ctx)
+}
+
+// resumeInitialSync resets any partially copied passive folders that a push
+// couldn't complete, and returns the new folder status. It removes their
+// missing messages from found, so that the whole mailbox isn't reseeded.
+//
+// doveadm stores all copies of a message at the same time, so an interrupted
+// sync can leave gaps in a folder's UIDs. So can an rsync of a mailbox that's
+// in use. The folder's mail is moved to RemovedFolder, where the next push can
+// reuse it without transferring it again.
+func (j *job) resumeInitialSync(ctx context.Context, f folders, found *findings) (folders, error) {
+	// If the passive mailbox may have mail or changes that the active one
+	// doesn't, leave it to the damage rules.
+	hasOwnMail := found.isDamaged(j.active) || len(found.passiveOnly) > 0 || j.last.NeedsMerge
+	if hasOwnMail || !j.isInitialSync() || j.last.Phase != replicating {
+		return f, nil
+	}
+
+	gapped, err := j.findGappedFolders(ctx, f)
+	if err != nil || len(gapped) == 0 {
+		return f, err
+	}
+	if m, err := j.readMarker(ctx, j.passive); err != nil || m.exists {
+		return f, err
+	}
+
+	for _, copied := range gapped {
+		if err := j.resetFolder(ctx, copied); err != nil {
+			return f, err
+		}
+		found.lost[j.passive] = found.lost[j.passive].without(func(m message) bool { return m.FolderGUID == copied.GUID })
+	}
+	return j.readAllFolders(ctx)
+}
+
+// findGappedFolders returns the passive folders that have skipped a message's
+// UID, or whose UIDNext is ahead of the active folder's.
+func (j *job) findGappedFolders(ctx context.Context, f folders) (gapped []folder, err error) {
+	sources := f[j.active].byGUID()
+	for _, name := range f[j.passive].names() {
+		copied := f[j.passive][name]
+		source, exists := sources[copied.GUID]
+		isComplete := copied.UIDNext == source.UIDNext && copied.Messages == source.Messages
+		if !exists || isComplete || copied.UIDNext == 1 {
+			continue
+		}
+
+		onPassive, passiveErr := j.fetchFolders(ctx, []Side{j.passive}, indexedFields, copied.Name)
+		onActive, activeErr := j.fetchFolders(ctx, []Side{j.active}, indexedFields, source.Name)
+		if err := errors.Join(passiveErr, activeErr); err != nil {
+			return nil, err
+		}
+
+		isCopied := map[copyKey]bool{}
+		for _, m := range onPassive {
+			isCopied[m.key()] = true
+		}
+		isSkipped := func(m message) bool { return m.isBefore(copied) && !isCopied[m.key()] }
+		if onActive.has(isSkipped) || copied.UIDNext > source.UIDNext {
+			gapped = append(gapped, copied)
+		}
+	}
+	return gapped, nil
+}
+
+// resetFolder moves a passive folder's mail to RemovedFolder and makes Dovecot
+// discard the folder's UIDs.
+func (j *job) resetFolder(ctx context.Context, f folder) error {
+	stored, storedErr := j.fetchFolders(ctx, []Side{j.passive}, indexedFields, f.Name)
+	removed, removedErr := j.fetchFolders(ctx, []Side{j.passive}, indexedFields, removedPattern)
+	if err := errors.Join(storedErr, removedErr, j.confirmRoles(ctx)); err != nil {
+		return err
+	}
+	j.Logger.Info("resuming initial sync of a partially copied folder", "mailbox", j.user, "folder", f.Name)
+
+	// Destroy the previous reset's tombstones first, so that repeated resets
+	// can't fill the disk.
+	isStored := map[string]bool{} // keyed by message GUID
+	for _, m := range stored {
+		isStored[m.GUID] = true
+	}
+	if err := j.destroy(ctx, removed.filter(func(m message) bool { return isStored[m.GUID] })); err != nil {
+		return err
+	}
+	for _, q := range buildQueries(stored) {
+		if err := j.on(j.passive).Expunge(ctx, q.Query); err != nil {
+			return err
+		}
+	}
+
+	// A Maildir's INBOX can't be deleted, so remove its indexes instead.
+	err := j.confirmRoles(ctx)
+	switch {
+	case err != nil:
+	case f.Name == "INBOX" && !strings.HasSuffix(j.Format, "dbox"):
+		err = j.on(j.passive).ResetInbox(ctx)
+	default:
+		err = j.resetPassiveFolder(ctx, f.Name)
+	}
+	if err != nil || j.Format == "maildir" {
+		return err
+	}
+	return j.on(j.passive).Purge(ctx)
+}

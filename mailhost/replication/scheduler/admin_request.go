@@ -1,0 +1,47 @@
+package scheduler
+
+import (
+	"context"
+
+	"mailraft/mailhost/replication"
+)
+
+// An administrator's request is carried out by the mailbox's next job. This
+// file hands the request to that job and waits for the response.
+
+// submitRequest queues req for the mailbox's next job and waits for the
+// response. Each mailbox can have only one pending request. If ctx is done
+// first, the request is withdrawn so that it can't be applied to some later,
+// unrelated damage.
+func (p *Pair) submitRequest(ctx context.Context, req AdminRequest) (AdminResponse, error) {
+	// Each request gets its own channel, because an administrator can interrupt
+	// one command and run another while a job is still working on the first.
+	done := make(chan replication.Answer, 1)
+	pending := &replication.AdminRequest{Action: req.Action}
+	pending.Reply = func(a replication.Answer) {
+		if p.adminRequests.CompareAndDelete(req.User, pending) {
+			done <- a
+		}
+	}
+
+	if _, isTaken := p.adminRequests.LoadOrStore(req.User, pending); isTaken {
+		return AdminResponse{Answer: replication.Answer{Failure: "another command is in progress for this mailbox; " +
+			"try again when it finishes"}}, nil
+	}
+	defer p.adminRequests.CompareAndDelete(req.User, pending)
+
+	select {
+	case a := <-done:
+		return AdminResponse{Answer: a}, nil
+	case <-ctx.Done():
+		return AdminResponse{}, ctx.Err()
+	}
+}
+
+// pendingRequest returns the admin request waiting for user's next job, or nil
+// if there isn't one.
+func (p *Pair) pendingRequest(user string) *replication.AdminRequest {
+	value, _ := p.adminRequests.Load(user)
+	pending, _ := value.(*replication.AdminRequest)
+	return pending
+}

@@ -1,0 +1,231 @@
+package selftest
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"mailraft/mailhost/doveadm"
+	"mailraft/mailhost/doveadm/mailbox"
+	"mailraft/mailhost/dovecot"
+
+	"golang.org/x/sys/unix"
+)
+
+// ErrSkipped means that the self-test couldn't run, for a reason that doesn't
+// indicate a problem with Dovecot's configuration.
+var ErrSkipped = errors.New("self-test skipped")
+
+const (
+	maxAttempts    = 3 // a concurrent reload or setup can make an attempt fail
+	attemptTimeout = 2 * time.Minute
+
+	// testRole is the content of the test's role file. It assigns UID block 2
+	// to the server, so the hook should bump INBOX's UIDs to bumpedUID, the
+	// start of that block.
+	testRole  = "2 0\n"
+	bumpedUID = 2 << 16
+)
+
+// Run runs the self-test against a Dovecot that has been set up for mailraft,
+// making up to three attempts. A failure is described in a single line that
+// gives the step, the cause and the fix.
+//
+// The error wraps [ErrSkipped] if Dovecot isn't running, the caller isn't root,
+// another account can modify state_dir, or a server that isn't part of a pair
+// has no valid users.
+func Run(ctx context.Context, s doveadm.Server) error {
+	for attempt := 1; ; attempt++ {
+		err := runOnce(ctx, s)
+		hasFailed := err != nil && !errors.Is(err, ErrSkipped)
+		if !hasFailed || attempt == maxAttempts {
+			return err
+		}
+
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(time.Second):
+		}
+	}
+}
+
+// A testRun holds the state of one self-test attempt.
+type testRun struct {
+	*dovecot.SelfTestConfig
+	user testUser
+
+	serviceUID, serviceGID string // the lmtp service's IDs; empty if it runs as root
+}
+
+func runOnce(ctx context.Context, s doveadm.Server) error {
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
+
+	stage, err := dovecot.ReadSelfTestConfig(ctx, s)
+	switch {
+	case err != nil:
+		return fmt.Errorf(`self-test could not read the configuration: %s; run "mailraft dovecot setup"`, extractCause(err.Error()))
+	case !stage.IsRunning:
+		return fmt.Errorf("%w because Dovecot is not running", ErrSkipped)
+	case os.Geteuid() != 0:
+		return fmt.Errorf("%w because it requires root", ErrSkipped)
+	case dovecot.CheckPaths(filepath.Dir(stage.Dir)) != nil: // our files could be swapped for symlinks
+		return fmt.Errorf("%w because another account can modify %s", ErrSkipped, filepath.Dir(stage.Dir))
+	case unix.Access(stage.Hook(), unix.X_OK) != nil:
+		return fmt.Errorf(`self-test could not execute %s; remount its filesystem without noexec and run "mailraft dovecot setup"`,
+			stage.Hook())
+	}
+
+	r := &testRun{SelfTestConfig: stage}
+	if err := r.readServiceIDs(ctx); err != nil {
+		return fmt.Errorf("self-test could not start LMTP: %w; create the lmtp service's user", err)
+	}
+
+	err = r.chooseUser(ctx)
+	switch {
+	case errors.Is(err, dovecot.ErrDomainStripped) && r.IsPair:
+		return err
+	case err != nil && !r.IsPair:
+		return fmt.Errorf("%w because Dovecot lists no valid users", ErrSkipped)
+	case err != nil:
+		return fmt.Errorf(`self-test found no users: %s; "doveadm user '*'" must list users that "doveadm user NAME" can look up`,
+			extractCause(err.Error()))
+	}
+
+	cleanUp, err := r.prepare(ctx)
+	if err != nil {
+		return fmt.Errorf("self-test could not create its mailbox: %w; make %s writable by root", err, filepath.Dir(r.Dir))
+	}
+	defer cleanUp()
+	return r.perform(ctx)
+}
+
+// perform runs the checks. It tests IMAP, delivers the message twice, verifies
+// the mailbox contents and UIDs, and finally tests the login hook.
+func (r *testRun) perform(ctx context.Context) error {
+	// Create INBOX by querying its status. A mailbox with no folders would have
+	// no UIDs to bump.
+	if _, err := r.runDoveadm(ctx, "mailbox", "status", "-u", r.user.name, "uidnext", "INBOX"); err != nil {
+		return r.explain("could not open its mailbox", err.Error())
+	}
+
+	if err := r.tryIMAP(ctx); err != nil {
+		return err
+	}
+
+	log, err := r.deliverTwice(ctx)
+	log = r.readHookLog() + log
+	if err != nil {
+		return r.explain("could not deliver a message", log+"\n"+err.Error())
+	}
+
+	out, err := r.runDoveadm(ctx, "-f", "flow", "fetch", "-u", r.user.name, "uid", "mailbox", "INBOX")
+	uids := strings.Fields(strings.ReplaceAll(out, "uid=", ""))
+	switch {
+	case err != nil:
+		return r.explain("could not read its message", err.Error())
+	case len(uids) != 1:
+		return r.explain(fmt.Sprintf("delivered a message twice and found %d copies instead of one", len(uids)), log)
+	case !r.IsPair:
+		return r.tryLoginHook(ctx)
+	}
+
+	if uid, _ := strconv.Atoi(uids[0]); uid < bumpedUID {
+		return r.explain("could not bump UIDs", log)
+	}
+
+	if marker, _ := r.runHook(ctx, "", r.root(), mailbox.OpMarker, r.user.name); !strings.Contains(marker, "2 done") {
+		return r.explain("could not bump UIDs in all folders", log+"\n"+marker)
+	}
+	return r.tryLoginHook(ctx)
+}
+
+// runDoveadm runs a doveadm command that can see the test user. It fails only
+// if doveadm does, not if doveadm merely logs an error.
+func (r *testRun) runDoveadm(ctx context.Context, args ...string) (string, error) {
+	return doveadm.RunProgram(ctx, "doveadm", append(r.dovecotOptions("doveadm"), args...)...)
+}
+
+// dovecotOptions returns the command-line options that let a Dovecot program
+// find the test user.
+func (r *testRun) dovecotOptions(protocol string) []string {
+	options := []string{"-c", r.Config, "-o", "auth_socket_path=" + r.socket(), "-o", "stats_writer_socket_path="}
+
+	// Some sites only configure the mail owner for LMTP. Pass that owner
+	// explicitly, just as the hook passes its caller's IDs to doveadm.
+	if r.user.fields[protocol]["uid"] == "" {
+		forLMTP := r.user.fields["lmtp"]
+		uid, gid := cmp.Or(forLMTP["uid"], r.MailUID, r.serviceUID), cmp.Or(forLMTP["gid"], r.MailGID, r.serviceGID)
+		options = append(options, "-o", "mail_uid="+uid, "-o", "mail_gid="+gid)
+	}
+	return options
+}
+
+// explain returns the error for a failed step, extracting the cause from
+// messages, the output of Dovecot and the hook. If neither logged an error, it
+// blames our Sieve script.
+func (r *testRun) explain(failure, messages string) error {
+	messages = debugLine.ReplaceAllString(messages, "")
+	if !errorLine.MatchString(messages) {
+		return fmt.Errorf("self-test %s because mailraft's Sieve script failed or did not run first; "+
+			`remove any Sieve and mail_plugins fields from the userdb and run "mailraft dovecot setup"`, failure)
+	}
+	return fmt.Errorf("self-test %s: %s; fix this for system user %s, which owns the mail",
+		failure, extractCause(messages), r.user.owner)
+}
+
+// debugLine matches Dovecot's debug output. It must be filtered out because
+// many lines look like errors, such as a script being "not found".
+var debugLine = regexp.MustCompile(`(?m)^.*\bDebug: .*\n?`)
+
+// errorLine matches an error from Dovecot, the hook or this package. The
+// capture groups exclude Dovecot's log prefix.
+var errorLine = regexp.MustCompile(`(?m)^(?:.*(?:Error|Fatal|Panic)|mailraft-hook): (.+)|` +
+	`^(.*(?:Permission denied|not found|LMTP replied).*)`)
+
+// extractCause returns the first error in messages, or the first line if there
+// is none. It shortens a long line by cutting out the middle, since the reason
+// is at the end.
+func extractCause(messages string) string {
+	cause, _, _ := strings.Cut(messages, "\n")
+	if match := errorLine.FindStringSubmatch(messages); match != nil {
+		cause = match[1] + match[2]
+	}
+	cause, _, _ = strings.Cut(cause, " userdb lookup: Internal error") // Dovecot 2.4 appends this to the real reason
+
+	const start, end = 40, 110
+	if runes := []rune(cause); len(runes) > start+end {
+		return string(runes[:start]) + "…" + string(runes[len(runes)-end:])
+	}
+	return cause
+}
+
+// lock blocks until no other self-test is running, or ctx is canceled. The lock
+// is released when the returned file is closed or the process exits.
+func (r *testRun) lock(ctx context.Context) (*os.File, error) {
+	file, err := os.OpenFile(r.LockFile, os.O_CREATE|os.O_RDONLY, 0o600) // anyone who could read the file could lock it
+	if err != nil {
+		return nil, err
+	}
+
+	for {
+		err := syscall.Flock(int(file.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+		if err == nil {
+			return file, nil
+		}
+		if err != syscall.EWOULDBLOCK || ctx.Err() != nil {
+			file.Close()
+			return nil, fmt.Errorf("lock %s: %w", file.Name(), err)
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+}

@@ -1,0 +1,115 @@
+package queue
+
+import (
+	"context"
+	"time"
+
+	"mailraft/deliver"
+	"mailraft/fsm/command"
+	"mailraft/fsm/queue"
+	"mailraft/fsm/tables"
+	"mailraft/internal/await"
+	"mailraft/internal/mail"
+)
+
+// Besides bounces, senders receive delivery status notifications (DSNs, RFC
+// 3461) when a message is delayed and, on request, when it's delivered. This
+// file detects delayed messages and lists the DSNs that package deliver has to
+// generate.
+
+// pendingDSNs returns the success and delay DSNs that are still owed to m's
+// sender. It doesn't include bounces.
+func pendingDSNs(m *tables.Message) (list []deliver.PendingDSN) {
+	for i := range m.Recipients {
+		r := &m.Recipients[i]
+		for _, event := range []mail.Notify{mail.NotifySuccess, mail.NotifyDelay} {
+			if r.PendingDSNs&event == 0 {
+				continue
+			}
+			dsn := deliver.PendingDSN{
+				Recipient:   recipientOf(m, i),
+				Event:       event,
+				Relayed:     r.State == tables.Relayed,
+				Remote:      r.Remote,
+				LastAttempt: r.Done,
+			}
+			if r.Reply != nil {
+				dsn.Reply = *r.Reply
+			}
+			list = append(list, dsn)
+		}
+	}
+
+	// These recipients are groups. Their DSN reports that the message was
+	// passed on to the group's members.
+	for _, i := range m.Expanded {
+		group := deliver.Recipient{Index: i, Address: m.Envelope.Recipients[i], DSN: m.Envelope.DSNParamsOf(i)}
+		list = append(list, deliver.PendingDSN{Recipient: group})
+	}
+	return list
+}
+
+const (
+	delayScanInterval   = 10 * time.Second
+	delayRescanInterval = 30 * time.Minute // restart the scan to catch older messages taken over from other members
+	maxDelays           = 500              // messages per Delays command
+)
+
+// reportDelays triggers delay warnings for messages that have been queued too
+// long, and runs until the member stops. Message IDs are ordered by acceptance
+// time, so each scan resumes where the last one stopped, except for a full
+// rescan every delayRescanInterval.
+func (q *Queue) reportDelays() {
+	var from mail.ID
+	_, lastRescan := q.State.Applied()
+	for await.Sleep(q.ctx, delayScanInterval) {
+		if _, now := q.State.Applied(); now.Sub(lastRescan) > delayRescanInterval {
+			from, lastRescan = mail.ID{}, now
+		}
+		if !q.Lease.Valid() {
+			continue
+		}
+		ids, next := q.delayedMessages(from)
+		if q.proposeDelays(ids) {
+			from = next
+		}
+	}
+}
+
+// delayedMessages returns up to maxDelays of this member's messages that need a
+// delay warning, scanning from the given ID. The next scan should start at
+// next.
+func (q *Queue) delayedMessages(from mail.ID) (ids []mail.ID, next mail.ID) {
+	v := q.State.View()
+	defer v.Close()
+	p, now := v.Params(), v.Applied().Time
+	next = from
+	for m := range v.ActiveFrom(q.Self, from) {
+		isTooYoung := m.ID.Time() > now.Add(-p.DelayNotificationTimeout)
+		if isTooYoung || len(ids) == maxDelays {
+			return ids, m.ID
+		}
+		next = m.ID
+		if queue.NeedsDelayWarning(m, &p, now) {
+			ids = append(ids, m.ID)
+		}
+	}
+	return ids, next
+}
+
+// proposeDelays requests delay warnings for the given messages and reports
+// whether it succeeded. On failure, the caller should retry the same messages.
+func (q *Queue) proposeDelays(ids []mail.ID) bool {
+	ctx, cancel := context.WithTimeout(q.ctx, 10*time.Second)
+	defer cancel()
+	v := q.State.View()
+	batches := v.Batches(ids, maxDelays)
+	v.Close()
+	for _, batch := range batches {
+		if _, err := q.Proposer.Propose(ctx, command.KindDelays, command.Delays{IDs: batch}); err != nil {
+			q.Logger.Debug("cannot report delayed messages, will retry", "messages", len(ids), "error", err)
+			return false
+		}
+	}
+	return true
+}

@@ -1,0 +1,201 @@
+package tracker
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"mailraft/cluster/link"
+	"mailraft/cluster/pki"
+	"mailraft/fsm/tables"
+	"mailraft/internal/await"
+	"mailraft/internal/mail"
+	"mailraft/store/tracking"
+)
+
+// Each member builds its tracking records from the replicated state. A member
+// that is new, or has been down for a long time, never sees the messages that
+// expired from the state in its absence, which leaves a gap in its records.
+// This file backfills that gap from the other members of the shard.
+
+// copyRequest requests another member's records for a gap, newest first.
+type copyRequest struct {
+	Gap gap `cbor:"1,keyasint"`
+}
+
+// copyResponse carries one batch of records. An empty batch means there are no more.
+type copyResponse struct {
+	Records []copiedRecord `cbor:"1,keyasint,omitempty"`
+}
+
+type copiedRecord struct {
+	ID   mail.ID `cbor:"1,keyasint"`
+	Body []byte  `cbor:"2,keyasint"`
+}
+
+const maxCopyBytes = 256 << 10 // a response ends with the record that reaches this size
+
+// kindCopy identifies a copyRequest on the wire. We don't use a link.Method
+// because the records are sent in their stored CBOR form.
+const kindCopy byte = 0x2a
+
+// HandleRequests registers the handlers for other members' search and backfill
+// requests.
+func (t *Tracker) HandleRequests(mux link.Mux) {
+	searchMethod.Handle(mux, t.HandleSearch)
+	mux.Add(kindCopy, t.HandleCopy)
+}
+
+// HandleCopy serves another member's backfill request. It takes a CBOR-encoded
+// copyRequest and returns an encoded copyResponse.
+func (t *Tracker) HandleCopy(_ context.Context, _ pki.Identity, request []byte) ([]byte, error) {
+	var q copyRequest
+	if err := tables.Dec.Unmarshal(request, &q); err != nil {
+		return nil, mail.Replyf(501, "5.5.4", "malformed request for tracking records")
+	}
+	var r copyResponse
+	size := 0
+	err := t.Store.Search(tracking.Query{Since: q.Gap.Since, Before: q.Gap.Before}, func(x tracking.Record) bool {
+		if !isRejection(x.ID) { // rejection records stay on the member that created them
+			r.Records = append(r.Records, copiedRecord{ID: x.ID, Body: x.Body})
+			size += len(x.Body)
+		}
+		return size < maxCopyBytes
+	})
+	if err != nil {
+		return nil, err
+	}
+	return tables.Enc.Marshal(r)
+}
+
+// runBackfill fills gaps from other members' records until ctx is canceled.
+func (t *Tracker) runBackfill(ctx context.Context) {
+	var c backfillProgress
+	for {
+		if t.MayCopy() {
+			t.backfillGap(ctx, &c)
+		}
+		if !await.Sleep(ctx, backfillInterval) {
+			return
+		}
+	}
+}
+
+// backfillProgress tracks which members we've finished copying a gap from.
+type backfillProgress struct {
+	gap  gap
+	done map[mail.MemberID]bool
+}
+
+// backfillGap makes one attempt to fill the current gap, if there is one. It
+// queries every other member of the shard, since any one of them may have been
+// down or have deleted old records to free space. The gap remains open until
+// they've all responded.
+func (t *Tracker) backfillGap(ctx context.Context, c *backfillProgress) {
+	missing := t.currentPosition().Missing
+	if missing.Before.IsZero() {
+		return
+	}
+	if c.gap != missing {
+		*c = backfillProgress{gap: missing, done: map[mail.MemberID]bool{}}
+	}
+
+	shard, _ := t.Shard() // must be known, or Follow wouldn't have detected a gap
+	settings := t.State.Settings()
+	incomplete := false
+	for id, addr := range t.Peers() {
+		if peer := settings.Member(id); c.done[id] || peer != nil && !peer.InShard(shard) {
+			continue
+		}
+		if err := t.copyFrom(ctx, addr, missing); err != nil {
+			t.Logger.Debug("cannot copy tracking records, will retry", "member", id, "error", err)
+			incomplete = true
+			continue
+		}
+		c.done[id] = true
+	}
+
+	if !incomplete {
+		t.closeGap(missing)
+	}
+}
+
+// closeGap marks a gap as filled, unless it has grown since we started copying.
+func (t *Tracker) closeGap(copied gap) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	at := t.pos
+	if at.Missing != copied {
+		return
+	}
+	at.Missing = gap{}
+	if err := t.store(nil, at); err != nil {
+		t.Logger.Warn("cannot mark tracking records as complete, will retry", "error", err)
+	}
+}
+
+// copyFrom copies all records in the gap from the member at addr.
+func (t *Tracker) copyFrom(ctx context.Context, addr string, missing gap) error {
+	for {
+		request, err := tables.Enc.Marshal(copyRequest{missing})
+		if err != nil {
+			return err
+		}
+		b, err := t.Caller.Call(ctx, addr, kindCopy, request)
+		if err != nil {
+			return err
+		}
+
+		var r copyResponse
+		if err := tables.Dec.Unmarshal(b, &r); err != nil {
+			return fmt.Errorf("decode tracking records: %w", err)
+		}
+		if len(r.Records) == 0 {
+			return nil
+		}
+
+		missing.Before = r.Records[len(r.Records)-1].ID
+		if err := t.storeCopied(ctx, r.Records); err != nil {
+			return err
+		}
+	}
+}
+
+// storeCopied stores the copied records that this member doesn't have, or only
+// has in an outdated form. It then sleeps to limit CPU use.
+func (t *Tracker) storeCopied(ctx context.Context, copies []copiedRecord) error {
+	p := t.State.Settings().Params
+	if p.TrackingHoldTime == 0 { // tracking is disabled
+		return nil
+	}
+
+	start := time.Now()
+	var records []tracking.Record
+	for _, x := range copies {
+		copied, err := decodeRow(x.ID, x.Body)
+		if err != nil {
+			return err
+		}
+		local, err := t.loadRecord(x.ID)
+		if err != nil {
+			return err
+		}
+
+		// Only replace a local record if it shows the message as active and the
+		// copy shows it as finished.
+		isNewer := local == nil || local.Active() && copied.Status >= tables.StatusFinished
+		if !isNewer {
+			continue
+		}
+		r, err := copied.record(p.TrackingSubjects)
+		if err != nil {
+			return err
+		}
+		records = append(records, r)
+	}
+
+	if err := t.Store.Write(records, nil); err != nil {
+		return err
+	}
+	return throttle(ctx, start)
+}
