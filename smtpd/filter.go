@@ -8,8 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/emersion/go-smtp"
-
 	"mailraft/internal/mail"
 	"mailraft/internal/mail/reply"
 	"mailraft/smtpd/milter"
@@ -39,7 +37,7 @@ func (s *session) startFilters() *milter.Session {
 
 // filterMail passes a MAIL command to the milters after it has passed our own
 // checks. The first call starts the milter session.
-func (s *session) filterMail(tx *transaction, opts *smtp.MailOptions) error {
+func (s *session) filterMail(tx *transaction) error {
 	if len(s.client.listener.Milters) == 0 {
 		return nil
 	}
@@ -51,7 +49,6 @@ func (s *session) filterMail(tx *transaction, opts *smtp.MailOptions) error {
 		TLS:           s.conn.TLS(),
 		Path:          tx.env.ReversePath,
 		Params:        esmtpParameters(s.conn.Command()),
-		Size:          opts.Size,
 		User:          s.client.userName(),
 		AuthMechanism: s.client.authMechanism,
 		Omit:          omittedFields(tx.isSubmitted()),

@@ -61,7 +61,7 @@ func (s *Server) newSession(c *smtp.Conn) (smtp.Session, error) {
 func (s *session) Mail(from string, opts *smtp.MailOptions) error {
 	tx, err := s.beginTransaction(from, opts)
 	if err == nil {
-		err = s.filterMail(tx, opts)
+		err = s.filterMail(tx)
 	}
 	if err != nil {
 		return smtpError(s.srv.replyFor(wire.StageMail, s.client, err))

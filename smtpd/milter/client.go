@@ -40,7 +40,6 @@ type Sender struct {
 	User          string               // authenticated username
 	Path          string               // reverse-path without angle brackets; empty for the null sender
 	Params        []string             // ESMTP parameters of the MAIL command
-	Size          int64                // declared SIZE in bytes, or 0
 	Omit          []string             // header fields to hide from filters because they won't be delivered
 }
 

@@ -52,6 +52,8 @@ type RecipientChanges struct {
 func (s *Session) Write(data []byte) (int, error) {
 	s.size += int64(len(data))
 	err := s.forEachPeer(func(p *peer) error {
+		// Go by the bytes received. If we trusted the SIZE parameter, a client
+		// could bypass the filter by overstating it.
 		if p.filter.isTooLarge(s.size) {
 			p.skipLarge()
 			return nil

@@ -67,9 +67,6 @@ func (s *Session) Mail(sender Sender) error {
 
 	for _, p := range s.peers {
 		p.startMessage()
-		if p.filter.isTooLarge(sender.Size) {
-			p.skipLarge()
-		}
 	}
 
 	return s.forEachPeer(func(p *peer) error {
