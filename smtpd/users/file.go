@@ -86,7 +86,8 @@ func parseEntry(line string) (e entry, err error) {
 func checkSenders(list []string) error {
 	for _, s := range list {
 		local, domain, _ := strings.Cut(s, "@")
-		isAddress := domain != "" && !strings.ContainsAny(domain, "@* ") && !strings.ContainsAny(local, "*: ,")
+		const forbidden = "@* :,\r\n" // includes the file's field, list and line separators
+		isAddress := domain != "" && !strings.ContainsAny(local+domain, forbidden)
 		if s != "*" && !isAddress {
 			return fmt.Errorf("invalid sender %q: must be user@domain, @domain or *", s)
 		}
