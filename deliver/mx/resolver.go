@@ -119,11 +119,18 @@ func (r *Resolver) Hosts(ctx context.Context, domain string) ([]Host, error) {
 	var hosts []Host
 	var failure error // most recent address lookup error
 	loops := false
-	for _, record := range records {
+	preferred := 0 // number of hosts that are strictly preferred to the current record
+	for i, record := range records {
+		if i > 0 && record.Preference != records[i-1].Preference {
+			preferred = len(hosts)
+		}
 		addrs, err := r.lookupAddresses(ctx, record.Mx)
 		loops = slices.ContainsFunc(addrs, func(a netip.Addr) bool { return r.isSelf(record.Mx, a) })
 		if loops {
-			break // skip this host and the less preferred ones to avoid a loop
+			// A host with the same or a worse preference could send the mail
+			// back to us (RFC 5321 §5.1).
+			hosts = hosts[:preferred]
+			break
 		}
 		failure = cmp.Or(err, failure)
 		if len(addrs) > 0 {

@@ -132,6 +132,8 @@ var records = map[string]string{
 	"ours.test. MX":         "ours.test. 60 IN MX 10 ME.test.\nours.test. 60 IN MX 20 b.test.",
 	"failsfirst.test. MX":   "failsfirst.test. 60 IN MX 10 fails.test.\nfailsfirst.test. 60 IN MX 20 back.test.",
 	"byaddress.test. MX":    "byaddress.test. 60 IN MX 10 back.test.\nbyaddress.test. 60 IN MX 20 b.test.",
+	"tied.test. MX":         "tied.test. 60 IN MX 10 back.test.\ntied.test. 60 IN MX 10 b.test.",
+	"second.test. MX":       "second.test. 60 IN MX 5 b.test.\nsecond.test. 60 IN MX 10 back.test.\nsecond.test. 60 IN MX 10 a.test.",
 	"back.test. A":          "back.test. 60 IN A 127.0.0.9",
 	"xn--strae-oqa.test. A": "xn--strae-oqa.test. 60 IN A 127.0.0.7",
 }
@@ -173,6 +175,22 @@ func TestHosts(t *testing.T) {
 	} {
 		if got := format(r.Hosts(t.Context(), domain)); !strings.HasPrefix(got, want) {
 			t.Errorf("%s: got %s, want %s", domain, got, want)
+		}
+	}
+}
+
+// Hosts with the same preference as ours are dropped, even if we only recognize
+// our own by its address.
+func TestHostsTiedWithOurAddress(t *testing.T) {
+	server := &fakeDNS{records: records}
+	r := &Resolver{Servers: []string{server.serve(t)}, IsSelf: func(_ string, a netip.Addr) bool {
+		return a == netip.MustParseAddr("127.0.0.9")
+	}}
+	for domain, want := range map[string]string{"tied.test": mailLoop("tied.test").Error(), "second.test": "b.test[127.0.0.4]"} {
+		for range 32 { // because the order is random
+			if got := format(r.Hosts(t.Context(), domain)); got != want {
+				t.Fatalf("%s: got %s, want %s", domain, got, want)
+			}
 		}
 	}
 }
