@@ -225,11 +225,13 @@ func (r *Reader) loadPart(i int) error {
 	if p.start == r.summed {
 		r.sum.Write(r.buf.data())
 		r.summed += int64(p.length)
-		if r.summed == c.Size && r.sum.Sum64() != c.Sum {
-			r.loaded = noPart
-			why := errors.New("checksum mismatch for the complete content")
-			return &Damage{ID: c.ID, instance: r.instance, at: p.position(), cause: why}
-		}
+	}
+
+	// Check on every load, so that retrying a failed read fails again.
+	if r.summed == c.Size && r.sum.Sum64() != c.Sum {
+		r.loaded = noPart
+		why := errors.New("checksum mismatch for the complete content")
+		return &Damage{ID: c.ID, instance: r.instance, at: p.position(), cause: why}
 	}
 	return nil
 }

@@ -149,6 +149,23 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
+func TestChecksumMismatchPersistsAcrossReads(t *testing.T) {
+	s := mustOpen(t, Options{FS: vfs.NewMem()})
+	mustPut(t, s, 1, 2*maxChunk)
+	r, err := s.Open(testID(1))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+
+	r.content.Sum++ // every record is valid, but the blob as a whole isn't
+	for i := range 2 {
+		if _, err := io.ReadAll(r); !errors.Is(err, ErrDamaged) {
+			t.Errorf("read %d returned %v, want ErrDamaged", i+1, err)
+		}
+	}
+}
+
 func TestReader(t *testing.T) {
 	s := mustOpen(t, Options{FS: vfs.NewMem(), SegmentSize: 600 << 10})
 	const size = 1<<20 + 5
