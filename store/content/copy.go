@@ -1,6 +1,7 @@
 package content
 
 import (
+	"errors"
 	"fmt"
 
 	"mailraft/internal/mail"
@@ -84,7 +85,7 @@ func (c *copier) seal() error {
 		return c.discard()
 	}
 	if err := c.file.sync(); err != nil {
-		return c.failUnlessFull(err)
+		return errors.Join(c.failUnlessFull(err), c.discard())
 	}
 	if err := c.file.f.Close(); err != nil {
 		return c.failUnlessFull(fmt.Errorf("close segment %s: %w", c.file.segmentID, err))

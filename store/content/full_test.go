@@ -93,6 +93,33 @@ func TestFullDiskFailsOnlyContentsThatDoNotFit(t *testing.T) {
 	compare(t, s, l)
 }
 
+// Some file systems don't report a full disk until the data is synced.
+func TestSweepDiscardsACopyThatCannotBeSynced(t *testing.T) {
+	fs := newFaultyFS(vfs.NewMem())
+	s := newFilledStore(t, fs, 15)
+	want := len(fileNames(t, fs, segmentSuffix))
+	c := newCopier(s)
+	if err := c.copyContent(testID(1)); err != nil {
+		t.Fatal(err)
+	}
+
+	fs.before = func(op string) error {
+		if op == "sync" {
+			return syscall.ENOSPC
+		}
+		return nil
+	}
+	if err := c.seal(); !errors.Is(err, syscall.ENOSPC) {
+		t.Errorf("seal returned %v, want ENOSPC", err)
+	}
+	fs.before = func(string) error { return nil }
+
+	if left := fileNames(t, fs, segmentSuffix); len(left) != want {
+		t.Errorf("the segments are %v, want %d", left, want)
+	}
+	mustGet(t, s, 1, 1000)
+}
+
 // An empty segment that is recovered while the disk is full is left without an
 // index file.
 func TestSweepDeletesAnEmptySegmentWithoutAnIndex(t *testing.T) {
