@@ -216,6 +216,43 @@ func TestCorruptIndexIsRebuilt(t *testing.T) {
 	mustGet(t, s, 1, 1000)
 }
 
+// A rebuilt index omits corrupt blobs, which shifts the later entries toward
+// blocks that have already been visited.
+func TestContentsSkipsNothingAfterIndexRebuild(t *testing.T) {
+	const count = 2 * blockEntries
+	fs := vfs.NewMem()
+	s := mustOpen(t, Options{FS: fs})
+	for n := range count {
+		mustPut(t, s, n, 100)
+	}
+	s.Seal()
+
+	flip := func(suffix string, off int64) {
+		name := fileNames(t, fs, suffix)[0]
+		b := readFile(t, fs, name)
+		b[off] ^= 1
+		writeFile(t, fs, name, b)
+	}
+	seg := s.sealed.segments[0]
+	first, err := s.readBlock(seg, 0, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	flip(segmentSuffix, int64(first[0].off)+headerLen)
+	second, _ := seg.blockPosition(1)
+	flip(indexSuffix, second)
+
+	listed := map[mail.ContentID]int{}
+	for c := range s.Contents {
+		listed[c.ID]++
+	}
+	for n := range count {
+		if id := testID(n); id != first[0].ID && listed[id] != 1 {
+			t.Errorf("content %d was listed %d times", n, listed[id])
+		}
+	}
+}
+
 // A flipped bit anywhere may lose one blob. The corruption must be reported,
 // and reads must never return the wrong bytes.
 func TestFlippedBits(t *testing.T) {

@@ -332,8 +332,8 @@ func (sw *sweep) removeFiles(seg *segment) error {
 }
 
 // errRebuilt aborts a sweep if an index was rebuilt while it was running.
-// Entries can move to other blocks in a rebuilt index, so tallyLive may have
-// missed live blobs. The next sweep uses the new index.
+// The sweep's totals may be based on the old index, which can list different
+// blobs. The next sweep uses the new index.
 var errRebuilt = errors.New("an index was rebuilt during the sweep; will continue in the next sweep")
 
 // removeFromTable removes the segments from the sealed table. If any index has

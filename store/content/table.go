@@ -232,19 +232,24 @@ func (s *Store) isNewestInstance(e entry, number uint32, cache blockCache) (bool
 }
 
 // eachEntry calls f for each entry in seg, stopping at the first error. If the
-// index is corrupt, eachEntry rebuilds it and continues, which may skip some
-// entries.
+// index is corrupt, eachEntry rebuilds it and continues with the entries that
+// it hasn't visited yet.
 func (s *Store) eachEntry(seg *segment, cache blockCache, f func(entry) error) error {
+	var last *entry // most recently visited; entries are sorted by ID
 	for i := 0; i < seg.blockCount(); i++ {
 		entries, err := s.readBlock(seg, i, cache)
 		if err != nil {
 			if seg, err = s.rebuildIndex(seg, err); seg == nil || err != nil {
 				return err // a nil error means that the segment was deleted
 			}
-			i-- // retry this block, unless the new index is too short to have it
+			i = -1 // start over, because entries may have moved to earlier blocks
 			continue
 		}
-		for _, e := range entries {
+		for k, e := range entries {
+			if last != nil && e.ID.Compare(last.ID) <= 0 {
+				continue
+			}
+			last = &entries[k]
 			if err := f(e); err != nil {
 				return err
 			}
