@@ -107,6 +107,16 @@ func TestBackupContainsWhatWasWritten(t *testing.T) {
 	}
 }
 
+func TestReadErrorIsNotCorruption(t *testing.T) {
+	whole := sample(t)
+	for _, n := range []int{0, len(whole) / 2, len(whole)} {
+		_, _, err := Check(&broken{bytes.NewReader(whole[:n])}, nil)
+		if !errors.Is(err, errBroken) || errors.Is(err, ErrDamaged) {
+			t.Errorf("read error after %d of %d bytes: got %v", n, len(whole), err)
+		}
+	}
+}
+
 func TestTruncatedOrChangedFileIsRejected(t *testing.T) {
 	if testing.Short() {
 		t.Skip("repeats one thing for seconds")

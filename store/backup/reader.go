@@ -44,7 +44,11 @@ type record struct {
 func NewReader(in io.Reader) (*Reader, error) {
 	r := &Reader{in: bufio.NewReaderSize(in, maxPayloadSize), sum: sha256.New(), buf: make([]byte, maxPayloadSize)}
 	m := make([]byte, len(magic))
-	if _, err := io.ReadFull(r.in, m); err != nil || string(m) != magic {
+	_, err := io.ReadFull(r.in, m)
+	if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
+		return nil, fmt.Errorf("read backup: %w", err)
+	}
+	if string(m) != magic {
 		return nil, fmt.Errorf("%w: missing backup file signature", ErrDamaged)
 	}
 	r.sum.Write(m)
@@ -224,8 +228,10 @@ func (r *Reader) Close() error {
 	case r.Trailer.Contents != seen.Contents || r.Trailer.Bytes != seen.Bytes:
 		r.fail("content count or total size mismatch (found %d items, expected %d)", seen.Contents, r.Trailer.Contents)
 	default:
-		if _, err := r.in.ReadByte(); !errors.Is(err, io.EOF) {
+		if _, err := r.in.ReadByte(); err == nil {
 			r.fail("unexpected data after the trailer")
+		} else if !errors.Is(err, io.EOF) {
+			r.failRead(err)
 		}
 	}
 	return r.err
