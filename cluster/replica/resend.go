@@ -67,6 +67,9 @@ func (rs *resender) run(i int) {
 	defer context.AfterFunc(rs.u.r.ctx, cancel)()
 	if err := rs.u.resend(ctx, i); err != nil {
 		rs.u.r.log.Debug("cannot resend content", "content", rs.u.id, "error", err)
+		if errors.Is(err, ErrDamaged) {
+			rs.u.r.OnCorruption(rs.u.id, err)
+		}
 		await.Sleep(ctx, 100*time.Millisecond) // the peer is probably still busy with the previous attempt
 	}
 	rs.u.mu.Lock()

@@ -222,6 +222,31 @@ func TestSlowWitnessReplacesAPartnerThatFreezesDuringALargeUpload(t *testing.T) 
 	}
 }
 
+func TestResendReportsCorruptContent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tc := newShardOfTwo(t, nil, anyTwo, Witness)
+		gate := make(chan struct{})
+		defer close(gate)
+		tc.disks[1].set(func() { tc.disks[1].commitGate = gate }) // forces a resend to the stand-in
+		tc.disks[0].set(func() { tc.disks[0].damaged = true })
+		reported := make(chan mail.ContentID, 1)
+		tc.replicas[0].OnCorruption = func(id mail.ContentID, _ error) {
+			select {
+			case reported <- id:
+			default:
+			}
+		}
+
+		id := newID()
+		if _, _, _, err := uploadContent(tc.replicas[0], id, randomBytes(100), 100); err == nil {
+			t.Error("the upload succeeded")
+		}
+		if len(reported) == 0 || <-reported != id {
+			t.Error("the corruption was not reported")
+		}
+	})
+}
+
 func TestStandInReplacesAPeerWhoseDiskHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newShardOfTwo(t, nil, anyTwo, Witness)
