@@ -260,7 +260,7 @@ func (m *mailboxes) awaitDatabase(what string, isMet func(api.Database) bool) {
 		}
 		if err != nil || !isMet(answer.Item) {
 			time.Sleep(time.Second) // the service needs the processor more
-			return fmt.Errorf("want that %s: %w\n%s", what, err, out)
+			return fmt.Errorf("still waiting until %s (error: %v)\n%s", what, err, out)
 		}
 		return nil
 	})

@@ -47,7 +47,12 @@ func (r *recipes) rebootWithLateAddress() {
 	original := r.typeCommand("host1", "cat "+interfaceFile)
 	r.writeFile("host1", interfaceFile, strings.ReplaceAll(original, addressOf("host1"), "169.254.0.11"))
 
-	r.awaitStandby()
+	// Cloning froze host1 while its disk was copied, which causes a failover if
+	// the machine is busy.
+	if active, _ := r.awaitStandby(); active != "host1" {
+		r.typeCommand("host1", "mailraft database activate DB1 --copy a")
+		r.awaitStandby()
+	}
 	debianHosts(r.t, "", "stop", "host1")
 	r.awaitActive("b")
 	r.awaitReadingAndSending()
