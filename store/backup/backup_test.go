@@ -107,6 +107,14 @@ func TestBackupContainsWhatWasWritten(t *testing.T) {
 	}
 }
 
+func TestProgressReachesTheTotal(t *testing.T) {
+	var contents, size int64
+	_, trailer, err := Check(bytes.NewReader(sample(t)), func(_ Header, n, b int64) { contents, size = n, b })
+	if err != nil || contents != trailer.Contents || size != trailer.Bytes {
+		t.Errorf("progress ended at %d items and %d bytes, want %d and %d; error: %v", contents, size, trailer.Contents, trailer.Bytes, err)
+	}
+}
+
 func TestReadErrorIsNotCorruption(t *testing.T) {
 	whole := sample(t)
 	for _, n := range []int{0, len(whole) / 2, len(whole)} {

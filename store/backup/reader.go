@@ -201,13 +201,14 @@ func (r *Reader) readContent(
 		r.fail("size or checksum mismatch for content %s", c.ID)
 		complete = false
 	}
+	if complete { // count it first, because done may report progress
+		r.Trailer.Contents++
+		r.Trailer.Bytes += size
+	}
 	if err := done(c, complete); err != nil {
 		return err
 	}
-	if complete {
-		r.Trailer.Contents++
-		r.Trailer.Bytes += size
-	} else if r.err == nil {
+	if !complete && r.err == nil {
 		r.readRecord() // skip the drop record
 	}
 	return r.err
