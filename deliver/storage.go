@@ -90,8 +90,8 @@ func (d *Deliverer) recordSigns(j *Job, results []RecipientResult, now mail.Time
 // same mailbox, and drops the oldest failure if there are too many.
 func addSign(signs []mail.StorageSign, failure mail.StorageSign) []mail.StorageSign {
 	signs = slices.DeleteFunc(signs, func(s mail.StorageSign) bool { return s.Mailbox == failure.Mailbox })
-	if len(signs) > maxFailureSigns {
-		oldest := slices.IndexFunc(signs, func(s mail.StorageSign) bool { return !s.Stored })
+	oldest := slices.IndexFunc(signs, func(s mail.StorageSign) bool { return !s.Stored }) // a success always comes first
+	if oldest >= 0 && len(signs[oldest:]) >= maxFailureSigns {
 		signs = slices.Delete(signs, oldest, oldest+1)
 	}
 	return append(signs, failure)

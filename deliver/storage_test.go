@@ -66,6 +66,8 @@ func TestStorageSignsListRejectionsSinceLastStoredMessage(t *testing.T) {
 		postponed.Postponed = true
 		deliver(1, postponed, 0)
 		expect("")
+		deliver(5, answer(451, "4.2.0"), 0)
+		expect("false:r2 false:r3 false:r4")
 		deliver(1, answer(250, "2.0.0"), 0)
 		deliver(5, answer(451, "4.2.0"), 0)
 		expect("true: false:r2 false:r3 false:r4")
