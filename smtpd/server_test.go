@@ -349,6 +349,7 @@ func TestTraceAndLog(t *testing.T) {
 	p.cmd("EHLO client\xff.example", "250")
 	p.send(envelope + "DATA\r\nMessage-ID: <m@b>\r\nSecret: body\r\n.\r\nNOSUCH\r\n")
 	p.want("250", "250", "354", "250", "500")
+	p.cmd(strings.Repeat("x", 20_000), "500") // too long to parse, so it isn't logged under the previous command's stage
 	p.Close()
 	s.Close()
 	m := q.take()[0]
@@ -357,7 +358,7 @@ func TestTraceAndLog(t *testing.T) {
 	}
 	for _, want := range []string{"connected: session=" + m.Trace.Session, "id=000000000400000000002000",
 		"message_id=<m@b>", "recipients=1",
-		"rejected: stage=other reply=\"500 5.5.2", "sender=a@b.example"} {
+		"rejected: stage=other reply=\"500 5.5.2", "rejected: stage=idle", "sender=a@b.example"} {
 		if !strings.Contains(log.String(), want) {
 			t.Errorf("the log lacks %q:\n%s", want, log.String())
 		}

@@ -55,6 +55,7 @@ func (c *Conn) nextCommand() error {
 		if c.closing {
 			return c.closeGracefully()
 		}
+		c.setCommand("", "") // don't blame a timeout or an invalid line on the previous command
 		text, err := c.readCommand()
 		if err != nil {
 			return err
