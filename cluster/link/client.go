@@ -160,11 +160,13 @@ func (c *Client) servePeer(addr string, p *peer, dialDone chan struct{}) {
 // returns when that period is over.
 func (c *Client) backOff(err error, addr string, p *peer, dialDone chan struct{}) {
 	c.logger.Debug("link connection failed", "address", addr, "error", err)
+	var delay time.Duration
 	c.updatePeer(p, dialDone, func() {
 		p.err, p.backingOff = err, true
 		p.backoff = min(max(2*p.backoff, minBackoff), maxBackoff)
+		delay = p.backoff
 	})
-	await.Sleep(c.ctx, p.backoff)
+	await.Sleep(c.ctx, delay)
 	c.updatePeer(p, dialDone, func() { p.backingOff = false })
 }
 
