@@ -53,8 +53,7 @@ func (s *scanCache) recentQueue(v *tables.View) *queueScan {
 }
 
 // currentQueue scans the queue again, unless the previous scan found a long
-// queue. In that case, scans are cached according to watchCachePolicy. Either
-// way, it returns the previous result if another caller is already scanning.
+// queue. In that case, scans are cached according to watchCachePolicy.
 func (s *scanCache) currentQueue(v *tables.View) *queueScan {
 	var p cachePolicy // the zero value disables caching
 	if last := s.latest.Load(); last != nil && last.total.Messages >= longQueueThreshold {
@@ -66,13 +65,14 @@ func (s *scanCache) currentQueue(v *tables.View) *queueScan {
 // get returns the cached scan if it's fresh enough for p, and otherwise calls
 // scan and caches the result. If another caller is already scanning, get
 // returns the stale result rather than blocking, because a long queue can take
-// seconds to scan on a busy host.
+// seconds to scan on a busy host. That result can be of any age, so get waits
+// instead if p disables caching.
 func (s *scanCache) get(p cachePolicy, scan func() *queueScan) *queueScan {
 	result := s.latest.Load()
 	switch {
 	case result.isFresh(p):
 		return result
-	case result == nil: // nothing is cached yet, so we have to wait
+	case result == nil, p == cachePolicy{}: // there's no result we can use, so we have to wait
 		s.scanning.Lock()
 	case !s.scanning.TryLock(): // another caller is scanning
 		return result

@@ -1,6 +1,7 @@
 package status
 
 import (
+	"runtime"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -65,5 +66,24 @@ func TestScanIsReusedOnlyForLongQueue(t *testing.T) {
 		if reused := after == before; reused != long {
 			t.Errorf("long queue %t: the last scan is reused: %t", long, reused)
 		}
+	}
+}
+
+// The previous scan may be hours old, and uninstalling relies on the totals to
+// tell whether the queue is empty.
+func TestUncachedScanWaitsForConcurrentScan(t *testing.T) {
+	var s scanCache
+	old := s.get(cachePolicy{}, func() *queueScan { return new(queueScan) })
+
+	result := make(chan *queueScan, 1)
+	s.get(cachePolicy{}, func() *queueScan {
+		go func() { result <- s.get(cachePolicy{}, func() *queueScan { return new(queueScan) }) }()
+		for range 10_000 { // let it reach the mutex, which synctest.Wait can't detect
+			runtime.Gosched()
+		}
+		return new(queueScan)
+	})
+	if <-result == old {
+		t.Error("got the previous scan even though caching is disabled")
 	}
 }
