@@ -21,3 +21,19 @@ func TestOpenRequestKeepsExpiredDeliveries(t *testing.T) {
 		t.Errorf("two days later: %+v", p)
 	}
 }
+
+func TestUnlistedRequestsAreEvaluated(t *testing.T) {
+	const open = maxRequestsShown + 1
+	b := admintest.New(t)
+	b.AcceptSamples()
+	for range open {
+		b.Must(command.KindRequestAdd, command.RequestAdd{Database: "DB1", Start: admintest.Start + 1})
+	}
+	b.Pass(54 * time.Hour)
+
+	st := currentStatus(t, b)
+	if len(st.SafetyNet.Pins) != open || len(st.Requests.Items) != maxRequestsShown {
+		t.Errorf("got %d pins and %d listed requests, want %d and %d",
+			len(st.SafetyNet.Pins), len(st.Requests.Items), open, maxRequestsShown)
+	}
+}
