@@ -289,11 +289,10 @@ func (t *Tracker) Follow(ctx context.Context) error {
 		}
 		w.addOnce(id, pos) // even if other recipients are pending, so that this outcome is searchable
 	}
+	var aged map[mail.ID]bool
 	if v.Any(tables.Tab(tables.TabPinned)) || v.Any(tables.Tab(tables.TabRetained)) {
 		w.addPinned(pos, now)
-		w.addAged(pos, now.Add(-p.SafetyNetHoldTime))
-	} else {
-		t.aged = nil
+		aged = w.addAged(pos, now.Add(-p.SafetyNetHoldTime))
 	}
 
 	pos = w.addCreated(pos)
@@ -303,6 +302,9 @@ func (t *Tracker) Follow(ctx context.Context) error {
 
 	pos.Seen = now
 	w.write(pos)
+	if w.err == nil { // otherwise, the next call needs the old set to find the same outcomes again
+		t.aged = aged
+	}
 	return w.err
 }
 

@@ -347,7 +347,7 @@ func TestARelayedRecipientIsRecordedAlthoughARequestKeepsTheMessage(t *testing.T
 		})
 	}
 	var ids []mail.ID
-	for _, address := range []string{"anna@example.org", "bob@example.org"} {
+	for _, address := range []string{"anna@example.org", "bob@example.org", "cy@example.org"} {
 		ids = append(ids, b.accept(address, ""))
 	}
 	follow(t, tr)
@@ -365,10 +365,26 @@ func TestARelayedRecipientIsRecordedAlthoughARequestKeepsTheMessage(t *testing.T
 	relay(ids[1])
 	tr.aged = nil // as after a restart
 	follow(t, tr)
+
+	// The outcome must still be recorded if the first attempt to write it fails.
+	relay(ids[2])
+	closed := b.newTracker(2).Store
+	if err := closed.Close(); err != nil {
+		t.Fatal(err)
+	}
+	working := tr.Store
+	tr.Store = closed
+	if err := tr.Follow(t.Context()); err == nil {
+		t.Error("writing to a closed store succeeded")
+	}
+	tr.Store = working
+	follow(t, tr)
+
 	for _, id := range ids {
 		b.expire(id)
 	}
-	if got := search(t, tr, api.Filter{}); !slices.Equal(got, []string{"bob@example.org relayed", "anna@example.org relayed"}) {
+	want := []string{"cy@example.org relayed", "bob@example.org relayed", "anna@example.org relayed"}
+	if got := search(t, tr, api.Filter{}); !slices.Equal(got, want) {
 		t.Errorf("after the hold time: %v", got)
 	}
 }

@@ -120,7 +120,10 @@ func (w *writer) addPinned(pos position, now mail.Time) {
 // being older than the hold time. Any message that has left the set since the
 // previous call must have finished. If there is no previous set, we check every
 // pinned message.
-func (w *writer) addAged(pos position, expired mail.Time) {
+//
+// addAged returns the new set. The caller must save it in Tracker.aged, but only
+// after the records have been written.
+func (w *writer) addAged(pos position, expired mail.Time) map[mail.ID]bool {
 	t, v := w.tracker, w.view
 	aged := findAged(v, expired)
 	for id := range t.aged {
@@ -135,7 +138,7 @@ func (w *writer) addAged(pos position, expired mail.Time) {
 			}
 		}
 	}
-	t.aged = aged
+	return aged
 }
 
 // findAged returns the active messages accepted before the given time. The set
