@@ -430,12 +430,13 @@ func (g *Greeter) Abstains(id mail.MemberID) bool {
 	defer g.mu.Unlock()
 
 	intact := len(voters)
-	if g.condition.kind == rolledBack {
-		intact--
-	}
-	for _, p := range g.peers {
-		isTrusted := p.mutuallyAccepted() && p.isRecent()
-		if isTrusted && p.RolledBack {
+	for _, voter := range voters {
+		p := g.peers[voter]
+		isRolledBack := p.mutuallyAccepted() && p.isRecent() && p.RolledBack
+		if voter == g.Identity.ID {
+			isRolledBack = g.condition.kind == rolledBack
+		}
+		if isRolledBack {
 			intact--
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"net"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"mailraft/cluster/pki"
@@ -136,6 +137,44 @@ func TestMemberVotesImmediatelyAfterQuickRestart(t *testing.T) {
 		if got := g.startupCheckPassed([]mail.MemberID{1, 2, 3}, g.started, greeting{}); got != want {
 			t.Errorf("down for %s: votes without an answer of another voter: %v, want %v", downFor, got, want)
 		}
+	}
+}
+
+func TestAbstainsCountsOnlyVoters(t *testing.T) {
+	const nonVoter = 4
+	for _, c := range []struct {
+		name       string
+		self       mail.MemberID
+		rolledBack mail.MemberID // in addition to member 2
+		want       bool
+	}{
+		{name: "another voter", self: 1, rolledBack: 3, want: false},
+		{name: "this voter", self: 1, rolledBack: 1, want: false},
+		{name: "another non-voter", self: 1, rolledBack: nonVoter, want: true},
+		{name: "this non-voter", self: nonVoter, rolledBack: nonVoter, want: true},
+	} {
+		g := newGreeterWith(t, 1, loggedTerm{term: 1, nonce: 10, entries: 1})
+		var configuration raft.Configuration
+		for id := mail.MemberID(1); id < nonVoter; id++ {
+			configuration.Servers = append(configuration.Servers, raft.Server{ID: raft.ServerID(id.String())})
+		}
+		g.State.Replay(slices.Values([]*raft.Log{
+			{Index: 3, Term: 1, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(configuration)},
+		}))
+
+		synctest.Test(t, func(t *testing.T) { // keeps the greetings recent
+			reverted := peer{greeting: greeting{RolledBack: true}, at: time.Now()}
+			g.Identity.ID = c.self
+			g.peers = map[mail.MemberID]peer{2: reverted}
+			if c.rolledBack == c.self {
+				g.condition.kind = rolledBack
+			} else {
+				g.peers[c.rolledBack] = reverted
+			}
+			if got := g.Abstains(2); got != c.want {
+				t.Errorf("%s is also rolled back: Abstains = %t, want %t", c.name, got, c.want)
+			}
+		})
 	}
 }
 
