@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"mailraft/fsm/command"
@@ -77,7 +78,7 @@ func DomainsInUse(t tables.Tables, c command.Directory) (warnings []string) {
 		old, exists := t.Domain(key)
 		next, remains := after(key)
 		isRemovedRelay := exists && old.Kind == directory.Relay && !remains
-		if isRemovedRelay && wouldStrandMail(t, old, after) {
+		if isRemovedRelay && wouldStrandMail(t, old, c.Domains, after) {
 			warnings = append(warnings, fmt.Sprintf(
 				"domain %s: mail queued for its next hop %s would be stuck until the domain is added back",
 				name, old.NextHop))
@@ -164,16 +165,17 @@ func countAddresses(t tables.Tables, orphans map[string]*addressCount, c command
 }
 
 // wouldStrandMail reports whether mail is queued for relay domain d's next hop,
-// and no other domain still uses that next hop. after looks up a domain as it
-// will be after the change.
-func wouldStrandMail(t tables.Tables, d directory.Domain, after func(string) (directory.Domain, bool)) bool {
+// and no other domain will use that next hop. written lists the domains that
+// the change adds or updates, and after looks up a domain as it will be after
+// the change.
+func wouldStrandMail(t tables.Tables, d directory.Domain, written []directory.Domain, after func(string) (directory.Domain, bool)) bool {
 	if d.NextHop == directory.MX+":" { // with MX routing, each recipient domain has its own queue
 		return hasQueued(t, func(queue mail.QueueKey) bool {
 			domain, ok := strings.CutPrefix(queue.NextHop(), d.NextHop)
 			return ok && (domain == d.Key() || d.Name == directory.DefaultRoute)
 		})
 	}
-	for other := range t.Domains() {
+	for _, other := range append(slices.Collect(t.Domains()), written...) {
 		if x, ok := after(other.Key()); ok && x.NextHop == d.NextHop {
 			return false
 		}
