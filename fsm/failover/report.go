@@ -48,16 +48,16 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 		return mail.Replyf(501, "5.5.4", "report: specify a copy of %s", e.Name)
 	case source == nil:
 		return unknownCopy(&e.Database, c.From)
-	// The set of healthy mailboxes is written immediately. Allow only one copy,
-	// so that a later one can't get the command rejected after that write.
+	// The set of healthy mailboxes describes a single copy.
 	case c.Exceptions != nil && len(c.Copies) > 1:
 		return mail.Replyf(501, "5.5.4", "report: specify only one copy of %s when reporting exceptions", e.Name)
 	case c.Run.Switchover != 0 && len(c.Copies) > 1: // likewise for the compared mailboxes
 		return mail.Replyf(501, "5.5.4", "report: specify only one copy of %s for a switchover", e.Name)
 	}
+
+	// Validate every copy first, because recordResync writes immediately.
 	for _, n := range c.Copies {
-		target := e.Copy(n.Name)
-		if target == nil {
+		if e.Copy(n.Name) == nil {
 			return unknownCopy(&e.Database, n.Name)
 		}
 		if n.DataThrough == 0 && len(c.Failed) == 0 && c.Run == (tables.RunState{}) {
@@ -66,6 +66,10 @@ func reportCopies(t *tables.Tx, e *databaseEdit, c command.DatabaseChange) *mail
 		if r := checkDataThrough(e.Name, n.Name, n.DataThrough, t.Now()); r != nil {
 			return r
 		}
+	}
+
+	for _, n := range c.Copies {
+		target := e.Copy(n.Name)
 		if n.Name == e.Active {
 			e.warnf("copy %s of %s is active, so the report was ignored; if the copy was restored, run: %s",
 				n.Name, e.Name,
