@@ -105,11 +105,6 @@ func serveContent(c *call) error {
 
 // listEvents returns the history of the selected messages in chronological
 // order, including that of their resubmissions.
-//
-// Events come either from live messages (those still in the queue or the Safety
-// Net) or from tracking records, which members keep for longer. We search the
-// tracking records if there is no live message, or if the query has only a
-// Message-ID. Any events found there take the place of the live ones.
 func listEvents(c *call) (iter.Seq[api.Event], error) {
 	filter, err := api.ParseFilter(url.Values{"id": c.query["id"], "message_id": c.query["message_id"]})
 	if err != nil {
@@ -119,25 +114,24 @@ func listEvents(c *call) (iter.Seq[api.Event], error) {
 		return nil, api.BadRequestf("id or message_id is required")
 	}
 
-	var live []api.Event // from messages in the queue or the Safety Net
-	// NewSelection can only fail here because of an unknown ID. That message
-	// may have expired and still have a tracking record, so ignore the error.
-	if selection, err := view.NewSelection(c.v, filter); err == nil {
-		live = liveEvents(c.v, selection)
+	// Look up each ID separately, since some may have expired while others are live.
+	filters := []api.Filter{filter}
+	if len(filter.IDs) > 1 {
+		filters = nil
+		for _, id := range slices.Compact(slices.SortedFunc(slices.Values(filter.IDs), mail.ID.Compare)) {
+			filter.IDs = []mail.ID{id}
+			filters = append(filters, filter)
+		}
 	}
 
 	var events []api.Event
 	c.unreachable = nil // readView may call us twice
-	// A Message-ID isn't unique, so it may also match messages that have expired.
-	mayHaveMore := c.v.Params().TrackingHoldTime != 0 && len(filter.IDs) == 0 // zero disables tracking
-	if len(live) == 0 || mayHaveMore {
-		if events, err = c.findTrackedEvents(filter.IDs); err != nil {
+	for _, f := range filters {
+		found, err := c.findMessageEvents(f)
+		if err != nil {
 			return nil, err
 		}
-	}
-
-	if len(events) == 0 {
-		events = live
+		events = append(events, found...)
 	}
 	if len(events) == 0 {
 		return nil, explainNoRecord(c.unreachable)
@@ -145,6 +139,30 @@ func listEvents(c *call) (iter.Seq[api.Event], error) {
 
 	slices.SortStableFunc(events, func(a, b api.Event) int { return int(a.Time - b.Time) })
 	return slices.Values(events), nil
+}
+
+// findMessageEvents returns the unsorted events for a filter with at most one ID.
+//
+// Events come either from live messages (those still in the queue or the Safety
+// Net) or from tracking records, which members keep for longer. We search the
+// tracking records if there is no live message, or if the query has only a
+// Message-ID. Any events found there take the place of the live ones.
+func (c *call) findMessageEvents(filter api.Filter) ([]api.Event, error) {
+	var live []api.Event // from messages in the queue or the Safety Net
+	// NewSelection can only fail here because of an unknown ID. That message
+	// may have expired and still have a tracking record, so ignore the error.
+	if selection, err := view.NewSelection(c.v, filter); err == nil {
+		live = liveEvents(c.v, selection)
+	}
+
+	// A Message-ID isn't unique, so it may also match messages that have expired.
+	mayHaveMore := c.v.Params().TrackingHoldTime != 0 && len(filter.IDs) == 0 // zero disables tracking
+	if len(live) == 0 || mayHaveMore {
+		if events, err := c.findTrackedEvents(filter.IDs); err != nil || len(events) > 0 {
+			return events, err
+		}
+	}
+	return live, nil
 }
 
 // liveEvents returns the events of the selected messages in the queue and the

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"mailraft/admin/api"
@@ -98,7 +99,11 @@ func (c *call) findTrackedEvents(ids []mail.ID) (events []api.Event, err error) 
 		}
 	}
 
-	c.unreachable = found.Unreachable
+	for _, name := range found.Unreachable {
+		if !slices.Contains(c.unreachable, name) {
+			c.unreachable = append(c.unreachable, name)
+		}
+	}
 	return events, nil
 }
 

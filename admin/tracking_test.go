@@ -12,6 +12,7 @@ import (
 	"mailraft/admin/view"
 	"mailraft/fsm/command"
 	"mailraft/fsm/tables"
+	"mailraft/internal/mail"
 )
 
 func TestTrackingIncludesExpiredMessagesWithTheSameMessageID(t *testing.T) {
@@ -25,6 +26,34 @@ func TestTrackingIncludesExpiredMessagesWithTheSameMessageID(t *testing.T) {
 	c := clientOf(t, s)
 	if events := get[api.List[api.Event]](t, c, "/v1/track", "message_id", "<1@client.test>").Items; len(events) != 1 || events[0].Event != "accepted" {
 		t.Errorf("expired messages are left out if another one with their Message-ID exists: %+v", events)
+	}
+}
+
+func TestTrackCombinesLiveAndExpiredIDs(t *testing.T) {
+	b := admintest.New(t)
+	live, _, _, _ := b.AcceptSamples()
+	expired, expiredToo, unknown := live, live, live
+	expired[len(live)-1] ^= 0x10
+	expiredToo[len(live)-1] ^= 0x20
+	unknown[len(live)-1] ^= 0x40
+
+	s := newServer(b)
+	s.Tracking = func(_ context.Context, f api.Filter) (found api.Tracked, err error) {
+		if id := f.IDs[0]; id == expired || id == expiredToo {
+			found.Items = []api.Message{{Detail: &api.MessageDetail{Events: []api.Event{{Message: id}}}}}
+		}
+		return found, nil
+	}
+
+	var list api.List[api.Event]
+	q := url.Values{"id": {expired.String(), live.String(), unknown.String(), expiredToo.String()}}
+	if err := clientOf(t, s).Get(t.Context(), "/v1/track", q, &list); err != nil {
+		t.Fatal(err)
+	}
+	for _, id := range []mail.ID{live, expired, expiredToo} {
+		if !slices.ContainsFunc(list.Items, func(e api.Event) bool { return e.Message == id }) {
+			t.Errorf("no events for %s", id)
+		}
 	}
 }
 
