@@ -47,8 +47,8 @@ func newFailoverMessage(st *api.Status, failovers []api.BoundaryEvent) *api.Aler
 	for _, e := range failovers {
 		fmt.Fprintf(&b, "%s failed over from copy %s to copy %s at %s: %s\n",
 			e.Name, e.From, e.To, e.Time, e.Reason)
-		fmt.Fprintf(&b, "It will not switch back automatically. To check on resubmitted mail, run: mailraft resubmit show %s\n\n",
-			e.Request)
+		fmt.Fprintf(&b, "%s To check on resubmitted mail, run: mailraft resubmit show %s\n\n",
+			describeFailback(st.LookupDatabase(e.Name), e.To), e.Request)
 	}
 	m := newMessage(st, nil)
 	m.Text = mail.LocalizeTimes(b.String(), time.UTC) + m.Text
@@ -57,6 +57,18 @@ func newFailoverMessage(st *api.Status, failovers []api.BoundaryEvent) *api.Aler
 		m.Subject = formatSubject(st, fmt.Sprintf("%s has failed over to copy %s.", e.Name, e.To))
 	}
 	return m
+}
+
+// describeFailback returns a sentence saying whether d will stay on the copy
+// that it failed over to. d is nil if the database has been removed.
+func describeFailback(d *api.Database, failedOverTo string) string {
+	switch {
+	case d != nil && d.Active != failedOverTo:
+		return fmt.Sprintf("It has since switched to copy %s.", d.Active)
+	case d != nil && d.Designated != "": // after a reboot or revert; the status lists any obstacle
+		return fmt.Sprintf("It may switch back to copy %s automatically.", d.Designated)
+	}
+	return "It will not switch back automatically."
 }
 
 // newOutageMessage composes an alert describing one or more past quorum
