@@ -81,11 +81,14 @@ func (d *Draft) setLiteral(key, value string) error {
 	// dotted key at the top of the file, where it can't end up inside another
 	// table.
 	if n := ingress.FindKeyLine(d.text, key); n > 0 {
-		if !assignedValue.MatchString(lines[n-1]) {
+		line := lines[n-1]
+		match := assignedValue.FindStringIndex(line)
+		if match == nil || match[0] != strings.Index(line, "=") { // a later match could be in a comment
 			return fmt.Errorf("%s:%d: cannot change this line; set %s to %s manually", d.path, n, key, value)
 		}
-		lines[n-1] = assignedValue.ReplaceAllLiteralString(lines[n-1], "= "+value)
+		lines[n-1] = line[:match[0]] + "= " + value + line[match[1]:]
 	} else if n := ingress.FindKeyLine(d.text, table); inTable && n > 0 {
+		lines[n-1] = strings.TrimSuffix(lines[n-1], "\n") + "\n" // the last line may not have a newline
 		lines = slices.Insert(lines, n, name+" = "+value+"\n")
 	} else {
 		lines = slices.Insert(lines, 0, key+" = "+value+"\n")

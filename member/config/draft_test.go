@@ -16,6 +16,8 @@ func TestDraftSet(t *testing.T) {
 		{"missing key", "dir = \"/d\"\n", "name", "name = \"new\"\ndir = \"/d\"\n"},
 		{"key of another table", "[cluster]\nlisten = \"a\"\n[smtp]\nlisten = \"b\"\n", "smtp.listen", "[cluster]\nlisten = \"a\"\n[smtp]\nlisten = \"new\"\n"},
 		{"table without the key", "[cluster]\n[smtp]\nlisten = \"b\"\n", "cluster.listen", "[cluster]\nlisten = \"new\"\n[smtp]\nlisten = \"b\"\n"},
+		{"header without a newline", "[cluster]", "cluster.listen", "[cluster]\nlisten = \"new\"\n"},
+		{"assignment in a comment", "name = \"\" # or name = \"m1\"\n", "name", "name = \"new\" # or name = \"m1\"\n"},
 		{"dotted key", "cluster.listen = \"\"\n", "cluster.listen", "cluster.listen = \"new\"\n"},
 		{"missing table", "[smtp]\n", "cluster.listen", "cluster.listen = \"new\"\n[smtp]\n"},
 	} {
