@@ -39,6 +39,9 @@ func TestDeliverConfig(t *testing.T) {
 		!slices.Equal(d.Resolvers, []string{"127.0.0.1:53", "[::1]:5353", "[::1]:53"}) {
 		t.Errorf("%+v", d)
 	}
+	if err := c.Deliver.complete(); err != nil || len(c.Deliver.Sources) != 2 {
+		t.Errorf("completed twice: sources %v, error %v", c.Deliver.Sources, err)
+	}
 	if got, err := c.Deliver.Login("isp", "Relay.test:587"); err != nil || got.User != "u" || got.Password != "s3 cret" {
 		t.Errorf("%s, %v", got, err)
 	}

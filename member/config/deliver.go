@@ -47,6 +47,7 @@ type Credential struct {
 // complete parses and validates the [deliver] section. The error identifies the
 // invalid key.
 func (d *Deliver) complete() error {
+	d.Sources = nil
 	for _, s := range d.SourceAddresses {
 		a, err := netip.ParseAddr(s)
 		isSameFamily := func(b netip.Addr) bool { return a.Is4() == b.Is4() }
