@@ -159,6 +159,7 @@ func IsLDIF(name string, content []byte) bool {
 // Detect guesses a file's format from its name and content. It returns "" if
 // the format is unclear.
 func Detect(name string, content []byte) string {
+	content = decodeText(content)
 	base := strings.ToLower(filepath.Base(name))
 	switch ext := filepath.Ext(base); {
 	case ext == ".csv" || ext == ".tsv":

@@ -138,6 +138,8 @@ func TestDetect(t *testing.T) {
 		{"aliases.txt", "info@x.test|ann@x.test\n", Virtual},
 		{"-", "info@x.test\tann@x.test\n", Virtual},
 		{"-", "ann@x.test|x.test/ann/\n", Recipients},
+		{"-", "\xff\xfei\x00@\x00x\x00|\x00a\x00@\x00x\x00\n\x00", Virtual}, // "i@x|a@x" in UTF-16
+		{"-", "\ufeff# c\nroot: ann\n", Aliases},
 		{"users.csv", "", CSV},
 		{"-", "# c\nroot: ann\n", Aliases},
 		{"-", "ann@x.test\nbob@x.test\n", Recipients},
