@@ -156,19 +156,24 @@ type lane struct {
 const maxPanels = 8
 
 // busiestPanels returns up to maxPanels panels with the most deliveries,
-// preserving their order. It may modify its argument.
+// preserving their order. Ties go to the earlier panel.
 func busiestPanels(panels []safetyNetPanel) []safetyNetPanel {
 	if len(panels) <= maxPanels {
 		return panels
 	}
-	var counts []int
-	for _, n := range panels {
-		counts = append(counts, n.Deliveries)
+
+	order := make([]int, len(panels)) // indexes into panels
+	for i := range order {
+		order[i] = i
 	}
-	slices.Sort(counts)
-	cutoff := counts[len(counts)-maxPanels]
-	panels = slices.DeleteFunc(panels, func(n safetyNetPanel) bool { return n.Deliveries < cutoff })
-	return panels[:min(len(panels), maxPanels)]
+	slices.SortStableFunc(order, func(a, b int) int { return panels[b].Deliveries - panels[a].Deliveries })
+	slices.Sort(order[:maxPanels])
+
+	var busiest []safetyNetPanel
+	for _, i := range order[:maxPanels] {
+		busiest = append(busiest, panels[i])
+	}
+	return busiest
 }
 
 // drawSafetyNet builds the panel for one database. The hatching starts where

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"slices"
 	"testing"
 
 	"mailraft/admin/api"
@@ -15,5 +16,18 @@ func TestChartUnitDependsOnTraffic(t *testing.T) {
 		if got := c.Now + " " + c.Unit; got != want {
 			t.Errorf("%v: %q, want %q", accepted, got, want)
 		}
+	}
+}
+
+func TestBusiestPanelSurvivesTies(t *testing.T) {
+	panels := make([]safetyNetPanel, maxPanels+2)
+	panels[len(panels)-1].Deliveries = 5
+
+	var got []int
+	for _, p := range busiestPanels(panels) {
+		got = append(got, p.Deliveries)
+	}
+	if want := append(make([]int, maxPanels-1), 5); !slices.Equal(got, want) {
+		t.Errorf("got panels with %v deliveries, want %v", got, want)
 	}
 }
