@@ -225,7 +225,7 @@ func (f *Filter) setField(name, text string) (err error) {
 		f.End, err = ParseMoment(text)
 
 	case "limit":
-		f.Limit, err = ParseLimit(url.Values{"limit": {text}})
+		f.Limit, err = parsePositive(text)
 	}
 	return err
 }
@@ -376,9 +376,17 @@ func ParseLimit(q url.Values) (int, error) {
 	if !q.Has("limit") {
 		return NoLimit, nil
 	}
-	n, err := strconv.Atoi(q.Get("limit"))
+	n, err := parsePositive(q.Get("limit"))
+	if err != nil {
+		return 0, BadRequestf("limit: %v", err)
+	}
+	return n, nil
+}
+
+func parsePositive(text string) (int, error) {
+	n, err := strconv.Atoi(text)
 	if err != nil || n < 1 {
-		return 0, BadRequestf("limit: %q is not a positive number", q.Get("limit"))
+		return 0, BadRequestf("%q is not a positive number", text)
 	}
 	return n, nil
 }

@@ -59,3 +59,10 @@ func TestASearchForARecipientShowsItsResult(t *testing.T) {
 		}
 	}
 }
+
+func TestInvalidLimitIsLabeledOnce(t *testing.T) {
+	_, err := ParseLabeledFilter(url.Values{"limit": {"0"}}, func(param string) string { return "--" + param })
+	if want := `--limit: "0" is not a positive number`; err == nil || err.Error() != want {
+		t.Errorf("got %v, want %s", err, want)
+	}
+}
