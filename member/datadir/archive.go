@@ -107,7 +107,10 @@ func (a *Archive) openState(dir string) error {
 		}
 	}
 
-	// Apply the rest of the log, stopping if we hit any new corruption.
+	// Apply the rest of the log. If the state opened cleanly, corruption stops
+	// the replay and is returned. Otherwise, a.Damage keeps openErr and we apply
+	// every readable entry. The caller already knows that the state is
+	// incomplete, and failing here would prevent it from salvaging anything.
 	var release func()
 	a.State, release = machine.Preview(func(yield func(*raft.Log) bool) {
 		for i := at + 1; i <= last && a.Damage == openErr; i++ {
