@@ -82,7 +82,9 @@ type Mirror struct {
 	storeMu            sync.Mutex // guards the next four fields and, together with an flock, Dir
 	session, peerSpool string     // session token and spool ID from the latest greeting
 	usedBytes          int64      // quota used by the current session's set
-	memberUpSince      time.Time  // when a silent server's member was first seen running, or zero
+	// memberUpSince records, by set name, when a silent server's member was
+	// first seen running.
+	memberUpSince map[string]time.Time
 
 	mu          sync.Mutex
 	status      Status

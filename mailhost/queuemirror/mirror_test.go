@@ -147,6 +147,14 @@ func TestOnlyADeadServerIsTakenOverAfterAnHour(t *testing.T) {
 			a.runFor(2 * time.Minute)
 			a.shutDown()
 		}},
+		"it ran again and has an empty set too": {fail: func(a *server) {
+			a.must(os.Mkdir(filepath.Join(a.other.mirror.Dir, copiesDir, "old.detached"), 0o700))
+			a.shutDown()
+			a.runFor(time.Minute)
+			a.member = MemberUp
+			a.runFor(2 * time.Minute)
+			a.shutDown()
+		}},
 	}
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {

@@ -146,7 +146,7 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 		return true, nil
 	}
 	if s.messages == 0 || s.age() < silenceThreshold {
-		st.memberUpSince = time.Time{}
+		delete(st.memberUpSince, s.name)
 		return false, nil
 	}
 
@@ -164,15 +164,18 @@ func (st store) watch(ctx context.Context, s set) (isStranded bool, err error) {
 	// without needing confirmation.
 	member := st.PeerMemberState(ctx, s.syncedAt)
 	if member == MemberUp {
-		if st.memberUpSince.IsZero() {
-			st.memberUpSince = time.Now()
+		if st.memberUpSince == nil {
+			st.memberUpSince = map[string]time.Time{}
 		}
-		if time.Since(st.memberUpSince) > staleAfter {
+		if st.memberUpSince[s.name].IsZero() {
+			st.memberUpSince[s.name] = time.Now()
+		}
+		if time.Since(st.memberUpSince[s.name]) > staleAfter {
 			err = st.clearFailure(s.dir())
 		}
 		return false, err
 	}
-	st.memberUpSince = time.Time{}
+	delete(st.memberUpSince, s.name)
 
 	// Only probe port 25 when the result matters, because a running Postfix
 	// logs every connection.
