@@ -65,6 +65,9 @@ func (s *modelServer) Execute(_ context.Context, c doveadm.Command) ([]byte, err
 			s.expunge(m.folder, m.uid, keeper)
 		}
 	case "copy", "move":
+		if name == "copy" && s.isOverQuota && !strings.Contains(c.Name, "quota_ignore=yes") {
+			return nil, &doveadm.Outcome{Failure: "Quota exceeded"}
+		}
 		return nil, s.transfer(args[0], args[1:], name == "move", keeper)
 	case "sync":
 		return s.synchronize(args)

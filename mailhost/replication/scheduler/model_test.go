@@ -21,7 +21,8 @@ import (
 // against real Dovecot servers.
 //
 // Unlike Dovecot, the model notices a lost file immediately, and doesn't
-// support quotas, subfolders or renames.
+// support subfolders or renames. It has no quotas either, apart from
+// modelServer.isOverQuota.
 
 const modelUser = "ann"
 
@@ -42,6 +43,7 @@ func isHidden(name string) bool { return strings.HasPrefix(name, dovecot.Removed
 type modelServer struct {
 	subscriptions string // one folder per line; only tests change it
 	logouts       int    // each one touches the list index
+	isOverQuota   bool   // "doveadm copy" fails unless it ignores the quota
 
 	*modelWorld
 	other *modelServer

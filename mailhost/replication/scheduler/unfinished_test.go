@@ -13,10 +13,12 @@ func TestMessageMovedDuringAPushSurvivesTheLossOfItsServer(t *testing.T) {
 	for name, c := range map[string]struct {
 		source, target string
 		isKilled       bool
+		isOverQuota    bool
 	}{
 		"the push is verified":               {source: "Work", target: "INBOX"},
 		"the push is interrupted":            {source: "Work", target: "INBOX", isKilled: true},
 		"the push also copies the tombstone": {source: "Clients", target: "Bills"},
+		"the user is over quota":             {source: "Work", target: "INBOX", isOverQuota: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -44,6 +46,7 @@ func TestMessageMovedDuringAPushSurvivesTheLossOfItsServer(t *testing.T) {
 					t.Fatalf("the push has copied the whole move: %v", h.list(peer))
 				}
 
+				h.servers[peer].(*modelServer).isOverQuota = c.isOverQuota
 				h.activate()
 				h.loseVolume(local)
 				h.settle()
