@@ -11,6 +11,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"mailraft/admin/api"
@@ -97,7 +98,7 @@ func (o *rpcService) TryAccount(a Account, reply *[]Outcome) (err error) {
 }
 
 // Accept records the IDs of differences that were accepted on the peer.
-func (o *rpcService) Accept(ids []string, _ *struct{}) error { return o.server.addAccepted(ids) }
+func (o *rpcService) Accept(ids []string, _ *struct{}) error { return o.server.addAccepted(o.ctx, ids) }
 
 // Compare compares the two servers and summarizes their unaccepted differences.
 // To avoid flagging a change that is still being rolled out, it only includes a
@@ -144,7 +145,7 @@ func (s *Server) ListDifferences(ctx context.Context, peer Peer) (_ []Difference
 
 	// Merge the peer's accepted differences, so that a replacement server
 	// inherits them.
-	if err := s.addAccepted(other.Accepted); err != nil {
+	if err := s.addAccepted(ctx, other.Accepted); err != nil {
 		return nil, false, err
 	}
 	own, err := s.takeInventory(ctx)
@@ -183,7 +184,7 @@ func (s *Server) Accept(ctx context.Context, peer Peer, differences []Difference
 	for _, d := range differences {
 		ids = append(ids, d.id)
 	}
-	return errors.Join(s.addAccepted(ids), s.callPeer(ctx, peer, "Drift.Accept", ids, new(struct{})))
+	return errors.Join(s.addAccepted(ctx, ids), s.callPeer(ctx, peer, "Drift.Accept", ids, new(struct{})))
 }
 
 func (s *Server) callPeer(ctx context.Context, peer Peer, method string, request, reply any) error {
@@ -200,7 +201,22 @@ func (s *Server) callPeer(ctx context.Context, peer Peer, method string, request
 	return nil
 }
 
-func (s *Server) addAccepted(ids []string) error {
+// addAccepted adds ids to acceptedFile. The service and the admin's commands
+// update it from separate processes, so a mutex wouldn't be enough.
+func (s *Server) addAccepted(ctx context.Context, ids []string) error {
+	if len(ids) == 0 {
+		return nil
+	}
+
+	lock, err := os.OpenFile(s.acceptedFile+".lock", os.O_RDWR|os.O_CREATE|syscall.O_NOFOLLOW, 0o600)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	if err := files.AwaitLock(ctx, lock); err != nil {
+		return fmt.Errorf("lock %s: %w", lock.Name(), err)
+	}
+
 	old, err := s.readAccepted()
 	all := slices.Compact(slices.Sorted(slices.Values(slices.Concat(old, ids))))
 	if err != nil || slices.Equal(all, old) {

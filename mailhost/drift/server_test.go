@@ -143,6 +143,25 @@ func TestAcceptanceAppliesToBothServersUntilAValueChanges(t *testing.T) {
 	b.expect(false, "limit")
 }
 
+func TestConcurrentAcceptancesAreAllKept(t *testing.T) {
+	const n = 20
+	file := filepath.Join(t.TempDir(), "accepted.json")
+	var accepting sync.WaitGroup
+	for i := range n {
+		accepting.Go(func() {
+			s := NewServer(nil, file) // each process has its own
+			if err := s.addAccepted(t.Context(), []string{strconv.Itoa(i)}); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	accepting.Wait()
+
+	if ids, err := NewServer(nil, file).readAccepted(); err != nil || len(ids) != n {
+		t.Errorf("got %q, %v; want %d IDs", ids, err, n)
+	}
+}
+
 func TestUnreadablePartOfThePeerIsAnError(t *testing.T) {
 	a, b, _ := startPair(t)
 	b.set("2", errors.New("no users"))

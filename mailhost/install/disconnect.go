@@ -83,6 +83,7 @@ Remove "mailraft host is-active" from your cron jobs, or they will no longer run
 	return errors.Join(
 		system.RemoveAll(hostconfig.HostFile),
 		system.RemoveAll(hostconfig.AcceptedFile),
+		system.RemoveAll(hostconfig.AcceptedFile+".lock"),
 		system.RemoveAll(hostconfig.FirewallFile),
 		system.RemoveAll(hostconfig.HAProxyFile),
 		system.RemoveAll(hostconfig.StateDir),

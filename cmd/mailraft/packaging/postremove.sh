@@ -6,7 +6,7 @@ data=/var/lib/mailraft
 
 case "$1" in
 purge)
-	[ -x /usr/local/bin/mailraft ] || rm -f /etc/mailraft/mailraft.toml /etc/mailraft/accepted.json $data-active.url
+	[ -x /usr/local/bin/mailraft ] || rm -f /etc/mailraft/mailraft.toml /etc/mailraft/accepted.json* $data-active.url
 	[ -x /usr/local/bin/mailraft ] || rm -rf /etc/mailraft/host.json /etc/mailraft/host.env $data-host /etc/mailraft/firewall.nft /etc/mailraft/sync.json $data-dovecot /etc/mailraft/console.env $data-console
 	rmdir --ignore-fail-on-non-empty /etc/mailraft /etc/mailraft-frontend 2>/dev/null || true
 	;;
