@@ -68,7 +68,7 @@ func ListPublicListeners(ctx context.Context) (listeners []Listener, err error) 
 		if command == "smtpd" {
 			l.HasTLS = strings.EqualFold(get("smtpd_tls_wrappermode"), "yes")
 		} else {
-			wait, _ := time.ParseDuration(strings.TrimSuffix(get("postscreen_greet_wait"), "s") + "s")
+			wait, _ := parseTime(get("postscreen_greet_wait"), time.Second) // an invalid value gets the default
 			l.GreetDelay = max(wait, defaultGreetWait)
 		}
 

@@ -45,6 +45,16 @@ func TestOnlyPublicListenersAreListed(t *testing.T) {
 	}
 }
 
+func TestGreetDelayUsesPostfixTimeUnits(t *testing.T) {
+	for value, want := range map[string]time.Duration{"20": 20 * time.Second, "20s": 20 * time.Second, "1m": time.Minute} {
+		useConfig(t, "postscreen_greet_wait = "+value+"\n")
+		addServices(t, "192.0.2.7:25 inet n - n - 1 postscreen\n")
+		if got, err := ListPublicListeners(t.Context()); err != nil || len(got) != 1 || got[0].GreetDelay != want {
+			t.Errorf("%s: got %v, %v; want a delay of %s", value, got, err, want)
+		}
+	}
+}
+
 func TestCopiedMainCFIsDetected(t *testing.T) {
 	for text, wantErr := range map[string]bool{
 		"virtual_transport = mailraft:[127.0.0.1]:2525, [192.0.2.1]:2525":  true,

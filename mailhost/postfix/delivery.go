@@ -81,9 +81,19 @@ func (r Routes) SplitsAtDelivery(old Settings) bool {
 
 const day = 24 * time.Hour
 
-// timeUnits maps the time suffixes in postconf(5) to durations. The default
-// unit for maximal_queue_lifetime is days.
-var timeUnits = map[string]time.Duration{"s": time.Second, "m": time.Minute, "h": time.Hour, "d": day, "w": 7 * day, "": day}
+// timeUnits maps the time suffixes in postconf(5) to durations.
+var timeUnits = map[string]time.Duration{"s": time.Second, "m": time.Minute, "h": time.Hour, "d": day, "w": 7 * day}
+
+// parseTime parses a Postfix time value, such as "5m". defaultUnit applies if
+// there's no suffix, and depends on the parameter.
+func parseTime(value string, defaultUnit time.Duration) (time.Duration, error) {
+	number := strings.TrimRight(value, "smhdw")
+	n, err := strconv.Atoi(number)
+	if number == value {
+		return time.Duration(n) * defaultUnit, err
+	}
+	return time.Duration(n) * timeUnits[value[len(number):]], err
+}
 
 // ReadQueueLifetime returns how long the members should retry a message to
 // match Postfix's maximal_queue_lifetime. The result is at least an hour, so
@@ -96,10 +106,9 @@ func ReadQueueLifetime(ctx context.Context) (time.Duration, error) {
 	}
 
 	value := all["maximal_queue_lifetime"]
-	number := strings.TrimRight(value, "smhdw")
-	n, err := strconv.Atoi(number)
+	lifetime, err := parseTime(value, day)
 	if err != nil {
 		return 0, fmt.Errorf("maximal_queue_lifetime = %s is not a valid time value; fix it in main.cf", value)
 	}
-	return min(max(time.Duration(n)*timeUnits[value[len(number):]], time.Hour), 90*day), nil
+	return min(max(lifetime, time.Hour), 90*day), nil
 }
