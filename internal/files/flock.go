@@ -4,6 +4,8 @@ import (
 	"context"
 	"os"
 	"syscall"
+
+	"golang.org/x/sys/unix"
 )
 
 // These functions wrap flock(2) to take an exclusive advisory lock on an open
@@ -18,12 +20,20 @@ func TryLock(f *os.File) bool {
 // the flock call keeps waiting in the background and may still succeed, so the
 // caller must close f.
 func AwaitLock(ctx context.Context, f *os.File) error {
-	fd, result := int(f.Fd()), make(chan error, 1)
+	// The goroutine can outlive f, whose descriptor may then be reused for an
+	// unrelated file. Give it a duplicate, which shares f's lock.
+	fd, err := unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return os.NewSyscallError("fcntl", err)
+	}
+
+	result := make(chan error, 1)
 	go func() {
 		err := syscall.Flock(fd, syscall.LOCK_EX)
 		for err == syscall.EINTR && ctx.Err() == nil {
 			err = syscall.Flock(fd, syscall.LOCK_EX)
 		}
+		_ = syscall.Close(fd) // before returning, so that closing f releases the lock
 		result <- os.NewSyscallError("flock", err)
 	}()
 
