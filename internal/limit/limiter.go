@@ -26,8 +26,8 @@ const MaxNetworks = 50_000
 // Limiter is a token bucket rate limiter with a separate bucket for each
 // network. It is safe for concurrent use.
 //
-// To bound memory use, it evicts a network once it has been idle long enough
-// for an empty bucket to refill, since a new bucket starts out full anyway.
+// To bound memory use, it evicts a network once it has been idle for Rate.Per
+// and its bucket has refilled, since a new bucket starts out full anyway.
 // Beyond MaxNetworks, it also evicts the least recently used network. This
 // gains an attacker nothing, as anyone with that many networks already gets a
 // full bucket for each.
@@ -111,13 +111,15 @@ func (l *Limiter) ensureNetwork(prefix netip.Prefix) *network {
 	return n
 }
 
-// evictNetworks removes networks that have been idle long enough for an empty
-// bucket to refill, as well as the least recently used ones in excess of
-// MaxNetworks. l.mu must be held.
+// evictNetworks removes networks that are idle and have a full bucket, as well
+// as the least recently used ones in excess of MaxNetworks. l.mu must be held.
 func (l *Limiter) evictNetworks(now time.Time) {
 	for e := l.recent.Back(); e != nil; e = l.recent.Back() {
 		n := e.Value.(*network)
-		if len(l.networks) <= MaxNetworks && now.Sub(n.lastSeen) < l.rate.Per {
+
+		// Delay can overdraw a bucket, which then takes longer than Per to refill.
+		isNeeded := now.Sub(n.lastSeen) < l.rate.Per || n.bucket.TokensAt(now) < float64(l.rate.Count)
+		if len(l.networks) <= MaxNetworks && isNeeded {
 			return
 		}
 		l.recent.Remove(e)

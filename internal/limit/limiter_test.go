@@ -63,6 +63,20 @@ func TestEachNetworkHasItsOwnBucket(t *testing.T) {
 	}
 }
 
+func TestOverdrawnBucketIsKeptUntilItHasRefilled(t *testing.T) {
+	now := time.Unix(1e9, 0)
+	l := New(Rate{Count: 2, Per: time.Minute})
+	for range 4 {
+		l.Delay(host(1), now, time.Minute)
+	}
+
+	now = now.Add(time.Minute)
+	l.Allow(host(2), now) // evicts idle networks
+	if l.Allow(host(1), now) {
+		t.Error("the network has a token as soon as it has paid off its debt")
+	}
+}
+
 func TestZeroRateAllowsEverything(t *testing.T) {
 	l := New(Rate{})
 	for i := range uint32(1000) {
