@@ -5,6 +5,7 @@ import (
 	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
+	"sync"
 
 	"mailraft/member"
 	"mailraft/member/config"
@@ -84,13 +85,16 @@ func adaptHeapGrowth(previous int) {
 	runtime.AddCleanup(new(*byte), adaptHeapGrowth, growth) // runs once the next collection frees this object
 }
 
+// heapTuning keeps reloads from starting adaptHeapGrowth again, since it never stops.
+var heapTuning sync.Once
+
 // setGarbageCollection tunes the garbage collector to run less often than by
 // default. Our live heap is small (tens of megabytes, mostly caches), but every
 // message allocates heavily. If maxMemory is positive, the soft memory limit is
 // set to 90% of that many bytes. $GOGC and $GOMEMLIMIT take precedence.
 func setGarbageCollection(maxMemory int64) {
 	if os.Getenv("GOGC") == "" {
-		adaptHeapGrowth(0)
+		heapTuning.Do(func() { adaptHeapGrowth(0) })
 	}
 	if os.Getenv("GOMEMLIMIT") == "" && maxMemory > noMemoryLimit {
 		debug.SetMemoryLimit(maxMemory / 10 * 9)

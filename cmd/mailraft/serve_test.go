@@ -9,3 +9,11 @@ func TestHeapGrowthShrinksAsLiveHeapGrows(t *testing.T) {
 		}
 	}
 }
+
+// Each run of adaptHeapGrowth allocates the object that triggers the next one.
+func TestReloadDoesNotStartHeapTuningAgain(t *testing.T) {
+	t.Setenv("GOGC", "")
+	if n := testing.AllocsPerRun(100, func() { setGarbageCollection(noMemoryLimit) }); n > 0 {
+		t.Errorf("each reload allocates %v objects, want none", n)
+	}
+}
