@@ -220,10 +220,24 @@ func (b *Boundary) initCommand(first *Member) []string {
 }
 
 // configure adds the database DB1 and the domain, which the cluster needs to
-// accept and deliver mail.
+// accept and deliver mail. It skips whatever an earlier run has added.
 func (b *Boundary) configure(ctx context.Context) error {
+	if err := b.ensureDatabase(ctx); err != nil {
+		return err
+	}
+
+	if out, err := b.CLI(ctx, "directory", "domain", "list", "-o", "id"); err != nil || out != "" {
+		return err
+	}
+	_, err := b.CLI(ctx, "directory", "domain", "add", b.Domain, "--any-mailbox", "--database", "DB1")
+	return err
+}
+
+// ensureDatabase adds DB1 and creates its Maildir directories, unless the
+// cluster already has a database.
+func (b *Boundary) ensureDatabase(ctx context.Context) error {
 	if out, err := b.CLI(ctx, "database", "list", "-o", "id"); err != nil || out != "" {
-		return err // already configured by an earlier run
+		return err
 	}
 
 	copies := []string{"a"}
@@ -245,10 +259,7 @@ func (b *Boundary) configure(ctx context.Context) error {
 		add = append(add, "--copy", name+"=maildir:"+mailboxes)
 	}
 
-	if _, err := b.CLI(ctx, add...); err != nil {
-		return err
-	}
-	_, err := b.CLI(ctx, "directory", "domain", "add", b.Domain, "--any-mailbox", "--database", "DB1")
+	_, err := b.CLI(ctx, add...)
 	return err
 }
 
