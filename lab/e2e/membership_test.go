@@ -177,13 +177,6 @@ func TestDrain(t *testing.T) {
 	stop := b.sendInBackground(s)
 	time.Sleep(2 * time.Second)
 	leader := b.leader()
-	var to *loopback.Member
-	for _, m := range b.Members {
-		if m != leader {
-			to = m
-		}
-	}
-	b.makeLeader(to)
 	began := time.Now()
 	b.cli("boundary", "drain", leader.Name, "--reason", "new disk")
 	b.eventually("the member is drained", func() error {
@@ -195,6 +188,12 @@ func TestDrain(t *testing.T) {
 		return fmt.Errorf("%+v", b.members())
 	})
 	t.Logf("drained after %s", time.Since(began).Round(time.Millisecond))
+	b.eventually("another member leads", func() error {
+		if b.leader() == leader {
+			return fmt.Errorf("%s is still the leader", leader.Name)
+		}
+		return nil
+	})
 	if err := leader.Ready(b.ctx); err == nil || !strings.Contains(err.Error(), "drain") {
 		t.Errorf("a drained member is ready: %v", err)
 	}
