@@ -173,3 +173,11 @@ func TestCheckRun(t *testing.T) {
 		}
 	}
 }
+
+func TestBusyTimeIncludesStealButNotGuestTime(t *testing.T) {
+	const user, nice, system, irq, softirq, steal = 1, 2, 4, 32, 64, 128
+	got := parseBusyTime("cpu  1 2 4 8 16 32 64 128 256 512\ncpu0 1 1 1 1 1 1 1 1 1 1\n")
+	if want := (user + nice + system + irq + softirq + steal) * tick; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}

@@ -98,10 +98,17 @@ func descendants(root int) []int {
 // busyTime returns the machine's total non-idle CPU time since boot, across all cores.
 func busyTime() time.Duration {
 	b, _ := os.ReadFile("/proc/stat")
-	line, _, _ := strings.Cut(string(b), "\n")
+	return parseBusyTime(string(b))
+}
+
+// parseBusyTime extracts the non-idle CPU time from the text of /proc/stat.
+func parseBusyTime(stat string) time.Duration {
+	line, _, _ := strings.Cut(stat, "\n")
 	var n int64
 	for i, f := range strings.Fields(line) {
-		if i == 0 || i == 4 || i == 5 || i == 8 || i == 9 { // skip the label, idle, iowait, and guest times (already in user time)
+		// Skip the label, idle, iowait, and the guest times, which are already
+		// in user and nice. Steal counts, since other VMs disturb a benchmark too.
+		if i == 0 || i == 4 || i == 5 || i == 9 || i == 10 {
 			continue
 		}
 		v, _ := strconv.ParseInt(f, 10, 64)
