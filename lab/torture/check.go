@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -200,16 +201,28 @@ func (r *run) explainDuplicate(s *sink, e ledger.Entry, first, again time.Time) 
 		e.Marker, e.QueueID, s.name, first.Format(time.TimeOnly), again.Format(time.TimeOnly))
 }
 
-// checkLog records a violation if m's log contains a panic or fatal runtime error.
+// crashStart matches the start of a panic or fatal runtime error in a log.
+var crashStart = regexp.MustCompile(`(?m)^(panic|fatal error): `)
+
+// checkLog records a violation for each panic or fatal runtime error in m's log.
 func (r *run) checkLog(m *loopback.Member) {
 	text, err := os.ReadFile(filepath.Join(m.Dir, "mailraft.log"))
 	r.logError(err)
-	for _, trace := range []string{"\npanic: ", "\nfatal error: "} {
+
+	starts := crashStart.FindAllIndex(text, -1)
+	for i, start := range starts {
+		crash := text[start[0]:]
+		if i+1 < len(starts) {
+			crash = text[start[0]:starts[i+1][0]]
+		}
+
 		// Pebble panics when a full disk prevents it from creating a new
 		// write-ahead log. Ignore that, since the process would have to exit
-		// anyway.
-		if i := bytes.Index(text, []byte(trace)); i >= 0 && !bytes.Contains(text[i:], []byte("rotateWAL")) {
-			r.violation("%s crashed: %.300q", m.Name, text[i:])
+		// anyway. The first goroutine is the one that crashed.
+		_, stacks, _ := bytes.Cut(crash, []byte("\ngoroutine "))
+		stack, _, _ := bytes.Cut(stacks, []byte("\n\n"))
+		if !bytes.Contains(stack, []byte("rotateWAL")) {
+			r.violation("%s crashed: %.300q", m.Name, crash)
 		}
 	}
 }

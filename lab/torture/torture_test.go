@@ -3,6 +3,7 @@ package torture
 import (
 	"crypto/sha256"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"net"
 	"net/textproto"
@@ -10,6 +11,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"mailraft/cmd/mailraft/loopback"
 	"mailraft/internal/ledger"
 )
 
@@ -121,6 +123,35 @@ func TestChecksDetectDuplicatesAndLeaks(t *testing.T) {
 	}
 	if err := (usage{}).checkGrowth(usage{80, 40}, "m1"); err == nil {
 		t.Error("a member that does not answer is not noticed")
+	}
+}
+
+func TestOnlyCrashesInRotateWALAreIgnored(t *testing.T) {
+	const (
+		diskFull = "started\npanic: no space left\n\ngoroutine 7 [running]:\npebble.(*DB).rotateWAL()\n"
+		bug      = "started\npanic: nil map\n\ngoroutine 8 [running]:\nmain.f()\n"
+		fatal    = "started\nfatal error: concurrent map writes\n\ngoroutine 9 [running]:\nmain.f()\n"
+	)
+	for text, want := range map[string]int{
+		"started\n":      0,
+		diskFull:         0,
+		bug:              1,
+		diskFull + bug:   1,
+		bug + diskFull:   1,
+		fatal + diskFull: 1,
+		fatal + "\ngoroutine 7 [syscall]:\npebble.(*DB).rotateWAL()\n": 1,
+	} {
+		m := new(loopback.Member)
+		m.Dir = t.TempDir()
+		if err := os.WriteFile(m.LogFile(), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		r := newRun(t.Context(), Options{Out: io.Discard})
+		r.checkLog(m)
+		if got := r.result.Violations; len(got) != want {
+			t.Errorf("%q: got violations %q, want %d", text, got, want)
+		}
 	}
 }
 
