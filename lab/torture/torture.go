@@ -3,6 +3,7 @@ package torture
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -301,7 +302,7 @@ func (r *run) sleep(d time.Duration) { sleep(r.ctx, d) }
 func (r *run) cli(words ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(r.ctx, 20*time.Second)
 	defer cancel()
-	var err error
+	err := errors.New("no member is running")
 	for _, m := range r.b.Members {
 		var out string
 		if !m.Running() {

@@ -155,6 +155,14 @@ func TestOnlyCrashesInRotateWALAreIgnored(t *testing.T) {
 	}
 }
 
+func TestCommandFailsIfNoMemberIsRunning(t *testing.T) {
+	r := newRun(t.Context(), Options{})
+	r.b = &loopback.Boundary{Members: []*loopback.Member{{}}}
+	if _, err := r.cli("status"); err == nil {
+		t.Error("the command succeeded")
+	}
+}
+
 // Corruption must change the file, and truncation must shorten it.
 func TestCorruptFile(t *testing.T) {
 	for _, cut := range []bool{false, true} {
