@@ -173,6 +173,7 @@ func (r *run) setUp(params map[string]string, copies ...string) (err error) {
 		return err
 	}
 	if err := r.addMailboxServers(copies); err != nil {
+		r.b.Stop() // the caller only stops it after a successful setup
 		return err
 	}
 	r.baseline = r.measureUsage()
