@@ -170,7 +170,7 @@ func (s Storage) Inspect() (Content, error) {
 
 // controlFile matches the names of files that Dovecot and this package create
 // even in an empty mailbox.
-var controlFile = regexp.MustCompile(`^(dovecot|maildir|subscriptions$|` + MarkerFile + `)`)
+var controlFile = regexp.MustCompile(`^(dovecot|maildir|subscriptions$|` + MarkerFile + `|` + preparedFile + `)`)
 
 func (s Storage) allDirectories() []string {
 	return s.Directories(filepath.Join(s.Home, removedDir))

@@ -166,6 +166,13 @@ func TestInspectDistinguishesMailFromControlFiles(t *testing.T) {
 	}
 }
 
+func TestInspectIgnoresMarkersIfHomeIsTheMailDirectory(t *testing.T) {
+	tr := newTree(t, "ann/dovecot-uidlist", "ann/"+MarkerFile, "ann/"+preparedFile)
+	if got, err := tr.storage("ann", "ann").Inspect(); got != HasNoMail || err != nil {
+		t.Errorf("got %s and %v, want %s", got, err, HasNoMail)
+	}
+}
+
 const stamp, former = 1_799_999_000, ".mailraft-former-1799999000"
 
 func TestRetireRenamesTheMailAndTheScripts(t *testing.T) {
